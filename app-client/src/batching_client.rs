@@ -4,8 +4,9 @@
 //! transfer is sent at once, and there is no timer.
 //!
 //! The transfers of a call are independent. If a transfer is refused or the shared call fails, the
-//! transfer is retried in a call of its own. For such a call the server first books the payer's
-//! pending credits, and a refusal includes an error message.
+//! transfer is retried in a call of its own. A single call has two advantages: the server first
+//! books the payer's pending credits (money that is due to the payer but not yet in the balance),
+//! and a refusal includes an error message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,22 +55,24 @@ impl BatchingClient {
     }
 }
 
+/// The background task that sends the batches.
 struct BatchSender {
     endpoints: Arc<Endpoints>,
     call_timeout: Duration,
+    /// Limits the concurrent calls that retry one transfer each.
     single_calls: Semaphore,
 }
 
 impl BatchSender {
     async fn run(self: Arc<Self>, mut queue: mpsc::Receiver<QueuedTransfer>) {
-        while let Some(first) = queue.recv().await {
+        while let Some(first_transfer) = queue.recv().await {
             // Callers that were answered together queue their next transfers during this yield.
             tokio::task::yield_now().await;
-            let mut batch = vec![first];
+            let mut batch = vec![first_transfer];
             while batch.len() < MAX_TRANSFERS_PER_CALL
-                && let Ok(next) = queue.try_recv()
+                && let Ok(queued) = queue.try_recv()
             {
-                batch.push(next);
+                batch.push(queued);
             }
             // Callers that have given up need no call.
             batch.retain(|queued| !queued.reply.is_closed());
@@ -101,7 +104,9 @@ impl BatchSender {
         }
     }
 
-    async fn send_single(self: Arc<Self>, queued: QueuedTransfer, may_have_happened: bool) {
+    /// Retries a transfer in a call of its own. `batch_may_have_happened` is true if the shared
+    /// call may already have booked it.
+    async fn send_single(self: Arc<Self>, queued: QueuedTransfer, batch_may_have_happened: bool) {
         let QueuedTransfer { transfer, mut reply } = queued;
         let booking = async {
             let start = Instant::now();
@@ -116,8 +121,8 @@ impl BatchSender {
             result = booking => result,
         };
         let result = result.map_err(|error| match error {
-            CallError::Refused { number, text, may_have_happened: is_unknown } => {
-                let may_have_happened = is_unknown || may_have_happened;
+            CallError::Refused { number, text, may_have_happened } => {
+                let may_have_happened = may_have_happened || batch_may_have_happened;
                 CallError::Refused { number, text, may_have_happened }
             }
             unknown @ CallError::Unknown { .. } => unknown,

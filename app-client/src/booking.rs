@@ -1,4 +1,5 @@
-//! The ledger's calls for one transfer, and for a batch of independent ones.
+//! Books transfers in the ledger over gRPC, either one at a time or as a batch of independent
+//! transfers.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::packed_batch;
 use crate::transfer::{Id, Transfer, TransferReceipt};
 
 /// Books one transfer. If the payer's balance is too low, the server first books the payer's
-/// pending credits.
+/// pending credits, which are claimed shares of red packets that are not in the balance yet.
 ///
 /// After [`CallError::Unknown`] the transfer may still be booked: repeat it with the same id.
 pub async fn book(
@@ -42,10 +43,11 @@ pub async fn book(
 /// The results of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchResult {
-    /// For each transfer, in order: its receipt, or the number of the refusal.
+    /// For each transfer, in order: its receipt, or the error number with which the ledger refused
+    /// it.
     pub transfers: Vec<Result<TransferReceipt, u16>>,
-    /// The outcome of an earlier attempt is unknown. That attempt may have booked a transfer
-    /// although its retry was refused.
+    /// True if the outcome of an earlier attempt is unknown. That attempt may have booked a
+    /// transfer although its retry was refused.
     pub may_have_happened: bool,
 }
 

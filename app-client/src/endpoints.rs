@@ -24,7 +24,7 @@ pub enum CallError {
         number: u16,
         /// The text of the refusal.
         text: String,
-        /// The outcome of an earlier attempt is unknown. That attempt may have been applied
+        /// True if the outcome of an earlier attempt is unknown. That attempt may have been applied
         /// although the retry was refused.
         may_have_happened: bool,
     },
@@ -50,12 +50,13 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Addresses with their connections; the first call goes to the endpoint at index `first`.
-    pub fn new(endpoints: Vec<(String, Channel)>, first: usize) -> Result<Self, NoEndpoints> {
+    /// Takes the address of each node with its connection. The first call goes to the endpoint at
+    /// `start_index`.
+    pub fn new(endpoints: Vec<(String, Channel)>, start_index: usize) -> Result<Self, NoEndpoints> {
         if endpoints.is_empty() {
             Err(NoEndpoints)
         } else {
-            Ok(Self { endpoints, current: AtomicUsize::new(first) })
+            Ok(Self { endpoints, current: AtomicUsize::new(start_index) })
         }
     }
 
@@ -91,7 +92,7 @@ impl Endpoints {
         let mut may_have_happened = false;
         let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT;
         loop {
-            let channel = leader.take().unwrap_or_else(|| self.current());
+            let channel = leader.take().unwrap_or_else(|| self.current_channel());
             let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
             let (hint, reason) = match timeout_at(attempt_deadline, attempt(channel)).await {
                 Ok(Ok(reply)) => return Ok((reply.into_inner(), may_have_happened)),
@@ -120,7 +121,7 @@ impl Endpoints {
                 return Err(CallError::Unknown { reason });
             }
             // If the leader is not in the list, the next node is tried.
-            leader = hint.leader.and_then(|leader| self.by_address(&leader));
+            leader = hint.leader.and_then(|leader| self.channel_for(&leader));
             if leader.is_none() {
                 self.current.fetch_add(1, Ordering::Relaxed);
             }
@@ -128,14 +129,14 @@ impl Endpoints {
         }
     }
 
-    fn current(&self) -> Channel {
+    fn current_channel(&self) -> Channel {
         self.endpoints[self.current.load(Ordering::Relaxed) % self.endpoints.len()].1.clone()
     }
 
-    fn by_address(&self, address: &str) -> Option<Channel> {
+    fn channel_for(&self, address: &str) -> Option<Channel> {
         self.endpoints
             .iter()
-            .find(|(known, _)| known == address)
+            .find(|(endpoint_address, _)| endpoint_address == address)
             .map(|(_, channel)| channel.clone())
     }
 }
@@ -170,21 +171,21 @@ mod tests {
         replies: Vec<Result<u8, Status>>,
     ) -> (Result<u8, CallError>, usize) {
         let replies = std::sync::Mutex::new(replies.into_iter());
-        let next = || {
+        let next_reply = || {
             replies.lock().expect("no attempt panics").next().expect("no further attempt is made")
         };
         let result =
-            endpoints.call(timeout, |_| std::future::ready(next().map(Response::new))).await;
+            endpoints.call(timeout, |_| std::future::ready(next_reply().map(Response::new))).await;
         (result, replies.into_inner().expect("no attempt panics").len())
     }
 
     #[tokio::test]
     async fn retry_after_beyond_the_timeout_ends_the_call_at_once() {
-        let later = Hint { retry_after: Some(TIMEOUT), ..Hint::default() };
-        let replies = vec![Err(not_applied("overloaded", later)), Ok(1)];
-        let (result, left) = call(&endpoints(), TIMEOUT / 2, replies).await;
+        let late_retry = Hint { retry_after: Some(TIMEOUT), ..Hint::default() };
+        let replies = vec![Err(not_applied("overloaded", late_retry)), Ok(1)];
+        let (result, unused_replies) = call(&endpoints(), TIMEOUT / 2, replies).await;
         assert_eq!(
-            (result, left),
+            (result, unused_replies),
             (Err(CallError::Unknown { reason: "overloaded".to_owned() }), 1)
         );
     }
@@ -201,8 +202,8 @@ mod tests {
     #[tokio::test]
     async fn unlisted_leader_makes_the_call_go_to_the_next_endpoint() {
         let endpoints = endpoints();
-        let elsewhere = Hint { leader: Some("elsewhere:1".to_owned()), ..Hint::default() };
-        let replies = vec![Err(not_applied("not the leader", elsewhere)), Ok(1)];
+        let unlisted_leader = Hint { leader: Some("elsewhere:1".to_owned()), ..Hint::default() };
+        let replies = vec![Err(not_applied("not the leader", unlisted_leader)), Ok(1)];
         let (result, _) = call(&endpoints, TIMEOUT, replies).await;
         assert_eq!((result, endpoints.current.load(Ordering::Relaxed)), (Ok(1), 1));
     }

@@ -4,8 +4,9 @@
 //!  48 bits: start of the block, ms since 1970 │ 64 bits: random, one per generator │ 16 bits: counter
 //! ```
 //!
-//! The ledger keeps every id forever and looks up each new one. Neighbouring ids share a row;
-//! random ids would need a row each.
+//! The ledger keeps every id forever and looks up each new one. It stores consecutive ids in one
+//! row, while random ids would need a row each. A generator therefore hands out ids in *blocks*:
+//! runs of consecutive ids that begin with the same time.
 //!
 //! Invariant: no id is returned twice, even if the clock is set back.
 
@@ -22,8 +23,10 @@ const BLOCK_MS: u64 = 1_000;
 /// One generator is enough for a program. Ids of different generators do not collide.
 #[derive(Debug)]
 pub struct IdGenerator {
+    /// The random part of every id, which distinguishes this generator from the others.
     generator: u64,
-    /// Block and counter of the last id.
+    /// The position of the last id: the start time of its block, followed by its counter in the low
+    /// `COUNTER_BITS` bits.
     last: AtomicU64,
 }
 
@@ -45,6 +48,7 @@ impl IdGenerator {
         let last = self
             .last
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(advance(last)));
+        // `fetch_update` returns the previous position, so the step is repeated here.
         let (block, counter) = block_and_counter(advance(last.unwrap_or_else(|last| last)));
         let block = u128::from(block) << (u64::BITS + COUNTER_BITS);
         (block | u128::from(self.generator) << COUNTER_BITS | u128::from(counter)).to_be_bytes()
@@ -55,7 +59,7 @@ const fn block_and_counter(position: u64) -> (u64, u64) {
     (position >> COUNTER_BITS, position & ((1 << COUNTER_BITS) - 1))
 }
 
-/// The next counter of the block, or the first one of a new block if this one is full or old.
+/// The position after `last`. It is in the same block, unless that block is full or too old.
 fn successor(last: u64, now_ms: u64) -> u64 {
     let (start_ms, counter) = block_and_counter(last);
     let needs_new_block =
@@ -83,7 +87,7 @@ mod tests {
     #[test]
     fn full_block_rolls_over_even_if_the_clock_does_not_advance() {
         let ids = ids_at(&IdGenerator::default(), std::iter::repeat_n(7_000, 3 << COUNTER_BITS));
-        assert!(ids.is_sorted_by(|one, other| one < other));
+        assert!(ids.is_sorted_by(|earlier, later| earlier < later));
         let blocks: std::collections::BTreeSet<u128> = ids.iter().map(|id| id >> 80).collect();
         assert_eq!(blocks.into_iter().collect::<Vec<_>>(), [7_000, 7_001, 7_002]);
     }
@@ -96,7 +100,12 @@ mod tests {
 
     #[test]
     fn id_begins_with_the_time() {
-        let now = || SystemTime::now().duration_since(UNIX_EPOCH).expect("later").as_millis();
+        let now = || {
+            SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .expect("the time is after 1970")
+                .as_millis()
+        };
         let (before, id, after) =
             (now(), u128::from_be_bytes(IdGenerator::default().next()), now());
         assert!((before..=after).contains(&(id >> 80)));

@@ -1,5 +1,6 @@
-//! Rust client of the payment server: calls that follow the leader and are repeated until their
-//! outcome is known, batching of single transfers, and ids that the ledger can store compactly.
+//! Rust client of the payment server. [`Endpoints`] sends a call to the leader and repeats it until
+//! its outcome is known. [`BatchingClient`] combines concurrent transfers into one call.
+//! [`IdGenerator`] creates transfer ids that the ledger can store compactly.
 //!
 //! ```text
 //!  single transfers ──> BatchingClient ──one call for all that are waiting──> Endpoints ──> server

@@ -11,11 +11,11 @@ pub(crate) const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) const BACKOFF_FIRST: Duration = Duration::from_millis(5);
 /// Longest pause between attempts, unless the server sends a retry-after time.
 pub(crate) const BACKOFF_CAP: Duration = Duration::from_millis(200);
-/// Concurrent calls that retry single transfers after they failed in a batch.
+/// Maximum number of concurrent calls that retry single transfers after they failed in a batch.
 pub(crate) const MAX_SINGLE_CALLS: usize = 64;
-/// Transfers of one call; the limit of `ledger.proto`.
+/// Maximum number of transfers in one call, as `ledger.proto` defines it.
 pub(crate) const MAX_TRANSFERS_PER_CALL: usize = 8192;
-/// Transfers that wait for the next call. Further callers wait until there is room.
+/// Capacity of the queue of transfers that wait for the next call. Callers block while it is full.
 pub(crate) const MAX_TRANSFERS_WAITING: usize = 2 * MAX_TRANSFERS_PER_CALL;
 
 const _: () = assert!(BACKOFF_FIRST.as_millis() <= BACKOFF_CAP.as_millis());

@@ -1,10 +1,13 @@
-//! The packed form of a batch that `ledger.proto` defines: 80 bytes a transfer, 16 bytes a result.
+//! Encodes a batch of transfers and decodes its results in the *packed* form that `ledger.proto`
+//! defines: one byte string of fixed-size records instead of a protobuf message for each transfer.
+//! A transfer takes 80 bytes and a result 16.
 
 use crate::transfer::{Transfer, TransferReceipt};
 
 const TRANSFER_BYTES: usize = 80;
 const RESULT_BYTES: usize = 16;
-/// Flag of a result: the credit is on its way to another group.
+/// The flag that is set in a result if the payer was debited and the money is still on its way to
+/// the payee's shard.
 const IN_TRANSIT: u16 = 1;
 
 pub(crate) fn encode<'a>(transfers: impl ExactSizeIterator<Item = &'a Transfer>) -> Vec<u8> {
@@ -23,8 +26,8 @@ fn encode_transfer(transfer: &Transfer, packed: &mut Vec<u8>) {
     }
 }
 
-/// The results of `count` transfers: a receipt, or the number of the refusal. `None`: the length is
-/// wrong.
+/// Decodes the results of `count` transfers. Each is a receipt or an error number. Returns `None`
+/// if `packed` has the wrong length.
 pub(crate) fn decode(packed: &[u8], count: usize) -> Option<Vec<Result<TransferReceipt, u16>>> {
     let (results, rest) = packed.as_chunks::<RESULT_BYTES>();
     let is_complete = results.len() == count && rest.is_empty();
@@ -32,6 +35,7 @@ pub(crate) fn decode(packed: &[u8], count: usize) -> Option<Vec<Result<TransferR
 }
 
 fn decode_result(bytes: &[u8; RESULT_BYTES]) -> Result<TransferReceipt, u16> {
+    // The journal number (j), the error number of a refusal (r), and the flags (f).
     let [j0, j1, j2, j3, j4, j5, j6, j7, r0, r1, f0, f1, ..] = *bytes;
     match u16::from_be_bytes([r0, r1]) {
         0 => Ok(TransferReceipt {

@@ -14,7 +14,7 @@ pub struct Transfer {
     pub credit: Id,
     /// Amount in fen (1/100 yuan). Must be positive.
     pub amount_fen: i64,
-    /// The caller's own classification.
+    /// A category that the caller chooses. The ledger stores it with the transfer.
     pub code: u16,
     /// What the payment is for; all zeros if unused.
     pub memo: Id,
@@ -23,8 +23,8 @@ pub struct Transfer {
 /// The result of a transfer that was booked, now or by an earlier call with its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferReceipt {
-    /// Number of the posting in the journal of the payer's group.
+    /// Number of the transfer's entry in the journal of the payer's shard.
     pub journal: u64,
-    /// The debit is booked; the credit is on its way to another group.
+    /// True if the payer was debited and the money is still on its way to the payee's shard.
     pub is_in_transit: bool,
 }

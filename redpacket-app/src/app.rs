@@ -1,4 +1,5 @@
-//! The services of a node, as the API and the workers use them.
+//! [`App`] holds all services of a node. The API handlers and the background workers share one
+//! instance. The few operations that span several services are its methods.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -53,7 +54,9 @@ pub(crate) struct App {
     pub(crate) shards: Arc<ShardMap>,
     pub(crate) admission: AdmissionControl,
     pub(crate) tls: TlsSetup,
+    /// The operator's switches that turn features off under load.
     pub(crate) degradation: Arc<Degradation>,
+    /// The data directory.
     pub(crate) data: PathBuf,
     pub(crate) sessions: SessionTokens,
     pub(crate) logins: Logins,
@@ -62,6 +65,7 @@ pub(crate) struct App {
     pub(crate) origin: Option<PublicOrigin>,
     /// Counts wrong guesses of packet passwords.
     pub(crate) guesses: GuessLimiter<UserId>,
+    /// The open event streams of phones.
     pub(crate) subscribers: Subscribers,
     pub(crate) changes: Arc<ChangeCounters>,
     pub(crate) directory: Directory,
@@ -73,6 +77,7 @@ pub(crate) struct App {
     pub(crate) merchant_keys: MerchantKeys,
     /// Derives the ids of merchants' orders.
     order_key: HmacKey,
+    /// The six-digit passwords for payments. `account_passwords` checks those for signing in.
     pub(crate) passwords: PaymentPasswords,
     pub(crate) background_audit: BackgroundAuditStatus,
     pub(crate) full_audit: FullAuditStatus,
@@ -82,9 +87,10 @@ pub(crate) struct App {
     /// Memory for the reconciliation files that are being sent, with a quota for each merchant.
     pub(crate) reconciliation_files: SharedBudget,
     pub(crate) started: Instant,
-    /// Cached time for checking sessions, and when it was read.
-    time: Mutex<Option<(TimestampMs, Instant)>>,
-    /// Age at which the sweep queues a claim that is neither credited nor queued yet.
+    /// The result of [`Self::now`] for checking sessions, and when it was read.
+    cached_time: Mutex<Option<(TimestampMs, Instant)>>,
+    /// The value of `--resend-after-ms`: how long a claimed share may stay unpaid before it is sent
+    /// to the queue "credits".
     pub(crate) resend_after_ms: u64,
 }
 
@@ -183,13 +189,14 @@ impl App {
                 MAX_RECONCILIATION_MERCHANT_BYTES,
             ),
             started: Instant::now(),
-            time: Mutex::default(),
+            cached_time: Mutex::default(),
             resend_after_ms: config.resend_after_ms,
         })
     }
 
-    /// Registers a user with a wallet. Refuses: as [`Self::check_funding`], the packets'
-    /// `RegisterUser` and the ledger's `OpenAccount`.
+    /// Registers a user and opens a wallet with `fund_fen` in it. Refuses: as
+    /// [`Self::check_funding`], the packet command `RegisterUser` and the ledger operation
+    /// `OpenAccount`.
     pub(crate) async fn register(
         &self,
         user: UserId,
@@ -204,7 +211,8 @@ impl App {
         self.accounts.open_wallet(user, fund_fen).await
     }
 
-    /// Sends a packet, after checking the sender's payment password.
+    /// Sends a packet, after checking the sender's payment password. `level` is the request's
+    /// priority level for load shedding.
     ///
     /// Refuses: as [`PacketSender::check`]; `PasswordNeeded`, `LockedOut`, `PasswordWrong`; then as
     /// [`PacketSender::send`].
@@ -220,8 +228,9 @@ impl App {
         self.packet_sender.send(terms).await
     }
 
-    /// Whether a caller with this token may fund a wallet with this amount: only programs may, or
-    /// everybody with open registration. Refuses: `BadField`, `FundingClosed`, `FundTooLarge`.
+    /// Checks that a caller with this token may put this amount into a wallet. Only trusted
+    /// programs (`--program-key`) may, unless the node runs with `--open-registration`. Refuses:
+    /// `BadField`, `FundingClosed`, `FundTooLarge`.
     pub(crate) fn check_funding(&self, fen: i64, token: Option<&str>) -> Result<(), RequestError> {
         if fen < 0 {
             Err(RequestError::BadField)
@@ -244,8 +253,9 @@ impl App {
         audit::audit(&self.shards, self.resend_after_ms.saturating_add(AUDIT_GRACE_MS)).await
     }
 
-    /// Makes the recovered groups of this node writable again if a full audit passes. Returns the
-    /// audit and these groups. Errors: `NotApplied`.
+    /// Runs a full audit. If it passes, the groups that have been read-only since `redpacket-app
+    /// recover` become writable again. Returns the report and the unlocked groups. Errors:
+    /// `NotApplied`.
     pub(crate) async fn unlock_recovered(
         &self,
     ) -> Result<(FullAuditReport, Vec<GroupId>), Failure> {
@@ -255,8 +265,9 @@ impl App {
         }
         let groups = self.replica.status().into_iter().filter(|status| status.is_read_only);
         let mut groups: Vec<GroupId> = groups.map(|status| status.group).collect();
-        // Unlock the packet groups first: if unlocking is interrupted, the sweep can still queue
-        // their claims, so the next audit does not report them as late.
+        // Unlock the packet groups first; they have the higher ids. If unlocking is interrupted,
+        // these groups can already queue their unpaid claims, so the next audit does not report
+        // those claims as late.
         groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.0));
         for group in &groups {
             self.replica.clear_read_only(*group).map_err(Failure::NotApplied)?;
@@ -265,35 +276,36 @@ impl App {
         Ok((report, groups))
     }
 
-    /// Time of the packet groups, as this node has applied it.
+    /// The latest time among this node's replicas of the packet groups.
     pub(crate) fn now(&self) -> Result<TimestampMs, Failure> {
         let times = self.shards.packet_shards().map(|shard| shard.read_local(|state| state.now));
-        times.reduce(|one, other| Ok(one?.max(other?))).unwrap_or(Ok(TimestampMs(0)))
+        times.reduce(|latest, time| Ok(latest?.max(time?))).unwrap_or(Ok(TimestampMs(0)))
     }
 
     /// As [`Self::now`], at most a second old. The time is cached because every request of a phone
     /// needs it, and [`Self::now`] blocks while any packet group is applying entries.
     pub(crate) fn recent_time(&self) -> Result<TimestampMs, Failure> {
-        let cached = *self.time.lock();
+        let cached = *self.cached_time.lock();
         if let Some((time, read_at)) = cached
             && read_at.elapsed() < MAX_CACHED_TIME_AGE
         {
             return Ok(time);
         }
         let time = self.now()?;
-        *self.time.lock() = Some((time, Instant::now()));
+        *self.cached_time.lock() = Some((time, Instant::now()));
         Ok(time)
     }
 
-    /// Whether every group of this node serves or has halted.
+    /// The readiness check: whether every group of this node is serving or has halted.
     pub(crate) fn is_ready(&self) -> bool {
         self.replica.status().iter().all(is_ready)
     }
 }
 
-/// Whether a group has a leader and has applied nearly all committed entries. A group under repair
-/// can be ready too. A halted group counts as ready: it may have halted on every node, and the
-/// other groups must stay reachable.
+/// Whether a group has a leader and has applied nearly all committed entries. A group that is
+/// repairing damaged files can be ready too. A halted group, which has stopped applying entries
+/// after an error, counts as ready: it may have halted on every node, and the other groups must
+/// stay reachable.
 fn is_ready(group: &GroupStatus) -> bool {
     let is_halted = group.halted.is_some() && group.role != Role::Stopped;
     let has_caught_up = group.committed <= group.applied + MAX_READY_LAG;

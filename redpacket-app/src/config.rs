@@ -22,7 +22,7 @@ use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
 
 /// Default of `--user-rate`.
-const USER_RATE: u32 = 20;
+const DEFAULT_USER_RATE: u32 = 20;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Run a node of the payment server for red packets.
@@ -48,7 +48,7 @@ pub struct Config {
     #[arg(long)]
     pub origin: Option<PublicOrigin>,
     /// Initial member, as NODE=HOST:PORT with its gRPC address. Give this once for each member.
-    #[arg(long = "member", value_parser = member, required = true)]
+    #[arg(long = "member", value_parser = parse_member, required = true)]
     pub members: Vec<(u64, String)>,
     /// gRPC address of a queue node. Give this once for each node.
     #[arg(long = "queue", required = true)]
@@ -100,23 +100,23 @@ pub struct Config {
     /// at least once.
     #[arg(long)]
     pub journal_topic: Option<String>,
-    /// Maximum requests a second of one user; 0: unlimited. Default: 20, or unlimited with
+    /// Maximum requests per second from one user; 0: unlimited. Default: 20, or unlimited with
     /// --open-registration.
     #[arg(long)]
     pub user_rate: Option<u32>,
-    /// Maximum requests a second of one address; 0: unlimited. Addresses of this machine are not
-    /// limited.
+    /// Maximum requests per second from one address; 0: unlimited. Addresses of this machine are
+    /// not limited.
     #[arg(long, default_value_t = 2000)]
     pub address_rate: u32,
-    /// Maximum new users a minute from one address; 0: unlimited. Addresses of this machine are not
-    /// limited.
+    /// Maximum new users per minute from one address; 0: unlimited. Addresses of this machine are
+    /// not limited.
     #[arg(long, default_value_t = 60)]
     pub address_new_users_per_minute: u32,
-    /// Maximum attempts a minute to sign in from one address; 0: unlimited. Addresses of this
+    /// Maximum sign-in attempts per minute from one address; 0: unlimited. Addresses of this
     /// machine are not limited.
     #[arg(long, default_value_t = 60)]
     pub address_sign_ins_per_minute: u32,
-    /// Maximum new users a minute at this node; 0: unlimited.
+    /// Maximum new users per minute at this node; 0: unlimited.
     #[arg(long, default_value_t = 6000)]
     pub new_users_per_minute: u32,
     /// Network of trusted reverse proxies, such as 10.0.0.0/8. Their X-Forwarded-For header gives
@@ -155,8 +155,8 @@ pub struct Config {
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
-    /// Milliseconds after which an unbooked credit is queued. Queued credits are sent again after
-    /// ten times as long.
+    /// Milliseconds after which an opened share that has not reached its wallet is sent to the
+    /// queue. It is sent again after ten times as long.
     #[arg(long, env = "TERCET_RESEND_AFTER_MS", default_value_t = packets::limits::CREDIT_RETRY_MS)]
     pub resend_after_ms: u64,
     /// Milliseconds after which the payment for a packet that was never created is refunded.
@@ -224,11 +224,11 @@ impl Config {
         ))
     }
 
-    /// Reads the keys and credentials. `variable`: the value of `TERCET_SESSION_KEY`. Errors: text
-    /// for the operator.
-    pub(crate) fn secrets(&self, variable: Option<String>) -> Result<Secrets, String> {
+    /// Reads the keys and credentials. `env_secret` is the value of `TERCET_SESSION_KEY`. An error
+    /// is a message for the operator.
+    pub(crate) fn secrets(&self, env_secret: Option<String>) -> Result<Secrets, String> {
         let file = self.session_key_file.as_deref();
-        let keys = ClusterKeys::read(file, variable, self.open_registration)?;
+        let keys = ClusterKeys::read(file, env_secret, self.open_registration)?;
         Ok(Secrets { keys, programs: ProgramCredentials::read(&self.program_keys)? })
     }
 
@@ -254,10 +254,10 @@ impl Config {
         u64::from(self.session_days) * DAY_MS
     }
 
-    /// Requests a second of one user; 0: unlimited.
+    /// The requests per second that one user may make, or 0 for no limit.
     #[must_use]
     pub fn user_rate(&self) -> u32 {
-        self.user_rate.unwrap_or(if self.open_registration { 0 } else { USER_RATE })
+        self.user_rate.unwrap_or(if self.open_registration { 0 } else { DEFAULT_USER_RATE })
     }
 
     /// The highest feature level that this process supports.
@@ -281,7 +281,7 @@ impl Config {
     }
 }
 
-fn member(text: &str) -> Result<(u64, String), String> {
+fn parse_member(text: &str) -> Result<(u64, String), String> {
     let (node, address) = text.split_once('=').ok_or("write NODE=HOST:PORT")?;
     let node = node
         .parse::<u64>()
@@ -307,9 +307,9 @@ mod tests {
 
     #[test]
     fn member_is_a_number_and_an_address() {
-        assert_eq!(member("2=127.0.0.1:7001"), Ok((2, "127.0.0.1:7001".to_owned())));
+        assert_eq!(parse_member("2=127.0.0.1:7001"), Ok((2, "127.0.0.1:7001".to_owned())));
         for text in ["2", "0=127.0.0.1:1", "two=127.0.0.1:1", "2=", ""] {
-            assert!(member(text).is_err(), "{text}");
+            assert!(parse_member(text).is_err(), "{text}");
         }
     }
 
@@ -338,8 +338,11 @@ mod tests {
         assert_eq!(config.initial_limits(), InitialLimits::default());
         let negative = format!("{LOCAL} --max-day-fen=-1");
         assert!(Config::try_parse_from(negative.split_whitespace()).is_err());
-        let closed = parse(&LOCAL.replace(" --open-registration", ""));
-        assert_eq!((closed.user_rate(), closed.validation_error()), (USER_RATE, None));
+        let without_open_registration = parse(&LOCAL.replace(" --open-registration", ""));
+        assert_eq!(
+            (without_open_registration.user_rate(), without_open_registration.validation_error()),
+            (DEFAULT_USER_RATE, None)
+        );
     }
 
     #[test]
@@ -366,7 +369,11 @@ mod tests {
         };
         let flags: Vec<_> =
             command.get_arguments().filter(is_local).filter_map(clap::Arg::get_long).collect();
-        assert_eq!(flags, ["open-registration"], "Config::validation_error refuses each of them");
+        assert_eq!(
+            flags,
+            ["open-registration"],
+            "validation_error must check each flag that is only for local clusters"
+        );
     }
 
     #[test]

@@ -7,7 +7,9 @@ pub(crate) use request_error::RequestError;
 use machine::LoadError;
 use replica::{ProposeError, ReadError};
 
-/// A final rejection. Nothing was changed.
+use crate::limits::BUSY_RETRY_AFTER_MS;
+
+/// A final rejection: nothing was changed, and a retry would get the same answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// A packet group has refused the command.
@@ -40,7 +42,7 @@ pub(crate) enum Failure {
     /// The call had no effect, because of a limit or overload.
     #[error("overloaded or rate limit reached: retry later")]
     Busy {
-        /// When the client should retry, in milliseconds.
+        /// How long the client should wait before it retries, in milliseconds.
         after_ms: u64,
     },
     /// The call may have had its effect. Repeat it with the same ids to find out.
@@ -70,7 +72,7 @@ impl From<ProposeError> for Failure {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Unknown(reason) => Self::Unknown(reason),
-            ProposeError::Overloaded { .. } => Self::Busy { after_ms: 1000 },
+            ProposeError::Overloaded { .. } => Self::Busy { after_ms: BUSY_RETRY_AFTER_MS },
             other => Self::NotApplied(other.to_string()),
         }
     }
@@ -96,8 +98,8 @@ pub(crate) fn unexpected(reply: &impl std::fmt::Debug) -> Failure {
     Failure::Unknown("the reply does not match the command".to_owned())
 }
 
-/// Converts a failure that happens after an earlier step has, or may have, committed. That step is
-/// not rolled back, so "not applied" becomes "unknown".
+/// Converts the failure of a later step of a call when an earlier step may already have committed.
+/// The earlier step is not rolled back, so "not applied" becomes "unknown".
 pub(crate) fn after_commit(failure: Failure) -> Failure {
     match failure {
         Failure::NotApplied(reason) => Failure::Unknown(reason),

@@ -1,14 +1,14 @@
 //! Deterministic ids: a repeated request derives the same id.
 //!
-//! Anybody with the parts can compute such an id. Ids that must be secret are derived from a
-//! key, see `access::keys`.
+//! Such an id is a plain hash, so anybody can compute it from its inputs. Ids that must be secret
+//! are derived from a key, see `access::keys`.
 
 use ledger::AccountId;
 use packets::UserId;
 use sha2::{Digest, Sha256};
 
 /// The first 16 bytes of the SHA-256 of the concatenated parts. Only the last part may have a
-/// variable length.
+/// variable length; otherwise two different lists of parts could give the same bytes.
 pub(crate) fn derive_id(parts: &[&[u8]]) -> u128 {
     let hash = parts.iter().fold(Sha256::new(), Digest::chain_update);
     let digest: [u8; 32] = hash.finalize().into();

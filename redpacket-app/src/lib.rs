@@ -5,7 +5,7 @@
 //! The server has four parts: `access` (sign-in and admission control), `pay` (payments), `packet`
 //! (grabs, opens and lists) and `tenpay` (accounting). They use a message queue and two replicated
 //! state machines, the ledger and the packets. Each state machine is split into shards, and each
-//! shard is one Raft group.
+//! shard is one Raft group. A shard of the packets is called a *packet group*.
 //!
 //! ```text
 //!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐
@@ -15,8 +15,8 @@
 //! ```
 //!
 //! A credit that cannot be booked at once waits in the queue and is booked exactly once. There are
-//! no transactions over several shards: each step has an id of its own and is repeated until it is
-//! done.
+//! no transactions over several shards: each step has its own idempotency key and is retried until
+//! it succeeds.
 //!
 //! In the comments of this crate, "Refuses:" lists the final rejections of a function, and
 //! "Errors:" lists its other failures. "Refuses: as X" means that it has the same refusals as X.

@@ -1,4 +1,5 @@
-//! Limits of the payment server. Limits of money and packets belong to the state machines.
+//! Limits of the payment server. The limits on amounts and packets are in the crates `ledger` and
+//! `packets`. The crate documentation defines the terms, such as *credit*.
 
 mod calls;
 
@@ -21,7 +22,8 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const COMMAND_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Size of a node's retry budget for one unresponsive group, shared by all callers.
 pub(crate) const MAX_RETRY_BURST: u64 = 1024;
-/// Retries per second to an unresponsive group: as many as a single caller makes.
+/// Retries per second to an unresponsive group once the budget is used up. A single caller retries
+/// at the same rate.
 pub(crate) const RETRIES_PER_S: u64 = 50;
 /// Retry tokens that each reply adds to the budget. More than one, so that all waiting calls are
 /// soon served.
@@ -41,25 +43,25 @@ pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
     memtable_bytes: 16 * MIB,
 };
 const MIB: usize = 1024 * 1024;
-/// Committed entries that a ready node may still have to apply.
+/// A node counts as ready while it has at most this many committed entries left to apply.
 pub(crate) const MAX_READY_LAG: u64 = 256;
 /// Maximum number of ledger shards, and of packet groups. Ledger shards are numbered from 1, and
 /// packet groups from 101.
 pub(crate) const MAX_GROUPS: u32 = 100;
-/// Offset of the numbers of packet groups.
+/// The id of a packet group is this base plus its number, counted from 1.
 pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
 
 // Batches of the ledger.
 
-/// Batches of a ledger shard that a node has in flight.
+/// Maximum number of batches that a node has in flight to one ledger shard.
 pub(crate) const MAX_BATCHES_IN_FLIGHT: u32 = 2;
 /// A batch is large if its first request has at least this many operations. Only large batches are
 /// pipelined. A small batch is sent alone, so that more requests collect for the next one: a log
 /// entry costs the same regardless of its size.
 pub(crate) const LARGE_BATCH_OPERATIONS: usize = 1024;
-/// Requests that wait for a batch. Further callers wait until there is room.
+/// Capacity of the queue of requests that wait for a batch. Callers block while it is full.
 pub(crate) const MAX_BATCH_REQUESTS_WAITING: usize = 4096;
-/// Size of a batch.
+/// Maximum size of a batch.
 pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 
 // Credits, packets and refunds.
@@ -76,30 +78,31 @@ pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for booking a payer's pending credits before a payment is refused.
 pub(crate) const PENDING_CREDITS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pending credits that are booked for one payment.
+/// Maximum number of pending credits that are booked to cover one payment.
 pub(crate) const MAX_CREDITS_PER_PAYMENT: usize = 128;
-/// Payers of a batch for which pending credits are booked concurrently.
+/// Maximum number of payers in one batch for which pending credits are booked concurrently.
 pub(crate) const MAX_CONCURRENT_PAYERS: usize = 16;
-/// Buffered status updates of credits. Further ones are dropped and left to the sweep.
+/// Capacity of the queue of commands that mark a credit as booked. Further commands are dropped;
+/// the sweep ([`crate::packet::sweep`]) catches up on them.
 pub(crate) const MAX_STATUS_UPDATES_WAITING: usize = 8192;
-/// Status updates of credits in flight.
+/// Maximum number of those commands in flight.
 pub(crate) const MAX_STATUS_UPDATES_IN_FLIGHT: usize = 512;
 /// How often a leader looks for unfinished credits and refunds.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// A credit that is already queued is sent again after this multiple of `--resend-after-ms`.
 pub(crate) const RESEND_AGAIN_FACTOR: u64 = 10;
-/// Claims or refunds that are read at a time.
+/// Number of claims or refunds that the sweep reads at a time.
 pub(crate) const SWEEP_BATCH: usize = 256;
-/// Refunds in flight.
+/// Maximum number of refunds in flight.
 pub(crate) const MAX_REFUNDS_IN_FLIGHT: usize = 32;
-/// Searches for orphaned payments per `--orphaned-after-ms`. With the default of a day, one per
-/// hour.
+/// Number of searches for orphaned payments (payments for a packet that was never created) in each
+/// period of `--orphaned-after-ms`. With the default of a day, there is one search per hour.
 pub(crate) const ORPHAN_SEARCHES: u64 = 24;
 /// A payment or refund between shards that is not settled within this time is reported as in
 /// transit.
 pub(crate) const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Attempts of one payer to pay one order. A new one is made only after the previous payment was
-/// returned.
+/// Maximum number of attempts of one payer to pay one order. A new attempt is made only after the
+/// previous payment was returned.
 pub(crate) const MAX_PAYMENT_ATTEMPTS: u32 = 16;
 /// Maximum amount of one top-up: 10 million yuan.
 pub(crate) const MAX_FUND_FEN: i64 = 1_000_000_000;
@@ -115,13 +118,14 @@ pub(crate) const WORKER_WAIT: Duration = Duration::from_secs(10);
 /// First and maximum retry delay of a failed message.
 pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_CAP: Duration = Duration::from_secs(10);
-/// Messages of one send.
+/// Maximum number of messages in one send call.
 pub(crate) const MAX_SEND_MESSAGES: usize = 128;
 /// Messages that a queue may hold: enough to be limited by the disk only.
 pub(crate) const MAX_QUEUE_MESSAGES: u64 = 1_000_000_000;
 /// How long a queue keeps a message, in seconds: 15 days, the maximum of the queue server.
 pub(crate) const QUEUE_RETENTION_S: u32 = 1_296_000;
-/// Extra delay of an expiry message: the queue's clock may be ahead.
+/// Extra delay of the message that expires a packet. Without it the message could arrive too early,
+/// if the queue's clock runs ahead.
 pub(crate) const EXPIRY_MARGIN_MS: u64 = 1000;
 /// How often a leader checks its outbox without a notification, and how often a follower checks
 /// whether it has become the leader.
@@ -136,17 +140,17 @@ pub(crate) const MAX_WEBHOOKS_IN_FLIGHT: usize = 16;
 pub(crate) const MAX_STREAMS: usize = 3072;
 /// Memory that a reconciliation file takes while it is sent: one page of rows.
 pub(crate) const RECONCILIATION_FILE_BYTES: usize = 160 * 1024;
-/// Memory for all such files, and the share of one merchant.
+/// Memory for all reconciliation files, and the quota of one merchant.
 pub(crate) const MAX_RECONCILIATION_BYTES: usize = 256 * RECONCILIATION_FILE_BYTES;
 pub(crate) const MAX_RECONCILIATION_MERCHANT_BYTES: usize = 4 * RECONCILIATION_FILE_BYTES;
 /// Statement lines in one message of a `WatchAccount` stream.
 pub(crate) const MAX_WATCH_LINES: usize = 100;
 /// Maximum staleness that a read may request: an hour.
 pub(crate) const MAX_STALE_MS: u64 = 3_600_000;
-/// Postings of one message of the published journal: it stays below the smallest body limit of a
-/// topic.
+/// Journal entries in one message of the published journal. With this number a message fits the
+/// smallest body limit that a topic can have.
 pub(crate) const JOURNAL_MESSAGE_POSTINGS: usize = 256;
-/// Messages that are published at a time.
+/// Maximum number of journal messages in one publish call.
 pub(crate) const MAX_JOURNAL_MESSAGES: usize = 8;
 /// Pause after a failed publish.
 pub(crate) const JOURNAL_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -169,16 +173,16 @@ pub(crate) const FULL_AUDIT_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const FULL_AUDIT_PAUSE_FACTOR: u32 = 50;
 /// Above this number of records the periodic full audit is skipped; operators can still start one.
 pub(crate) const MAX_PERIODIC_AUDIT_RECORDS: u64 = 100_000;
-/// Details that a failed invariant reports.
+/// Maximum number of violations that a report describes for each invariant.
 pub(crate) const MAX_AUDIT_DETAILS: usize = 5;
 
 // Sessions, passwords and risk.
 
-/// Sessions of a user. A further sign-in ends the oldest one.
+/// Maximum number of sessions of a user. A further sign-in ends the oldest one.
 pub(crate) const MAX_SESSIONS: usize = 20;
-/// Passkeys of a user.
+/// Maximum number of passkeys of a user.
 pub(crate) const MAX_PASSKEYS: usize = 10;
-/// Stored characters of the name of a device.
+/// A device's name is cut to this many characters.
 pub(crate) const MAX_DEVICE_NAME_CHARS: usize = 48;
 /// Length of a username.
 pub(crate) const USERNAME_BYTES: RangeInclusive<usize> = 3..=32;
@@ -187,7 +191,7 @@ pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
 /// Slots for sign-in attempt counters in each ledger shard. A new counter takes a random slot and
 /// evicts the counter in it.
 pub(crate) const SIGN_IN_COUNT_SLOTS: u32 = 1 << 20;
-/// Attempts to write a login that other requests change at the same time.
+/// Maximum number of attempts to write a user's login record while other requests change it too.
 pub(crate) const MAX_LOGIN_WRITE_ATTEMPTS: usize = 8;
 /// Maximum age of the cached time that is used to check whether a session has ended.
 pub(crate) const MAX_CACHED_TIME_AGE: Duration = Duration::from_secs(1);
@@ -197,7 +201,7 @@ pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
 /// Passwords that are hashed concurrently, counted separately for sign-ins and for payments. Each
 /// takes 19 MiB and tens of milliseconds.
 pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
-/// Password checks that may wait for a permit, and their timeout.
+/// Maximum number of password checks that wait for their turn, and how long each may wait.
 pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
 pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum staleness of the password hash that is read for sending a packet.
@@ -208,7 +212,8 @@ pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const MAX_RISK_FAIL_OPEN_FEN: i64 = 20_000;
 /// Largest payment of an order: 50,000 yuan.
 pub(crate) const MAX_RISK_PAYMENT_FEN: i64 = 5_000_000;
-/// A user may pay one order per second. The allowance of this duration may be used at once.
+/// Burst size of the limit of one order payment per second and user: the payments of this duration
+/// may be made at once.
 pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 // Admission control.
@@ -216,27 +221,29 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 /// Requests of phones that are processed concurrently. Further requests wait, and their queueing
 /// delay drives load shedding.
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
-/// A request that has waited this long is rejected.
+/// Retry-after time of a request that is rejected because a resource is exhausted.
+pub(crate) const BUSY_RETRY_AFTER_MS: u64 = 1000;
+/// A request that has waited this long for admission is rejected.
 pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(1);
-/// How long the limit that a group's leader has reported is valid: two windows of the leader's load
-/// shedder.
+/// A group's leader reports which priority levels it admits. A report is valid for this long, which
+/// is two measurement windows of the leader's load shedder.
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Burst size of the rate limits, as a duration at the permitted rate.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
-/// Keys in each cache of recent requests, guesses or sessions.
+/// Capacity of each cache of recent requests, password guesses or sessions.
 pub(crate) const MAX_CACHE_KEYS: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("the number is not zero");
-/// How often the degradation file is read.
+/// How often a node reads the file in which the operator turns features off.
 pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
 
 // Event streams of phones.
 
-/// Event streams of a node.
+/// Maximum number of event streams at a node.
 pub(crate) const MAX_SUBSCRIBERS: usize = 20_000;
-/// Streams of one user at a node: a phone, a tablet, and some that have not closed yet. A further
-/// stream evicts the oldest.
+/// Maximum number of streams of one user at a node. It is enough for a phone, a tablet, and two
+/// stale connections. A further stream evicts the oldest.
 pub(crate) const MAX_SUBSCRIBERS_PER_USER: usize = 4;
-/// Streams of one user that were replaced and have not closed yet.
+/// Maximum number of streams of one user that were evicted and have not closed yet.
 pub(crate) const MAX_SUBSCRIBERS_CLOSING: usize = 4;
 /// Shortest pause between two checks of a stream for changes.
 pub(crate) const CHANGE_CHECK_EVERY: Duration = Duration::from_millis(150);
@@ -249,13 +256,14 @@ pub(crate) const MAX_CHANGE_CHECKS_PER_S: u32 = 20_000;
 pub(crate) const MAX_STATE_READS_PER_S: u32 = 1000;
 /// A stream ends after this time. The phone opens another one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
-/// Newest items of each list in the state.
+/// Number of items of each list, newest first, in the state that is sent to a phone.
 pub(crate) const STATE_ITEMS: usize = 20;
 
 // Connections.
 
-/// HTTP connections. An event stream is a connection. Connections from this machine are not
-/// limited: a proxy serves many clients.
+/// Limits of HTTP connections. Each event stream takes one connection. The limit per address does
+/// not apply to loopback, because a local proxy serves many clients. `share` is the listener's
+/// fraction of the unreserved file descriptors.
 pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 32_768,
     max_per_address: 1_024,
@@ -263,7 +271,7 @@ pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (3, 4),
 };
-/// gRPC connections, those of the other nodes included.
+/// Limits of gRPC connections, including those from the other nodes.
 pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 4_096,
     max_per_address: 1_024,
@@ -297,9 +305,10 @@ pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const MAX_GRPC_STREAMS: u32 = 4096;
 /// Size of a call's headers.
 pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
-/// Flow control windows of a call and of a connection. A whole batch fits into the window of a
-/// call.
-pub(crate) const GRPC_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
+/// Flow control window of a call. A whole batch fits into it.
+pub(crate) const GRPC_STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// Flow control window of a connection.
+pub(crate) const GRPC_CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Timeout of a gRPC call that is not a stream: it covers the slowest command plus a slow
 /// connection.
 pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -307,14 +316,15 @@ pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
 pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory for incomplete request bodies of all programs and operators. Further calls are rejected.
 pub(crate) const MAX_GRPC_HELD_BYTES: usize = 256 * 1024 * 1024;
-/// The share of that memory for one certificate or address.
+/// The part of [`MAX_GRPC_HELD_BYTES`] that one certificate or address may use.
 pub(crate) const MAX_GRPC_CALLER_HELD_BYTES: usize = MAX_GRPC_HELD_BYTES / 4;
-/// Memory for incomplete request bodies of users and merchants, and the share of one address.
+/// Memory for incomplete request bodies of users and merchants, and the quota of one address.
 /// Callers without credentials have a separate budget of the same size. The HTTP API has budgets of
 /// the same sizes.
 pub(crate) const MAX_GRPC_OPEN_HELD_BYTES: usize = 32 * 1024 * 1024;
 pub(crate) const MAX_GRPC_OPEN_ADDRESS_HELD_BYTES: usize = MAX_GRPC_OPEN_HELD_BYTES / 16;
-/// Retry-after time of a call that is rejected because of its body: no memory, or a timeout.
+/// Retry-after time of a call that is rejected because its body arrives too slowly or there is no
+/// memory for it.
 pub(crate) const GRPC_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Size of health and reflection requests.
 pub(crate) const MAX_GRPC_OPEN_BYTES: usize = 4 * 1024;

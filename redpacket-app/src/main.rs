@@ -1,4 +1,5 @@
-//! The process: parses the command line, logs to stderr, runs a node until SIGTERM or Ctrl-C.
+//! The entry point of `redpacket-app`. It runs a node until SIGTERM or Ctrl-C, or runs the
+//! subcommand `recover`.
 
 use std::process::ExitCode;
 

@@ -56,7 +56,7 @@ pub enum NodeError {
     Server(String),
     /// A write or an fsync has failed. The process must end at once, without a clean stop.
     #[error("disk failure: the last writes may not be on disk: {0}")]
-    Failed(String),
+    DiskFailure(String),
 }
 
 impl NodeError {
@@ -65,7 +65,7 @@ impl NodeError {
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
-            Self::Failed(_) => 70,
+            Self::DiskFailure(_) => 70,
             Self::Config(_)
             | Self::Listen { .. }
             | Self::RaftNode(_)
@@ -89,13 +89,13 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     if let Some(problem) = config.validation_error() {
         return Err(NodeError::Config(problem));
     }
-    let variable = std::env::var(keys::SECRET_VARIABLE).ok();
-    let secrets = config.secrets(variable).map_err(NodeError::Config)?;
+    let env_secret = std::env::var(keys::SECRET_VARIABLE).ok();
+    let secrets = config.secrets(env_secret).map_err(NodeError::Config)?;
     let metrics_access =
         telemetry::MetricsAccess::from_env(config.open_registration).map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
     tokio::spawn(tls.identity.clone().watch());
-    let replica = Arc::new(open(&config, &tls)?);
+    let replica = Arc::new(open_replica(&config, &tls)?);
     if let Some(backup) = &config.restore {
         let groups = config.ledger_group_ids().chain(config.packet_group_ids());
         restore(&replica, backup, &groups.collect::<Vec<_>>()).await?;
@@ -103,27 +103,27 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     if telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
-    let cell = AppCell::default();
+    let app_cell = AppCell::default();
     let grpc = listen(&config.grpc.to_string()).await?;
     let http = listen(&config.http.to_string()).await?;
     let mut grpc = tokio::spawn(api::grpc::serve(
         (grpc, tls.grpc.clone()),
         replica.service(),
-        Arc::clone(&cell),
+        Arc::clone(&app_cell),
     ));
-    // A local listener refuses cross-site requests. With `--plain` it may be behind a proxy, where
-    // requests for other host names are valid.
+    // A listener on loopback refuses requests for other host names, which a foreign web page could
+    // send. With `--plain` it may be behind a proxy, and then such requests are valid.
     let is_local = config.http.ip().is_loopback() && !config.plain;
     let mut http = tokio::spawn(api::http::serve(
         (http, is_local),
         tls.http.clone(),
-        Arc::clone(&cell),
+        Arc::clone(&app_cell),
         metrics_access,
     ));
 
     let shards = tokio::select! {
         joined = join_groups(&config, &replica) => Arc::new(joined?),
-        reason = replica.failed() => return Err(NodeError::Failed(reason)),
+        reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
     let risk_client = config
         .risk
@@ -132,23 +132,23 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     let risk_client = risk_client.transpose().map_err(NodeError::Config)?;
     let app = App::new(&config, Arc::clone(&replica), shards, tls.clone(), secrets, risk_client)?;
     let app = Arc::new(app);
-    let (stopping, stopped) = watch::channel(false);
+    let (stop_sender, stopped) = watch::channel(false);
     let mut workers = workers::start(&app, &stopped);
     if let Some(topic) = &config.journal_topic {
         let encode = api::grpc::encode_journal as JournalEncoder;
         workers::start_journal_publishers(&mut workers, &app, (topic, encode), &stopped);
     }
     // This cannot fail: the cell is set only here.
-    let _ = cell.set(app);
+    let _ = app_cell.set(app);
     tracing::info!(node = config.node, grpc = %config.grpc, http = %config.http, "the node is serving");
 
     let result = tokio::select! {
         () = stop => Ok(()),
-        end = &mut grpc => Err(server_error(end)),
-        end = &mut http => Err(server_error(end)),
-        reason = replica.failed() => return Err(NodeError::Failed(reason)),
+        exit = &mut grpc => Err(server_error(exit)),
+        exit = &mut http => Err(server_error(exit)),
+        reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
-    stopping.send_replace(true);
+    stop_sender.send_replace(true);
     let finished = async { while workers.join_next().await.is_some() {} };
     if timeout(WORKER_STOP_TIMEOUT, finished).await.is_err() {
         tracing::info!("some workers did not finish in time; other nodes continue their work");
@@ -160,7 +160,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
 }
 
 /// Opens the data directory. Errors: it cannot be opened, or its groups do not match the flags.
-fn open(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
+fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
     let replica = RaftNode::open(RaftNodeConfig {
         node: config.node,
         data_dir: config.data.clone(),
@@ -197,8 +197,8 @@ async fn join_groups(config: &Config, replica: &RaftNode) -> Result<ShardMap, St
     Ok(ShardMap::new(ledger, packets))
 }
 
-fn server_error(end: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {
-    NodeError::Server(match end {
+fn server_error(exit: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {
+    NodeError::Server(match exit {
         Ok(Ok(())) => "it exited without an error".to_owned(),
         Ok(Err(reason)) => reason,
         Err(error) => error.to_string(),

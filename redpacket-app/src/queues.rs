@@ -2,7 +2,7 @@
 //!
 //! | name | message |
 //! |---|---|
-//! | `credits` | a share that is not credited yet: `ledger::ShareId` |
+//! | `credits` | an opened share that is not in its wallet yet: `ledger::ShareId` |
 //! | `packet-paid` | a packet that is paid and must be created: `ledger::LedgerRecord::PacketPaid` |
 //! | `packet-expiry` | a packet that has expired (delayed message): `packets::PacketId` |
 //! | `webhooks-X` | topics with the webhooks for merchants with ids that end in X |
@@ -40,7 +40,7 @@ use crate::tenpay::ledger_writer::ledger_share;
 pub(crate) const CREDITS: &str = "credits";
 pub(crate) const PACKET_PAID: &str = "packet-paid";
 pub(crate) const PACKET_EXPIRY: &str = "packet-expiry";
-/// Webhooks that a merchant did not accept within a day.
+/// The dead-letter queue for webhooks that a merchant did not accept within a day.
 pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -56,15 +56,15 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    /// Must be called within a runtime. `key`: file with the key pair for the queue nodes. Errors:
-    /// an address or the file is invalid.
+    /// Must be called within a runtime. `key_file` holds the key pair for the queue nodes. Fails if
+    /// an address or that file is invalid.
     pub(crate) fn new(
         nodes: &[String],
-        key: Option<&Path>,
+        key_file: Option<&Path>,
         tls: Option<Arc<CertReloader>>,
     ) -> Result<Self, Error> {
         let mut config = ClientConfig::new(nodes.iter().cloned());
-        config.credentials = key.map(Credentials::read).transpose()?;
+        config.credentials = key_file.map(Credentials::read).transpose()?;
         config.tls = tls;
         config.attempt_timeout = Duration::from_secs(2);
         let client = Client::new(config)?;
@@ -102,9 +102,9 @@ impl Queues {
             // The refusal may mean that the queue exists already. Then reset its retention, because
             // a shorter one could drop a credit.
             Err(refused @ Error::Refused { .. }) => {
-                let found = self.client.get_queue(queue).await.map_err(|_| refused)?;
+                let existing = self.client.get_queue(queue).await.map_err(|_| refused)?;
                 let retention_s = Some(QUEUE_RETENTION_S);
-                if found.attributes.unwrap_or_default().retention_s != retention_s {
+                if existing.attributes.unwrap_or_default().retention_s != retention_s {
                     let change = QueueAttributes { retention_s, ..QueueAttributes::default() };
                     self.client.set_queue_attributes(queue, change).await?;
                 }
@@ -125,7 +125,7 @@ impl Queues {
         }
     }
 
-    /// Publishes messages. Errors: `Refused`, also if there are no subscriptions.
+    /// Publishes messages. A topic without a matching subscription refuses them.
     pub(crate) async fn publish(
         &self,
         topic: &str,
@@ -141,16 +141,17 @@ impl Queues {
     }
 
     /// Subscribes a URL to the messages of a topic with a routing key, or changes the URL. Failed
-    /// requests are retried for a day. Errors: `Refused`, the URL is invalid.
+    /// requests are retried for a day. Errors: `Refused` if the URL is invalid.
     pub(crate) async fn subscribe_url(
         &self,
         topic: &str,
         name: &str,
-        (key, url): (&str, &str),
+        routing_key: &str,
+        url: &str,
     ) -> Result<(), Error> {
         let subscription = Subscription {
             endpoint: Some(Endpoint::Url(url.to_owned())),
-            filters: vec![key.to_owned()],
+            filters: vec![routing_key.to_owned()],
             strategy: RetryStrategy::ExponentialDecay.into(),
             format: ContentFormat::Simplified.into(),
             dead_letter_queue: DEAD_WEBHOOKS.to_owned(),
@@ -169,7 +170,7 @@ impl Queues {
         }
     }
 
-    /// Queues a credit. Errors: the queue has not confirmed it in time.
+    /// Queues a credit. Errors: `Unknown` if the queue does not confirm it in time.
     pub(crate) async fn send_credit(&self, credit: &Credit) -> Result<(), Failure> {
         let sending = self.credits.send(message(ledger_share(credit).to_bytes()));
         match timeout(QUEUE_SEND_TIMEOUT, sending).await {
@@ -181,8 +182,8 @@ impl Queues {
     /// Queues many credits.
     pub(crate) async fn send_credits(&self, credits: &[Credit]) -> Result<(), Error> {
         let client = self.client.with_timeout(QUEUE_SEND_TIMEOUT);
-        for part in credits.chunks(MAX_SEND_MESSAGES) {
-            let messages = part.iter().map(|credit| message(ledger_share(credit).to_bytes()));
+        for chunk in credits.chunks(MAX_SEND_MESSAGES) {
+            let messages = chunk.iter().map(|credit| message(ledger_share(credit).to_bytes()));
             client.send(CREDITS, messages.collect()).await?;
         }
         Ok(())
@@ -190,14 +191,14 @@ impl Queues {
 
     /// Queues outbox records of paid packets.
     pub(crate) async fn send_paid_packets(&self, records: Vec<Bytes>) -> Result<(), Error> {
-        for part in records.chunks(MAX_SEND_MESSAGES) {
-            self.client.send(PACKET_PAID, part.iter().cloned().map(message).collect()).await?;
+        for chunk in records.chunks(MAX_SEND_MESSAGES) {
+            self.client.send(PACKET_PAID, chunk.iter().cloned().map(message).collect()).await?;
         }
         Ok(())
     }
 
-    /// Sends the delayed message that triggers a packet's expiry. Errors: `Refused`, the queue has
-    /// too many delayed messages.
+    /// Sends the delayed message that triggers a packet's expiry. Errors: `Refused` if the queue
+    /// has too many delayed messages.
     pub(crate) async fn schedule_expiry(
         &self,
         packet: PacketId,

@@ -1,4 +1,7 @@
 //! `redpacket-app recover`: inspects the data of a stopped node, and makes it a cluster of its own.
+//!
+//! This is the last resort after a majority of the nodes has lost its data. The node may lack the
+//! latest writes, so its groups stay read-only until a full audit has passed.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -63,6 +66,7 @@ async fn run(command: &Recover) -> u8 {
 /// Returns whether recovery is possible or done, and the text to print.
 async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     let inspection = Inspection::read(&command.data, FeatureLevel::LATEST)?;
+    // Only a queue server has a group with this id.
     if inspection.groups.iter().any(|stored| stored.group == GroupId::DIRECTORY) {
         return Err(StartError::Recover("this is not the data of a payment server".to_owned()));
     }
@@ -79,16 +83,18 @@ async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     }
     let mut recovery = Recovery::begin(&command.data, FeatureLevel::LATEST)?;
     for id in recovery.groups() {
-        // `true` makes the group read-only until an audit passes. Packet groups hold no money, but
-        // they are read-only too, because every claim leads to a credit in the ledger.
-        match id {
-            id if id.0 > PACKET_GROUPS_BASE => recovery.recover::<PacketsMachine>(id, true).await?,
-            id => recovery.recover::<LedgerMachine>(id, true).await?,
+        // Each group is read-only until an audit passes. Packet groups hold no money, but they are
+        // read-only too, because every claim leads to a credit in the ledger.
+        let is_read_only = true;
+        if id.0 > PACKET_GROUPS_BASE {
+            recovery.recover::<PacketsMachine>(id, is_read_only).await?;
+        } else {
+            recovery.recover::<LedgerMachine>(id, is_read_only).await?;
         }
     }
     let recovered = recovery.end()?;
-    let next = "all groups are read-only until a full audit passes: start the node, then run `tercet recover unlock`";
-    Ok((true, format!("{inspection}\n{recovered}\n{next}")))
+    let next_step = "all groups are read-only until a full audit passes: start the node, then run `tercet recover unlock`";
+    Ok((true, format!("{inspection}\n{recovered}\n{next_step}")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Restores a backup into an empty node, before its groups are opened.
+//! Implements `--restore`: copies a backup into an empty node, before its Raft groups are opened.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,23 +21,24 @@ pub(crate) async fn restore(
         tracing::info!("this node has data: ignoring --restore");
         return Ok(());
     }
-    let invalid = |fault: BackupError| StartError::Backup(fault.to_string());
+    let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let wanted: Vec<u32> = groups.iter().map(|group| group.0).collect();
-    let copies = backup.groups(ServerKind::App, &wanted).map_err(invalid)?.iter().map(|group| {
-        let (backup, copy) = (Arc::clone(&backup), group.clone());
-        GroupBackup {
-            group: GroupId(group.group),
-            initial_members: None,
-            hash: from_hex(&group.hash).unwrap_or_default(),
-            machine: match group.group > PACKET_GROUPS_BASE {
-                true => RestoreHooks::of::<PacketsMachine>(),
-                false => RestoreHooks::of::<LedgerMachine>(),
-            },
-            put: Box::new(move |target| {
-                backup.restore_files(&copy, target).map_err(std::io::Error::other)
-            }),
-        }
-    });
-    replica.restore(&copies.collect::<Vec<_>>()).await
+    let group_ids: Vec<u32> = groups.iter().map(|group| group.0).collect();
+    let group_backups =
+        backup.groups(ServerKind::App, &group_ids).map_err(invalid)?.iter().map(|group| {
+            let (backup, manifest_entry) = (Arc::clone(&backup), group.clone());
+            GroupBackup {
+                group: GroupId(group.group),
+                initial_members: None,
+                hash: from_hex(&group.hash).unwrap_or_default(),
+                machine: match group.group > PACKET_GROUPS_BASE {
+                    true => RestoreHooks::of::<PacketsMachine>(),
+                    false => RestoreHooks::of::<LedgerMachine>(),
+                },
+                put: Box::new(move |target| {
+                    backup.restore_files(&manifest_entry, target).map_err(std::io::Error::other)
+                }),
+            }
+        });
+    replica.restore(&group_backups.collect::<Vec<_>>()).await
 }

@@ -13,42 +13,48 @@ use tokio::time::Instant;
 
 use crate::limits::{MAX_RETRY_BURST, RETRIES_PER_REPLY, RETRIES_PER_S};
 
+/// Tokens are counted in thousandths, so that each millisecond adds a whole number of them.
+const MILLITOKENS_PER_RETRY: u64 = 1000;
+
 #[derive(Clone, Copy, Debug)]
 struct Tokens {
-    /// In thousandths of a retry.
-    milli: u64,
+    millitokens: u64,
     updated: Instant,
 }
 
-/// The budget of one group.
+/// A token bucket for the retries to one Raft group.
 #[derive(Debug)]
 pub(crate) struct RetryBudget(Mutex<Tokens>);
 
 impl RetryBudget {
     /// A full budget.
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Mutex::new(Tokens { milli: MAX_RETRY_BURST * 1000, updated: now }))
+        Self(Mutex::new(Tokens {
+            millitokens: MAX_RETRY_BURST * MILLITOKENS_PER_RETRY,
+            updated: now,
+        }))
     }
 
     /// Takes a token, if there is one.
     pub(crate) fn withdraw(&self, now: Instant) -> bool {
         let mut tokens = self.0.lock();
         let elapsed = now.saturating_duration_since(tokens.updated);
-        let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        let milli = tokens
-            .milli
-            .saturating_add(ms.saturating_mul(RETRIES_PER_S))
-            .min(MAX_RETRY_BURST * 1000);
-        let left = milli.checked_sub(1000);
-        *tokens = Tokens { milli: left.unwrap_or(milli), updated: now };
-        left.is_some()
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let millitokens = tokens
+            .millitokens
+            .saturating_add(elapsed_ms.saturating_mul(RETRIES_PER_S))
+            .min(MAX_RETRY_BURST * MILLITOKENS_PER_RETRY);
+        let remaining = millitokens.checked_sub(MILLITOKENS_PER_RETRY);
+        *tokens = Tokens { millitokens: remaining.unwrap_or(millitokens), updated: now };
+        remaining.is_some()
     }
 
     /// Adds the tokens for a reply.
     pub(crate) fn deposit(&self) {
         let mut tokens = self.0.lock();
-        let milli = tokens.milli.saturating_add(RETRIES_PER_REPLY * 1000);
-        tokens.milli = milli.min(MAX_RETRY_BURST * 1000);
+        let millitokens =
+            tokens.millitokens.saturating_add(RETRIES_PER_REPLY * MILLITOKENS_PER_RETRY);
+        tokens.millitokens = millitokens.min(MAX_RETRY_BURST * MILLITOKENS_PER_RETRY);
     }
 }
 
@@ -59,7 +65,10 @@ mod tests {
     use super::*;
 
     fn withdraw_all(budget: &RetryBudget, now: Instant) -> u64 {
-        std::iter::repeat_with(|| budget.withdraw(now)).take_while(|taken| *taken).map(|_| 1).sum()
+        std::iter::repeat_with(|| budget.withdraw(now))
+            .take_while(|has_token| *has_token)
+            .map(|_| 1)
+            .sum()
     }
 
     #[test]

@@ -10,9 +10,12 @@
 //!
 //! Every node answers every request. For a linearizable read a follower requests the leader's
 //! commit index and waits until it has applied that entry; concurrent reads share one such request.
-//! Nothing is logged for a read, so a read-only group can be read too.
+//! A read writes nothing to the Raft log, so a read-only group can be read too.
 //!
 //! Commands have idempotency keys, so it is safe to retry them until they get a reply or time out.
+//!
+//! State machines have no clock. The *time of a group* is the timestamp that its leader wrote into
+//! the last applied log entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +29,7 @@ use telemetry::Proposal;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::access::downstream::Downstream;
+use crate::access::downstream::{Downstream, NEVER_SHED_LEVEL};
 use crate::failure::{Failure, after_commit};
 use crate::limits::{
     ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, TIME_REFRESH_EVERY,
@@ -109,11 +112,11 @@ impl<M: TimeCommand> Shard<M> {
         command: &M::Command,
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
-        self.propose_with_level(0, command, timeout).await
+        self.propose_with_level(NEVER_SHED_LEVEL, command, timeout).await
     }
 
-    /// As [`Self::propose`], with a priority level for load shedding; 0 is never shed. Errors: also
-    /// `Busy`, if the leader sheds this level.
+    /// As [`Self::propose`], with a priority level for load shedding. A higher level is shed
+    /// earlier, and level 0 is never shed. Errors: also `Busy` if the leader sheds this level.
     pub(crate) async fn propose_with_level(
         &self,
         level: u32,
@@ -136,11 +139,15 @@ impl<M: TimeCommand> Shard<M> {
         let deadline = Instant::now() + timeout;
         let mut may_have_happened = false;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let time_left = deadline.saturating_duration_since(Instant::now());
             let metadata = self.downstream.request_metadata(level);
-            let attempt = left.min(ATTEMPT_TIMEOUT);
-            let proposed =
-                self.group.propose_with_priority(metadata, RequestId::NONE, command, attempt);
+            let attempt_timeout = time_left.min(ATTEMPT_TIMEOUT);
+            let proposed = self.group.propose_with_priority(
+                metadata,
+                RequestId::NONE,
+                command,
+                attempt_timeout,
+            );
             let failure = match proposed.await {
                 Ok(applied) => {
                     self.retry_budget.deposit();
@@ -156,7 +163,7 @@ impl<M: TimeCommand> Shard<M> {
                 Err(error) => Failure::from(error),
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
-            if left <= COMMAND_RETRY_DELAY {
+            if time_left <= COMMAND_RETRY_DELAY {
                 return Err(if may_have_happened { after_commit(failure) } else { failure });
             }
             sleep(COMMAND_RETRY_DELAY).await;
@@ -206,21 +213,21 @@ impl<M: TimeCommand> Shard<M> {
         }
     }
 
-    /// Reads a state that includes everything that was acknowledged more than `age` ago. Errors:
-    /// `NotApplied`.
+    /// Reads a state that includes everything that was acknowledged more than `max_age` ago.
+    /// Errors: `NotApplied`.
     pub(crate) async fn read_max_staleness<T>(
         &self,
-        age: Duration,
+        max_age: Duration,
         read: impl FnOnce(&ShardState<'_, M>) -> T,
     ) -> Result<T, Failure> {
-        let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= age);
+        let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= max_age);
         if !is_recent {
             self.catch_up().await?;
         }
         self.read_local(read)
     }
 
-    /// Reads what this node has applied. Errors: `NotApplied`, the group has halted.
+    /// Reads what this node has applied. Errors: `NotApplied` if the group has halted.
     pub(crate) fn read_local<T>(
         &self,
         read: impl FnOnce(&ShardState<'_, M>) -> T,
@@ -228,8 +235,8 @@ impl<M: TimeCommand> Shard<M> {
         Ok(self.group.read_stale(|view| read(&ShardState::from(view)))?)
     }
 
-    /// Reads a snapshot of the local rows while later entries are applied. Blocks. Errors: as
-    /// [`Self::read_local`].
+    /// Reads a snapshot of the local rows while later entries are applied. This blocks the thread.
+    /// Errors: as [`Self::read_local`].
     pub(crate) fn scan<T>(
         &self,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
@@ -240,15 +247,15 @@ impl<M: TimeCommand> Shard<M> {
     /// Waits until this node has applied everything that was acknowledged before this call. Errors:
     /// `NotApplied`.
     pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
-        let read = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let read_number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut covered =
             timeout(READ_TIMEOUT, self.reads_covered.lock()).await.map_err(|_| behind_leader())?;
-        if *covered >= read {
+        if *covered >= read_number {
             return Ok(());
         }
-        let (covers, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());
+        let (last_covered_read, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());
         self.group.read_via_leader(READ_TIMEOUT, |_| ()).await?;
-        *covered = covers;
+        *covered = last_covered_read;
         *self.caught_up_at.lock() = Some(began);
         Ok(())
     }

@@ -1,5 +1,8 @@
 //! Maps accounts and packets to shards. The shard is computed from the id, so routing needs no
 //! remote lookup.
+//!
+//! The ledger and the packets are each split into a fixed number of shards. A shard is one Raft
+//! group, and every node has a replica of every shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use crate::shard::Shard;
 
 /// A shard of the ledger.
 pub(crate) type LedgerShard = Shard<LedgerMachine>;
-/// A group of packets.
+/// A shard of the packets, also called a packet group.
 pub(crate) type PacketShard = Shard<PacketsMachine>;
 
 /// All shards of this node. Invariant: at least one of each kind.
@@ -21,7 +24,7 @@ pub(crate) struct ShardMap {
     ledger_groups: Vec<GroupId>,
     packets: BTreeMap<GroupId, Arc<PacketShard>>,
     packet_groups: Vec<GroupId>,
-    /// Held by the running audit.
+    /// A full audit holds this lock, so that only one runs at a time.
     pub(crate) audit_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -40,7 +43,7 @@ impl ShardMap {
         Self { ledger, ledger_groups, packets, packet_groups, audit_lock: Arc::default() }
     }
 
-    /// The group that holds an account.
+    /// The id of the shard that holds an account.
     pub(crate) fn ledger_group(&self, account: ledger::AccountId) -> GroupId {
         ledger::shard_for(account, &self.ledger_groups)
     }

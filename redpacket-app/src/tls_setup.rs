@@ -12,16 +12,17 @@ pub(crate) struct TlsSetup {
 }
 
 impl TlsSetup {
-    /// Without `--tls` both listeners are plain. Errors: the certificates are invalid.
+    /// Loads the certificates, and fails if they are invalid. Without `--tls`, neither listener
+    /// uses TLS.
     pub(crate) fn new(config: &Config) -> Result<Self, TlsError> {
         let identity = TlsIdentity::open(config.tls.as_deref(), "app", config.node)?;
-        let is_open = |listener| config.tls_open.contains(&listener);
-        let grpc = identity.acceptor("grpc", Protocol::Grpc, is_open(TlsListener::Grpc));
+        let allows_anonymous = |listener| config.tls_open.contains(&listener);
+        let grpc = identity.acceptor("grpc", Protocol::Grpc, allows_anonymous(TlsListener::Grpc));
         // With `--plain` HTTP has no TLS, even if gRPC has certificates.
         let http = if config.plain {
             Acceptor::new("http", None, Protocol::Http, false)
         } else {
-            identity.acceptor("http", Protocol::Http, is_open(TlsListener::Http))
+            identity.acceptor("http", Protocol::Http, allows_anonymous(TlsListener::Http))
         };
         Ok(Self { identity, grpc, http })
     }

@@ -38,6 +38,7 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
     let opener = &app.packet_opener;
     let queues = &opener.queues;
     for shard in app.shards.ledger_shards() {
+        // The default stream has the paid packets, and `ORDER_EVENTS` has the webhooks.
         for stream in [OutboxStream::default(), ORDER_EVENTS] {
             let (queues, webhooks) = (queues.clone(), app.webhooks.clone());
             let shard = Arc::clone(shard);
@@ -58,32 +59,33 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
         app.resend_after_ms,
         stop.clone(),
     ));
-    let refunds = || PacketRefunds { ledger_writer: opener.ledger_writer.clone() };
+    let new_refunds = || PacketRefunds { ledger_writer: opener.ledger_writer.clone() };
     for shard in app.shards.packet_shards() {
         let sweep = ClaimSweep {
             shard: Arc::clone(shard),
             queues: queues.clone(),
             credit_status: opener.credit_status.clone(),
-            refunds: refunds(),
+            refunds: new_refunds(),
             resend_after_ms: app.resend_after_ms,
         };
         workers.spawn(sweep.run(stop.clone()));
     }
-    let credits = Arc::new(CreditWorker {
+    let credit_worker = Arc::new(CreditWorker {
         ledger_writer: opener.ledger_writer.clone(),
         credit_status: opener.credit_status.clone(),
         pending: opener.pending.clone(),
     });
     workers.spawn(consume(queues.clone(), CREDITS, stop.clone(), move |delivery| {
-        Arc::clone(&credits).handle(delivery)
+        Arc::clone(&credit_worker).handle(delivery)
     }));
     let packet_creator = Arc::new(app.packet_sender.packet_creator.clone());
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
     }));
-    let expiry = Arc::new(ExpiryWorker { shards: Arc::clone(&app.shards), refunds: refunds() });
+    let expiry_worker =
+        Arc::new(ExpiryWorker { shards: Arc::clone(&app.shards), refunds: new_refunds() });
     workers.spawn(consume(queues.clone(), PACKET_EXPIRY, stop.clone(), move |delivery| {
-        Arc::clone(&expiry).handle(delivery)
+        Arc::clone(&expiry_worker).handle(delivery)
     }));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
     workers.spawn(async move { queues.create_queue(DEAD_WEBHOOKS, &mut stopped).await });
@@ -110,7 +112,7 @@ pub(crate) fn start_journal_publishers(
     }
 }
 
-/// Consumes a queue until `stop`. After a failure it starts again.
+/// Creates a queue if necessary, and consumes it until `stop`. After a failure it starts again.
 async fn consume<H, W, E>(
     queues: Queues,
     queue: &'static str,

@@ -9,6 +9,9 @@
 //! on a CPU-bound node requests do not wait for permits: they wait in the run queue of the async
 //! runtime. So each request yields once before it takes a permit. That puts it at the end of the
 //! run queue, and the measured delay includes the wait there.
+//!
+//! The load shedder rejects requests by their priority *level*; [`super::load_shedding`] explains
+//! levels and limits.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -40,7 +43,8 @@ pub(crate) struct AdmittedRequest {
 /// The header to which a proxy appends the client's address.
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// The key of an address for rate limits. `None`: it belongs to this machine and is not limited.
+/// The key under which an address is rate-limited. Returns `None` for a loopback address, which is
+/// not limited.
 fn rate_limit_key(address: IpAddr) -> Option<IpAddr> {
     // Normalize as the connection limiter does: an IPv4 address that is mapped into IPv6 counts as
     // IPv4. An IPv6 address counts by its /64 prefix, because one customer has at least that range.
@@ -93,7 +97,7 @@ impl AdmissionControl {
         self.proxies.client_address(peer, forwarded.into_iter())
     }
 
-    /// Counts a request of `address`. Errors: `Busy`, the address has reached its rate limit.
+    /// Counts a request of `address`. Errors: `Busy` if the address has reached its rate limit.
     pub(crate) fn check_address(&self, address: IpAddr) -> Result<(), Failure> {
         rate_limit_key(address).map_or(Ok(()), |key| self.addresses.check(&key))
     }
@@ -126,14 +130,15 @@ impl AdmissionControl {
         self.degradation.check(class)?;
         let now_ms = self.now_ms();
         let (level, max_limit) = (level(class, user.0, now_ms), self.queue_limit(now_ms));
-        let is_rejected = class == RequestClass::Send
+        // Sends share their levels with opens, so a single limit cannot shed only the sends.
+        let is_send_rejected = class == RequestClass::Send
             && level >= self.queue_delay.lock().limit_for_sends(self.in_flight(), now_ms);
         {
             let mut shedder = self.shedder.lock();
-            if is_rejected {
+            if is_send_rejected {
                 shedder.reject(level, now_ms);
             }
-            if is_rejected || !shedder.admit_below(max_limit, level, now_ms) {
+            if is_send_rejected || !shedder.admit_below(max_limit, level, now_ms) {
                 return Err(Failure::Busy { after_ms: shedder.retry_after_ms(level) });
             }
         }
@@ -149,8 +154,8 @@ impl AdmissionControl {
         }
     }
 
-    /// The fraction of the priority levels that is accepted, in thousandths, and the number of
-    /// requests in flight.
+    /// For metrics: the fraction of the priority levels that is accepted, in thousandths, and the
+    /// number of requests in flight.
     pub(crate) fn load(&self) -> (u32, usize) {
         let queue_limit = self.queue_limit(self.now_ms()) * 1000 / LEVELS;
         (self.shedder.lock().per_mille().min(queue_limit), self.in_flight())
@@ -198,8 +203,12 @@ mod tests {
             (0..count).filter(|_| admission.check_new_user(address).is_ok()).count()
         };
         assert_eq!(register("192.0.2.1", 9), 3);
-        assert_eq!(register("2001:db8::1", 2) + register("2001:db8::2", 2), 3, "one customer");
-        assert_eq!(register("192.0.2.2", 9), 2, "eight in total");
+        assert_eq!(
+            register("2001:db8::1", 2) + register("2001:db8::2", 2),
+            3,
+            "addresses of one /64 network share a limit"
+        );
+        assert_eq!(register("192.0.2.2", 9), 2, "the node's limit of eight is reached");
         assert_eq!(register("127.0.0.1", 9), 0, "the total includes this machine");
     }
 

@@ -1,6 +1,6 @@
-//! Degradation: less important functions that an operator turns off under overload.
+//! Graceful degradation: an operator can turn off less important functions under overload.
 //!
-//! The file `degradation` in the data directory has one setting a line. It is read every second;
+//! The file `degradation` in the data directory has one setting per line. It is read every second;
 //! without the file everything is on.
 //!
 //! | line | effect |
@@ -12,6 +12,9 @@
 //! The settings are in a file so that they survive a restart and only an operator can change them.
 //! Opens and payments cannot be turned off. With `credits queued` an open still succeeds, and its
 //! money arrives later.
+//!
+//! A *grab* checks whether a packet has a share left, an *open* claims the share, and a *credit*
+//! pays it into the wallet.
 
 use std::path::Path;
 use std::time::Duration;
@@ -31,7 +34,7 @@ const RETRY_AFTER_MS: u64 = 5000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DegradationFlags {
     pub(crate) has_lists_off: bool,
-    /// `None`: unlimited.
+    /// The maximum grabs per second, or `None` for no limit.
     pub(crate) grabs_per_s: Option<u32>,
     pub(crate) has_queued_credits: bool,
 }
@@ -73,7 +76,8 @@ impl Degradation {
         if class == RequestClass::Grab { grabs.check(&()) } else { Ok(()) }
     }
 
-    /// Whether credits go to the queue.
+    /// Whether the setting `credits queued` is on, so that opens skip the ledger and queue their
+    /// credits.
     pub(crate) fn has_queued_credits(&self) -> bool {
         self.0.lock().flags.has_queued_credits
     }
@@ -114,7 +118,7 @@ impl Degradation {
     }
 }
 
-/// Errors: the first invalid line.
+/// Parses the file. An error holds the first invalid line.
 fn parse(text: &str) -> Result<DegradationFlags, &str> {
     let mut flags = DegradationFlags::default();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -135,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_has_one_setting_a_line() {
+    fn file_has_one_setting_per_line() {
         let table = [
             ("", Ok((false, None, false))),
             ("lists off\n", Ok((true, None, false))),
@@ -157,25 +161,25 @@ mod tests {
     fn only_lists_and_grabs_can_be_turned_off() {
         let degradation = Degradation::default();
         let accepted = |class| (0..10).filter(|_| degradation.check(class).is_ok()).count();
-        let all = || {
+        let accepted_by_class = || {
             [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List]
                 .map(accepted)
         };
-        assert_eq!(all(), [10, 10, 10, 10]);
-        let none = DegradationFlags::default();
+        assert_eq!(accepted_by_class(), [10, 10, 10, 10]);
+        let defaults = DegradationFlags::default();
         let table = [
-            (DegradationFlags { has_lists_off: true, ..none }, [10, 10, 10, 0]),
+            (DegradationFlags { has_lists_off: true, ..defaults }, [10, 10, 10, 0]),
             (
-                DegradationFlags { has_lists_off: true, grabs_per_s: Some(3), ..none },
+                DegradationFlags { has_lists_off: true, grabs_per_s: Some(3), ..defaults },
                 [10, 10, 3, 0],
             ),
-            (DegradationFlags { grabs_per_s: Some(0), ..none }, [10, 10, 0, 10]),
-            (DegradationFlags { has_queued_credits: true, ..none }, [10, 10, 10, 10]),
-            (none, [10, 10, 10, 10]),
+            (DegradationFlags { grabs_per_s: Some(0), ..defaults }, [10, 10, 0, 10]),
+            (DegradationFlags { has_queued_credits: true, ..defaults }, [10, 10, 10, 10]),
+            (defaults, [10, 10, 10, 10]),
         ];
         for (flags, expected) in table {
             degradation.set(flags);
-            assert_eq!(all(), expected, "{flags:?}");
+            assert_eq!(accepted_by_class(), expected, "{flags:?}");
         }
     }
 }

@@ -28,8 +28,10 @@ use crate::limits::ADVERTISED_LIMIT_LIFETIME;
 /// Classes that may be shed: all except `Money`.
 const SHED_CLASSES: usize = CLASSES - 1;
 
-/// Level of a command for which no client waits. It shares a log entry with other commands. Like
-/// level 0, it is never rejected.
+/// Level of a command that is never rejected, such as one that moves money.
+pub(crate) const NEVER_SHED_LEVEL: u32 = 0;
+/// Level of a command for which no client waits. It shares a log entry with other commands. It is
+/// never rejected either.
 pub(crate) const BACKGROUND_LEVEL: u32 = 1;
 
 /// Load shedding state for one group. It has two uses: as a caller, this node checks requests
@@ -40,7 +42,7 @@ pub(crate) struct Downstream {
     advertised: Mutex<Option<(AdvertisedLimit, Instant)>>,
     /// Requests rejected here and not yet reported to the leader, by class.
     unreported: [AtomicU32; SHED_CLASSES],
-    /// Requests rejected here since the start.
+    /// Number of requests that this node has rejected since it started.
     shed: AtomicU32,
     /// Used while this node is the leader.
     shedder: Mutex<LoadShedder>,
@@ -59,11 +61,12 @@ impl Downstream {
 
     /// Checks this level against the leader's last report. Errors: `Busy`.
     pub(crate) fn check(&self, level: u32, now: Instant) -> Result<(), Failure> {
-        let Some((advertised, at)) = *self.advertised.lock() else { return Ok(()) };
-        let is_expired = now.saturating_duration_since(at) >= ADVERTISED_LIMIT_LIFETIME;
+        let Some((advertised, reported_at)) = *self.advertised.lock() else { return Ok(()) };
+        let is_expired = now.saturating_duration_since(reported_at) >= ADVERTISED_LIMIT_LIFETIME;
         if level < advertised.limit || is_expired {
             return Ok(());
         }
+        // `unreported` has no entry for class 0, `Money`.
         let class = class_of(level).checked_sub(1);
         if let Some(unreported) = class.and_then(|class| self.unreported.get(class)) {
             unreported.fetch_add(1, Ordering::Relaxed);
@@ -77,6 +80,7 @@ impl Downstream {
     /// yet, one for each class except `Money`.
     pub(crate) fn request_metadata(&self, level: u32) -> u64 {
         let counts = self.unreported.iter().rev().fold(0, |packed, unreported| {
+            // Take at most `u16::MAX` from the counter. The rest is reported with the next command.
             let count = unreported.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
                 Some(count.saturating_sub(u32::from(u16::MAX)))
             });
@@ -86,16 +90,16 @@ impl Downstream {
     }
 
     /// Stores the limit that the leader has reported with a reply.
-    pub(crate) fn record_report(&self, packed: u64, now: Instant) {
-        if let Some(advertised) = AdvertisedLimit::decode(packed) {
+    pub(crate) fn record_report(&self, load_hint: u64, now: Instant) {
+        if let Some(advertised) = AdvertisedLimit::decode(load_hint) {
             *self.advertised.lock() = Some((advertised, now));
         }
     }
 
     /// Retry-after time of a request that the leader has rejected with this report, in
     /// milliseconds.
-    pub(crate) fn retry_after_ms(packed: u64, level: u32) -> u64 {
-        AdvertisedLimit::decode(packed)
+    pub(crate) fn retry_after_ms(load_hint: u64, level: u32) -> u64 {
+        AdvertisedLimit::decode(load_hint)
             .unwrap_or_else(|| LoadShedder::default().advertised_limit())
             .retry_after_ms(level)
     }
@@ -112,6 +116,7 @@ impl Downstream {
 
 impl AdmissionController for Downstream {
     fn admit(&self, metadata: u64) -> bool {
+        // `request_metadata` describes the layout.
         let [low, high, counts @ ..] = metadata.to_le_bytes();
         let mut shedder = self.shedder.lock();
         for (class, count) in (RequestClass::Open as usize..).zip(counts.chunks(2)) {
@@ -180,8 +185,12 @@ mod tests {
         assert_eq!(caller.shed(), 2);
         let metadata = caller.request_metadata(130);
         assert_eq!(metadata, 130 | (1 << 16) | (1 << 48), "one open and one list");
-        assert_eq!(caller.request_metadata(130), 130, "reported once");
-        assert_eq!(caller.check(last_open, now + ADVERTISED_LIMIT_LIFETIME), Ok(()), "expired");
+        assert_eq!(caller.request_metadata(130), 130, "each rejection is reported only once");
+        assert_eq!(
+            caller.check(last_open, now + ADVERTISED_LIMIT_LIFETIME),
+            Ok(()),
+            "an old report expires"
+        );
         caller.record_report(0, now);
         assert!(caller.check(last_open, now).is_err(), "an empty report changes nothing");
     }
@@ -202,8 +211,11 @@ mod tests {
     fn report_is_decoded_as_it_was_encoded() {
         let report = overloaded_leader().shedder.lock().advertised_limit();
         assert_eq!(AdvertisedLimit::decode(report.encode()), Some(report));
-        let open = LoadShedder::default().advertised_limit();
-        assert_eq!((open.limit, AdvertisedLimit::decode(open.encode())), (512, Some(open)));
+        let unrestricted = LoadShedder::default().advertised_limit();
+        assert_eq!(
+            (unrestricted.limit, AdvertisedLimit::decode(unrestricted.encode())),
+            (512, Some(unrestricted))
+        );
         for invalid in [0, 1, 127, 513, u64::MAX] {
             assert_eq!(AdvertisedLimit::decode(invalid), None, "{invalid}");
         }

@@ -1,5 +1,6 @@
-//! One secret of the cluster, and a key for each purpose that is derived from it with HKDF-SHA256
-//! (RFC 5869): session tokens, passkey ceremonies, merchants' keys, webhooks, order ids.
+//! The keys of the cluster. All nodes share one secret, from which HKDF-SHA256 (RFC 5869) derives a
+//! separate key for each purpose: session tokens, passkey ceremonies, merchants' keys, webhooks and
+//! order ids.
 //!
 //! The secret itself never leaves the node. Programs have credentials of their own, see
 //! [`super::programs`].
@@ -17,6 +18,7 @@ pub(crate) const SECRET_VARIABLE: &str = "TERCET_SESSION_KEY";
 /// Minimum length of the cluster's secret and of a program's secret.
 pub(crate) const MIN_SECRET_BYTES: usize = 32;
 
+/// The block size of SHA-256.
 const BLOCK_BYTES: usize = 64;
 
 /// A key for HMAC-SHA256.
@@ -27,7 +29,7 @@ impl HmacKey {
     pub(crate) fn new(bytes: [u8; 32]) -> Self {
         // HMAC pads a key to its block size with zeros.
         let mut block = [0; BLOCK_BYTES];
-        block.iter_mut().zip(bytes).for_each(|(byte, from)| *byte = from);
+        block.iter_mut().zip(bytes).for_each(|(byte, source_byte)| *byte = source_byte);
         Self(block)
     }
 
@@ -51,6 +53,7 @@ impl HmacKey {
         self.sign(parts).iter().take(16).fold(0, |id, byte| (id << 8) | u128::from(*byte))
     }
 
+    /// HKDF's expand step, for the first block of output.
     fn derive_key(&self, purpose: &str) -> Self {
         Self::new(self.sign(&[purpose.as_bytes(), &[1]]))
     }
@@ -68,6 +71,7 @@ pub(crate) struct ClusterKeys {
 
 impl ClusterKeys {
     pub(crate) fn derived_from(secret: &[u8]) -> Self {
+        // HKDF's extract step, without a salt.
         let root = HmacKey::new(HmacKey::new([0; 32]).sign(&[secret]));
         Self {
             sessions: root.derive_key("tercet session tokens"),
@@ -78,17 +82,17 @@ impl ClusterKeys {
         }
     }
 
-    /// Reads the secret from `file`, or takes `variable`, the value of [`SECRET_VARIABLE`]. With
-    /// open registration (`is_open`) the secret is optional. Errors: text for the operator.
+    /// Reads the secret from `file`, or else takes `env_secret`, the value of [`SECRET_VARIABLE`].
+    /// With `--open-registration` the secret is optional. An error is a message for the operator.
     pub(crate) fn read(
         file: Option<&Path>,
-        variable: Option<String>,
-        is_open: bool,
+        env_secret: Option<String>,
+        is_open_registration: bool,
     ) -> Result<Self, String> {
-        let (secret, source) = match (file, variable) {
+        let (secret, source) = match (file, env_secret) {
             (Some(file), _) => (read_secret(file)?, file.display().to_string()),
             (None, Some(secret)) => (secret.trim().to_owned(), SECRET_VARIABLE.to_owned()),
-            (None, None) if is_open => return Ok(Self::derived_from(b"")),
+            (None, None) if is_open_registration => return Ok(Self::derived_from(b"")),
             (None, None) => {
                 return Err(format!(
                     "there is no session key: create one with `openssl rand -hex 32`, and give it to \
@@ -101,7 +105,7 @@ impl ClusterKeys {
     }
 }
 
-/// Reads a file with a secret, without surrounding white space. Errors: a message for the operator,
+/// Reads a file with a secret, without surrounding white space. Returns a message for the operator
 /// if the file cannot be read or is world-readable.
 pub(crate) fn read_secret(file: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", file.display());
@@ -124,7 +128,7 @@ pub(crate) fn write_secret(file: &Path, text: &str) {
     std::fs::set_permissions(file, Permissions::from_mode(0o600)).expect("its mode is set");
 }
 
-/// Errors: the secret is too short. `source` is its file or variable.
+/// Checks that a secret is long enough. `source` names its file or variable in the error message.
 pub(crate) fn check_secret(secret: &str, source: &str) -> Result<(), String> {
     if secret.len() >= MIN_SECRET_BYTES {
         return Ok(());
@@ -163,42 +167,42 @@ mod tests {
             [&keys.sessions, &keys.merchants, &keys.webhooks, &keys.orders]
                 .map(|key| key.sign(&[b"the same"]))
         };
-        let one = ClusterKeys::derived_from(b"one");
-        let other = ClusterKeys::derived_from(b"other");
-        let all: std::collections::BTreeSet<_> =
-            signed(&one).into_iter().chain(signed(&other)).collect();
-        assert_eq!(all.len(), 8);
-        assert!(one.orders.verifies(&[b"a", b"b"], &one.orders.sign(&[b"ab"])));
-        assert!(!one.orders.verifies(&[b"ab"], &one.sessions.sign(&[b"ab"])));
-        let id = one.orders.derive_id(&[b"a"]).to_be_bytes();
-        assert_eq!(id, one.orders.sign(&[b"a"])[..16]);
+        let ours = ClusterKeys::derived_from(b"one");
+        let theirs = ClusterKeys::derived_from(b"other");
+        let signatures: std::collections::BTreeSet<_> =
+            signed(&ours).into_iter().chain(signed(&theirs)).collect();
+        assert_eq!(signatures.len(), 8);
+        assert!(ours.orders.verifies(&[b"a", b"b"], &ours.orders.sign(&[b"ab"])));
+        assert!(!ours.orders.verifies(&[b"ab"], &ours.sessions.sign(&[b"ab"])));
+        let id = ours.orders.derive_id(&[b"a"]).to_be_bytes();
+        assert_eq!(id, ours.orders.sign(&[b"a"])[..16]);
     }
 
     #[test]
     fn short_missing_or_readable_secret_is_refused_with_instructions() {
         let folder = tempfile::tempdir().expect("a folder can be made");
         let file = folder.path().join("key");
-        let long = "0123456789abcdef0123456789abcdef";
-        write_secret(&file, &format!("{long}\n"));
-        let read = |file: Option<&Path>, variable: Option<&str>, is_open| {
-            ClusterKeys::read(file, variable.map(str::to_owned), is_open)
+        let valid_secret = "0123456789abcdef0123456789abcdef";
+        write_secret(&file, &format!("{valid_secret}\n"));
+        let read = |file: Option<&Path>, env_secret: Option<&str>, is_open_registration| {
+            ClusterKeys::read(file, env_secret.map(str::to_owned), is_open_registration)
                 .map(|keys| keys.sessions.sign(&[]))
         };
-        let expected = Ok(ClusterKeys::derived_from(long.as_bytes()).sessions.sign(&[]));
+        let expected = Ok(ClusterKeys::derived_from(valid_secret.as_bytes()).sessions.sign(&[]));
         assert_eq!(read(Some(&file), None, false), expected);
         assert_eq!(read(Some(&file), Some("short"), false), expected, "the file has precedence");
-        assert_eq!(read(None, Some(long), false), expected);
+        assert_eq!(read(None, Some(valid_secret), false), expected);
         assert!(read(None, None, true).is_ok(), "open registration needs no key");
-        for (variable, is_open, expected) in [
+        for (env_secret, is_open_registration, expected) in [
             (None, false, "there is no session key"),
             (Some(""), false, "has 0 bytes"),
             (Some(""), true, "has 0 bytes"),
-            (Some(&long[1..]), false, "has 31 bytes"),
+            (Some(&valid_secret[1..]), false, "has 31 bytes"),
         ] {
-            let error = read(None, variable, is_open).expect_err("it is refused");
+            let error = read(None, env_secret, is_open_registration).expect_err("it is refused");
             assert!(error.contains(expected) && error.contains("openssl rand"), "{error}");
         }
-        assert!(read(Some(&folder.path().join("none")), Some(long), false).is_err());
+        assert!(read(Some(&folder.path().join("none")), Some(valid_secret), false).is_err());
         std::fs::set_permissions(&file, Permissions::from_mode(0o644)).expect("its mode is set");
         let error = read(Some(&file), None, false).expect_err("everybody can read it");
         assert!(error.contains("mode 644"), "{error}");

@@ -1,8 +1,9 @@
 //! Load shedding: which requests are accepted when there are more than the node can handle.
 //!
-//! Each request has a priority level, where lower is more important. Levels are ordered by class,
-//! and within a class by a hash of the user. Levels below the limit are accepted. The limit changes
-//! at the end of each window, which is 1 s or 2,000 requests long:
+//! Each request has a priority *level*, where lower is more important. Levels are ordered by class,
+//! and within a class by a hash of the user. Levels below the current *limit* are accepted. An
+//! *open* is a request that claims a share of a red packet, and a *grab* checks whether a share is
+//! left. The limit changes at the end of each window, which is 1 s or 2,000 requests long:
 //!
 //! - If the mean queueing delay exceeds 20 ms, the limit is lowered. The next window admits 95 % of
 //!   the number of requests that this one has processed, but at least half of the number that it
@@ -67,6 +68,7 @@ const USER_LEVELS: u32 = 128;
 const OPENS_END: u32 = RequestClass::Grab as u32 * USER_LEVELS;
 /// Number of levels, and the highest limit.
 pub(crate) const LEVELS: u32 = (RequestClass::List as u32 + 1) * USER_LEVELS;
+/// A window ends after this many processed requests, or after `WINDOW_MS`.
 const WINDOW_REQUESTS: u32 = 2000;
 const WINDOW_MS: u64 = 1000;
 /// Mean queueing delay above which load is shed.
@@ -89,6 +91,7 @@ const RISE_PERCENT_AFTER_BURST: u64 = 25;
 const CALM_WINDOWS: u32 = 10;
 /// This percentage of the known capacity is accepted as soon as the queueing delay is short.
 const CAPACITY_PERCENT: u64 = 80;
+/// How often users are assigned to new levels.
 const SHUFFLE_MS: u64 = 3_600_000;
 /// Longest retry-after time by class. It is short for opens, so that the node does not idle once
 /// the load has fallen.
@@ -96,17 +99,19 @@ const MAX_RETRY_AFTER_MS: [u64; CLASSES] = [MIN_RETRY_AFTER_MS, 2000, 15_000, 15
 /// A rate is computed over at least this time, so that it is not inflated early in a window.
 const MIN_RATE_MS: u64 = 100;
 
-/// The level of a request: its class, then the user's position in this hour's shuffle.
+/// The level of a request. Its class selects a range of levels, and a hash of the user and the
+/// current hour selects a level in that range.
 pub(crate) fn level(class: RequestClass, user: u128, now_ms: u64) -> u32 {
     let hour = now_ms / SHUFFLE_MS;
     let halves = [
         u64::try_from(user >> 64).unwrap_or(0),
         u64::try_from(user & u128::from(u64::MAX)).unwrap_or(0),
     ];
-    let mixed = halves.iter().fold(mix(hour), |sum, half| mix(sum ^ half));
-    let position = u32::try_from(mixed % u64::from(USER_LEVELS)).unwrap_or(0);
+    let hash = halves.iter().fold(mix(hour), |state, half| mix(state ^ half));
+    let position = u32::try_from(hash % u64::from(USER_LEVELS)).unwrap_or(0);
     match class {
         RequestClass::Send => {
+            // Sends use the last quarter of the levels of opens.
             RequestClass::Open as u32 * USER_LEVELS + (3 * USER_LEVELS + position) / 4
         }
         class => class as u32 * USER_LEVELS + position,
@@ -124,11 +129,12 @@ const fn mix(z: u64) -> u64 {
 /// The limit that the leader of a group reports to its callers.
 ///
 /// Encoding, from the lowest bits: the limit as u16, then a u8 for each class with its retry-after
-/// time in tenths of a second. 0: no report.
+/// time in tenths of a second. The value 0 means that there is no report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AdvertisedLimit {
     /// Levels below it are accepted.
     pub(crate) limit: u32,
+    /// The retry-after time of each class, in tenths of a second.
     retry_after: [u8; CLASSES],
 }
 
@@ -139,7 +145,7 @@ impl AdvertisedLimit {
         (times << 16) | u64::from(self.limit)
     }
 
-    /// `None`: there is no valid report.
+    /// Returns `None` if `word` is not a valid report.
     pub(crate) fn decode(word: u64) -> Option<Self> {
         let [low, high, retry_after @ .., _, _] = word.to_le_bytes();
         let limit = u32::from(u16::from_le_bytes([low, high]));
@@ -239,7 +245,8 @@ impl LoadShedder {
         is_accepted
     }
 
-    /// Counts a request that [`queue_delay`] has rejected although its level is below the limit.
+    /// Counts a request that [`queue_delay`] has already rejected, regardless of this shedder's
+    /// limit.
     pub(crate) fn reject(&mut self, level: u32, now_ms: u64) {
         self.advance(now_ms);
         self.count_shed(class_of(level), 1);
@@ -261,10 +268,11 @@ impl LoadShedder {
     /// previous one.
     fn recently_accepted(&self, class: usize) -> u64 {
         let elapsed_ms = self.now_ms.saturating_sub(self.window_start_ms);
-        let [before, now] = [self.accepted_per_s, self.accepted]
+        let [previous_per_s, this_window] = [self.accepted_per_s, self.accepted]
             .map(|counts| counts.get(class).copied().unwrap_or(0));
-        let last_second = before * WINDOW_MS.saturating_sub(elapsed_ms) / WINDOW_MS + now;
-        last_second.max(now * 1000 / elapsed_ms.max(MIN_RATE_MS))
+        let last_second =
+            previous_per_s * WINDOW_MS.saturating_sub(elapsed_ms) / WINDOW_MS + this_window;
+        last_second.max(this_window * 1000 / elapsed_ms.max(MIN_RATE_MS))
     }
 
     /// When the client of a rejected request should retry, in milliseconds.
@@ -293,16 +301,16 @@ impl LoadShedder {
             .min(LEVELS);
         let start = self.limit.clamp(end - USER_LEVELS, end - 1);
         let levels = end - start;
-        let (each, rest) = (count / levels, count % levels);
+        let (per_level, remainder) = (count / levels, count % levels);
         for offset in 0..levels {
             // The remainder is distributed round-robin, so that it does not always go to the lowest
             // levels.
-            let gets_one_more = (offset + levels - self.next_offset % levels) % levels < rest;
+            let gets_one_more = (offset + levels - self.next_offset % levels) % levels < remainder;
             if let Some(requested) = self.requested.get_mut((start + offset) as usize) {
-                *requested = requested.saturating_add(each + u32::from(gets_one_more));
+                *requested = requested.saturating_add(per_level + u32::from(gets_one_more));
             }
         }
-        self.next_offset = (self.next_offset % levels + rest) % levels;
+        self.next_offset = (self.next_offset % levels + remainder) % levels;
         self.count_shed(class, count);
     }
 
@@ -332,6 +340,8 @@ impl LoadShedder {
         self.shed
     }
 
+    /// Computes the limit for the next window from the one that has ended. The module comment gives
+    /// the rules.
     fn end_window(&mut self, elapsed_ms: u64) {
         let mean_delay_us = self.delay_us / u64::from(self.processed.max(1));
         let accepted: u64 = self.accepted.iter().sum();
@@ -354,6 +364,8 @@ impl LoadShedder {
             self.limit = if mean_delay_us > MAX_OPENS_DELAY_US {
                 lowest
             } else {
+                // The delay is moderate: move towards admitting all opens and nothing of lower
+                // priority.
                 let highest = self.limit_for(accepted + accepted * MAX_RISE_PERCENT / 100);
                 OPENS_END.clamp(lowest, highest.max(self.limit + 1))
             };
@@ -366,6 +378,7 @@ impl LoadShedder {
             // adds.
             self.limit = self.limit_for(target).max(self.limit + 1).min(LEVELS);
             let next_rise = self.rise_percent * 2;
+            // The step doubles up to `MAX_RISE_PERCENT`. The larger step after a burst is kept.
             self.rise_percent = next_rise.min(self.rise_percent.max(MAX_RISE_PERCENT));
             self.calm_windows = self.calm_windows.saturating_add(1);
         }
@@ -375,7 +388,7 @@ impl LoadShedder {
         self.requested.fill(0);
     }
 
-    /// The highest limit that at most `count` requests of this window would have passed.
+    /// The highest limit under which this window would have accepted at most `count` requests.
     fn limit_for(&self, count: u64) -> u32 {
         let mut passed = 0;
         for (level, requested) in (0_u32..).zip(&self.requested) {

@@ -2,8 +2,8 @@
 //! with a user's username, credentials and sessions.
 //!
 //! Every request needs that check. Its result is cached, and the login is read again from local
-//! rows when the change counters show a change of the user. So a session ends on each node as soon
-//! as the node has applied the change.
+//! rows only when [`ChangeCounters`] shows that a row of the user has changed. So a session ends on
+//! each node as soon as the node has applied the change.
 
 use std::sync::Arc;
 
@@ -22,7 +22,8 @@ use crate::shard_map::ShardMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CachedSession {
-    /// The session is active. Holds the user's change counter from before the login was read.
+    /// The session is active. The value is the user's change counter just before the login was
+    /// read; the entry is stale once the counter differs.
     Active(u64),
     /// The session has ended. This never changes.
     Ended,
@@ -32,7 +33,7 @@ pub(crate) struct Logins {
     shards: Arc<ShardMap>,
     changes: Arc<ChangeCounters>,
     session_ms: u64,
-    /// By the id of the session.
+    /// The result of the last check, by session id.
     cache: Mutex<LruCache<u128, CachedSession>>,
 }
 
@@ -144,7 +145,8 @@ impl Logins {
         Ok(is_active)
     }
 
-    /// Refuses: `BadToken`, the session has ended. Errors: `NotApplied`.
+    /// Checks that the session is active. Refuses: `BadToken` if it has ended. Errors:
+    /// `NotApplied`.
     pub(crate) async fn check(&self, session: &UserSession) -> Result<(), Failure> {
         if self.is_active_locally(session)? {
             return Ok(());
@@ -159,7 +161,7 @@ impl Logins {
     }
 }
 
-/// The stored part of a device's name. The name is only displayed.
+/// Cuts a device's name to the length that is stored. The name is only displayed.
 pub(crate) fn device_name(device: &str) -> String {
     device.chars().take(MAX_DEVICE_NAME_CHARS).collect()
 }

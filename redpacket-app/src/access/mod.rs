@@ -1,6 +1,7 @@
 //! Access control: sign-in, sessions, rate limits and admission control for the requests of phones.
 //!
-//! Credits and refunds do not pass here, so they are never shed.
+//! Background work, such as paying opened shares and refunding expired packets, does not pass
+//! admission control, so it is never rejected under load.
 
 pub(crate) mod admission;
 pub(crate) mod degradation;

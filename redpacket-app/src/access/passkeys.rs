@@ -1,4 +1,5 @@
-//! Passkeys (WebAuthn): added by a signed-in user, then used to sign in without a username.
+//! Passkeys (WebAuthn). A signed-in user adds a passkey, and can then use it to sign in without a
+//! username.
 //!
 //! A registration or sign-in (a *ceremony*, in WebAuthn's terms) takes two requests, which may
 //! reach different nodes. So no node stores its state: the state is signed, and the client returns
@@ -39,6 +40,9 @@ use crate::access::sign_in::check_unchanged;
 use crate::failure::{Failure, RequestError};
 use crate::limits::MAX_PASSKEYS;
 
+/// The purpose for which the state of a sign-in is signed.
+const SIGN_IN_PURPOSE: &[u8] = b"sign in";
+
 /// The address at which browsers reach the page, such as `https://pay.example.com`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicOrigin {
@@ -53,14 +57,14 @@ impl FromStr for PublicOrigin {
         let url = text.trim_end_matches('/').to_ascii_lowercase();
         let uri: Uri = url.parse().unwrap_or_default();
         let host = uri.host().unwrap_or_default().to_owned();
-        let is_name = !host.starts_with('[')
+        let is_domain_name = !host.starts_with('[')
             && host.parse::<std::net::IpAddr>().is_err()
             && AsciiDomain::try_from(host.clone()).is_ok();
         let scheme =
             if url.starts_with("http://") && host == "localhost" { "http" } else { "https" };
         let port = uri.port_u16().filter(|port| *port != 443);
         let port = port.map_or_else(String::new, |port| format!(":{port}"));
-        if is_name && url == format!("{scheme}://{host}{port}") {
+        if is_domain_name && url == format!("{scheme}://{host}{port}") {
             return Ok(Self { url, host });
         }
         Err("write https://NAME[:PORT] or http://localhost:PORT, without a path or a default \
@@ -72,9 +76,9 @@ impl FromStr for PublicOrigin {
 /// The first step of a ceremony.
 #[derive(Serialize)]
 pub(crate) struct PasskeyChallenge {
-    /// For the browser's `navigator.credentials`.
+    /// The argument for the browser's `navigator.credentials` call.
     options: Value,
-    /// The client returns it with the second request.
+    /// The signed [`CeremonyState`], which the client returns with the second request.
     ceremony: String,
 }
 
@@ -184,7 +188,7 @@ impl Passkeys {
         let (_, relying_party) = self.relying_party()?;
         let options = DiscoverableCredentialRequestOptions::passkey(&relying_party);
         let (server, client) = options.start_ceremony().map_err(rejected)?;
-        let ceremony = self.sign(b"sign in", server.encode().map_err(rejected)?);
+        let ceremony = self.sign(SIGN_IN_PURPOSE, server.encode().map_err(rejected)?);
         Ok(PasskeyChallenge { options: json!(client), ceremony })
     }
 
@@ -195,7 +199,7 @@ impl Passkeys {
         (ceremony, credential): (&str, &Value),
         device: &str,
     ) -> Result<UserSession, Failure> {
-        let ceremony = self.verify(b"sign in", ceremony)?;
+        let ceremony = self.verify(SIGN_IN_PURPOSE, ceremony)?;
         let response =
             DiscoverableAuthentication16::from_json_relaxed(credential.to_string().as_bytes())
                 .map_err(rejected)?;
@@ -250,7 +254,8 @@ impl Passkeys {
         Ok((&origin.url, RpId::Domain(domain)))
     }
 
-    /// Signs the state of a ceremony. It is valid for the same `purpose` only.
+    /// Signs the state of a ceremony. [`Self::verify`] accepts the result only with the same
+    /// `purpose`.
     fn sign(&self, purpose: &[u8], state: Vec<u8>) -> String {
         let body = CeremonyState { issued: TimestampMs((self.clock)()), state: state.into() };
         let body = body.to_bytes();
@@ -273,7 +278,8 @@ fn check_passkey_limit(login: &Login) -> Result<(), RequestError> {
     if login.passkeys.len() < MAX_PASSKEYS { Ok(()) } else { Err(RequestError::TooManyPasskeys) }
 }
 
-/// Logs the reason but does not return it: it could reveal whether a passkey exists.
+/// The refusal `PasskeyRejected`. The reason is only logged, because it could reveal whether a
+/// passkey exists.
 fn rejected(reason: impl Display) -> Failure {
     tracing::debug!(%reason, "a passkey was rejected");
     RequestError::PasskeyRejected.into()

@@ -1,7 +1,7 @@
 //! Hashes passwords with Argon2id, and verifies them with a limit on wrong attempts.
 //!
 //! The ledger counts an attempt before its password is compared, so all nodes share one count.
-//! After a few wrong attempts each further one is delayed, with growing delays, see
+//! After a few wrong attempts the user must wait before each further one. The waits grow; see
 //! [`ledger::limits::PASSWORD_DELAYS_MS`].
 
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    COMMAND_TIMEOUT, MAX_PASSWORD_CHECKS, MAX_PASSWORDS_WAITING, PASSWORD_PERMIT_TIMEOUT,
+    BUSY_RETRY_AFTER_MS, COMMAND_TIMEOUT, MAX_PASSWORD_CHECKS, MAX_PASSWORDS_WAITING,
+    PASSWORD_PERMIT_TIMEOUT,
 };
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// Sign-ins and payments use separate verifiers, so that a flood of sign-ins does not stop
-/// payments.
+/// Hashes and verifies passwords. Sign-ins and payments use separate verifiers, so that a flood of
+/// sign-ins does not stop payments.
 pub(crate) struct PasswordVerifier {
     ledger_writer: LedgerWriter,
     /// Limits concurrent hashing, which is memory-intensive.
@@ -39,50 +40,51 @@ impl PasswordVerifier {
         }
     }
 
-    /// The hash of a password as a PHC string. Errors: `Busy`.
+    /// The hash of a password in the standard PHC string format, which includes the salt and the
+    /// parameters. Errors: `Busy`.
     pub(crate) async fn hash(&self, password: &str) -> Result<Bytes, Failure> {
-        hash(self.permit().await?, password).await
+        hash(self.acquire_permit().await?, password).await
     }
 
     /// Counts an attempt and compares the password. Refuses: `LockedOut`. Errors: `Busy`,
     /// `NotApplied`.
     pub(crate) async fn verify(
         &self,
-        attempts: PasswordCheck,
+        counter: PasswordCheck,
         stored: &Bytes,
         password: &str,
     ) -> Result<bool, Failure> {
         // Take the permit first, so that a request rejected as busy does not count as an attempt.
-        let permit = self.permit().await?;
-        let begin = Operation::BeginPasswordCheck(attempts);
-        match self.ledger_writer.execute(attempts.account, begin, COMMAND_TIMEOUT).await {
+        let permit = self.acquire_permit().await?;
+        let begin = Operation::BeginPasswordCheck(counter);
+        match self.ledger_writer.execute(counter.account, begin, COMMAND_TIMEOUT).await {
             Ok(_) => {}
-            Err(locked) if locked == ledger::Refusal::PasswordLocked.into() => {
+            Err(failure) if failure == ledger::Refusal::PasswordLocked.into() => {
                 return Err(RequestError::LockedOut.into());
             }
             // The attempt may be counted, but the call that needs the password did not happen.
             Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
             Err(failure) => return Err(failure),
         }
-        let is_match = matches(permit, stored, password).await?;
+        let is_match = hash_matches(permit, stored, password).await?;
         if is_match {
-            self.clear_attempts(attempts).await;
+            self.clear_attempts(counter).await;
         }
         Ok(is_match)
     }
 
     /// Resets the attempt counter. If that fails, the next correct password resets it.
-    pub(crate) async fn clear_attempts(&self, attempts: PasswordCheck) {
-        let clear = Operation::ClearPasswordChecks(attempts);
-        let cleared = self.ledger_writer.execute(attempts.account, clear, COMMAND_TIMEOUT).await;
+    pub(crate) async fn clear_attempts(&self, counter: PasswordCheck) {
+        let clear = Operation::ClearPasswordChecks(counter);
+        let cleared = self.ledger_writer.execute(counter.account, clear, COMMAND_TIMEOUT).await;
         if let Err(failure) = cleared {
             tracing::debug!(%failure, "cannot clear the count of attempts");
         }
     }
 
-    /// Permission to compute one hash. Errors: `Busy`.
-    async fn permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        let busy = || Failure::Busy { after_ms: 1000 };
+    /// Waits for permission to compute one hash. Errors: `Busy`.
+    async fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let busy = || Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS };
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
         match timeout(PASSWORD_PERMIT_TIMEOUT, Arc::clone(&self.hashing).acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
@@ -104,7 +106,7 @@ async fn hash(permit: OwnedSemaphorePermit, password: &str) -> Result<Bytes, Fai
 }
 
 /// Whether the password matches the stored hash.
-async fn matches(
+async fn hash_matches(
     permit: OwnedSemaphorePermit,
     stored: &Bytes,
     password: &str,
@@ -146,14 +148,18 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_same_password_matches_and_each_hash_has_its_own_salt() {
-        let one = hash(permit().await, "123456").await.expect("hashed");
-        let two = hash(permit().await, "123456").await.expect("hashed");
-        assert_ne!(one, two);
-        assert!(one.len() <= ledger::limits::MAX_PASSWORD_HASH_BYTES);
+        let first_hash = hash(permit().await, "123456").await.expect("hashed");
+        let second_hash = hash(permit().await, "123456").await.expect("hashed");
+        assert_ne!(first_hash, second_hash);
+        assert!(first_hash.len() <= ledger::limits::MAX_PASSWORD_HASH_BYTES);
         for (password, expected) in [("123456", true), ("123457", false), ("", false)] {
-            assert_eq!(matches(permit().await, &one, password).await, Ok(expected), "{password}");
+            assert_eq!(
+                hash_matches(permit().await, &first_hash, password).await,
+                Ok(expected),
+                "{password}"
+            );
         }
         let invalid = Bytes::from_static(&[1; 49]);
-        assert!(matches(permit().await, &invalid, "123456").await.is_err());
+        assert!(hash_matches(permit().await, &invalid, "123456").await.is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! Credentials of programs, which are trusted backend clients. A program may use the ledger's
 //! service, fund wallets and act for every user.
 //!
-//! A credential is `NAME.SECRET`, one in each file of `--program-key`. A program sends it as
-//! `authorization: Bearer NAME.SECRET`.
+//! A credential has the form `NAME.SECRET`. Each file that is given with `--program-key` holds one.
+//! A program sends it as `authorization: Bearer NAME.SECRET`.
 //!
 //! Each program has its own credential, so that it can be revoked separately and the log can name
 //! the program. A credential is not a signing key, so a stolen one cannot be used to forge session
@@ -21,7 +21,7 @@ use crate::access::keys::{check_secret, read_secret};
 pub(crate) struct ProgramCredentials(Arc<BTreeMap<String, [u8; 32]>>);
 
 impl ProgramCredentials {
-    /// Reads one credential from each file. Errors: text for the operator.
+    /// Reads one credential from each file. An error is a message for the operator.
     pub(crate) fn read(files: &[PathBuf]) -> Result<Self, String> {
         let mut programs = BTreeMap::new();
         for file in files {
@@ -46,9 +46,10 @@ impl ProgramCredentials {
 
     /// The name of the program with this credential.
     pub(crate) fn find(&self, credential: &str) -> Option<&str> {
-        let (name, known) = self.0.get_key_value(credential.split_once('.')?.0)?;
-        // The time to compare two digests reveals nothing about the secret.
-        (*known == digest(credential)).then_some(name.as_str())
+        let (name, expected_digest) = self.0.get_key_value(credential.split_once('.')?.0)?;
+        // No constant-time comparison is needed: the timing of comparing two digests reveals
+        // nothing about the secret.
+        (*expected_digest == digest(credential)).then_some(name.as_str())
     }
 }
 
@@ -70,21 +71,29 @@ mod tests {
             file
         };
         let secret = "0123456789abcdef0123456789abcdef";
-        let (one, two) = (format!("reports.{secret}"), format!("refunds.{secret}"));
-        let files = [file("one", &format!("{one}\n")), file("two", &two)];
+        let (reports, refunds) = (format!("reports.{secret}"), format!("refunds.{secret}"));
+        let files = [file("one", &format!("{reports}\n")), file("two", &refunds)];
         let programs = ProgramCredentials::read(&files).expect("both are valid");
-        assert_eq!((programs.find(&one), programs.find(&two)), (Some("reports"), Some("refunds")));
-        for wrong in
-            ["", "reports", "reports.", secret, &format!("none.{secret}"), &one[..one.len() - 1]]
-        {
+        assert_eq!(
+            (programs.find(&reports), programs.find(&refunds)),
+            (Some("reports"), Some("refunds"))
+        );
+        for wrong in [
+            "",
+            "reports",
+            "reports.",
+            secret,
+            &format!("none.{secret}"),
+            &reports[..reports.len() - 1],
+        ] {
             assert_eq!(programs.find(wrong), None, "{wrong:?}");
         }
-        assert_eq!(ProgramCredentials::default().find(&one), None);
+        assert_eq!(ProgramCredentials::default().find(&reports), None);
         for (text, expected) in [
             (secret, "name, a dot and a secret"),
             (&format!(".{secret}"), "name, a dot and a secret"),
             ("reports.short", "has 5 bytes"),
-            (&one, "two credentials for the program \"reports\""),
+            (&reports, "two credentials for the program \"reports\""),
         ] {
             let read = ProgramCredentials::read(&[files[0].clone(), file("wrong", text)]);
             let error = read.err().expect("it is refused");

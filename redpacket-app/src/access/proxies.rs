@@ -1,8 +1,8 @@
-//! The client address of requests that come through reverse proxies.
+//! Determines the client's address for requests that come through reverse proxies.
 //!
-//! For a connection from a trusted proxy (`--proxy`) it is the last address in `X-Forwarded-For`
-//! that is not a trusted proxy itself. For other connections it is the peer address, and the header
-//! is ignored.
+//! For a connection from a trusted proxy (`--proxy`), the client is the last address in
+//! `X-Forwarded-For` that is not a trusted proxy itself. For other connections the client is the
+//! peer address, and the header is ignored.
 //!
 //! The header is read from the right, because each proxy appends the address that it has seen.
 //! Entries further left may be forged by the client.
@@ -48,7 +48,8 @@ impl FromStr for ProxyNetwork {
         let offset = if address.is_ipv4() { IPV4_MAPPED_PREFIX_BITS } else { 0 };
         let bits =
             bits.map_or(Ok(128 - offset), |bits| bits.parse::<u32>().map_err(|_| invalid()))?;
-        let prefix = Some(offset + bits).filter(|_| bits <= 128 - offset).ok_or_else(invalid)?;
+        let prefix =
+            offset.checked_add(bits).filter(|prefix| *prefix <= 128).ok_or_else(invalid)?;
         Ok(Self { base: to_bits(address), prefix })
     }
 }
@@ -62,7 +63,7 @@ impl TrustedProxies {
         self.0.iter().any(|network| network.contains(address))
     }
 
-    /// The client address for a connection from `peer`. `forwarded`: the values of the
+    /// The client address for a connection from `peer`. `forwarded` has the values of the
     /// `X-Forwarded-For` headers, in order.
     pub(crate) fn client_address<'a>(
         &self,
@@ -81,7 +82,8 @@ impl TrustedProxies {
     }
 }
 
-/// An address with or without a port. `None`: something else, such as "unknown".
+/// Parses one entry of the header, which is an address with or without a port. Returns `None` for
+/// anything else, such as "unknown".
 fn parse_hop(hop: &str) -> Option<IpAddr> {
     let socket = || hop.parse::<SocketAddr>().map(|address| address.ip());
     let bracketed = || hop.trim_start_matches('[').trim_end_matches(']').parse();
@@ -109,12 +111,21 @@ mod tests {
             let parsed: ProxyNetwork = network.parse().expect("a network");
             assert!(parsed.contains(ip(inside)) && !parsed.contains(ip(outside)), "{network}");
         }
-        for all in ["0.0.0.0/0", "::/0"] {
-            assert!(all.parse::<ProxyNetwork>().expect("a network").contains(ip("8.8.8.8")));
+        for whole_internet in ["0.0.0.0/0", "::/0"] {
+            assert!(
+                whole_internet.parse::<ProxyNetwork>().expect("a network").contains(ip("8.8.8.8"))
+            );
         }
-        for wrong in
-            ["", "10.0.0.0/33", "fd00::/129", "10.0.0/8", "proxy", "10.0.0.0/", "10.0.0.0/-1"]
-        {
+        for wrong in [
+            "",
+            "10.0.0.0/33",
+            "fd00::/129",
+            "10.0.0/8",
+            "proxy",
+            "10.0.0.0/",
+            "10.0.0.0/-1",
+            "10.0.0.0/4294967295",
+        ] {
             let error = wrong.parse::<ProxyNetwork>().expect_err("it is not a network");
             assert!(error.contains("10.0.0.0/8"), "{error}");
         }

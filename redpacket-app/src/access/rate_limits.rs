@@ -1,10 +1,10 @@
 //! Rate limits by key, such as a user or an address, and a limit for guessed packet passwords.
 //!
-//! Admission control protects the node from the sum of all requests; these limits protect all
-//! clients from a single one.
+//! Load shedding protects the node from the total load. These limits keep a single client from
+//! using up the capacity of all others.
 //!
-//! States are kept for the most recent keys only, so memory is bounded for any keys that a client
-//! invents.
+//! State is kept only for the most recently used keys, so a client cannot exhaust memory by
+//! inventing keys.
 
 use std::hash::Hash;
 use std::num::NonZeroU32;
@@ -51,7 +51,8 @@ impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
         Self::new(NonZeroU32::new(count).map(|count| Quota::per_second(count).allow_burst(burst)))
     }
 
-    /// Allows `count` requests per minute, all of them at once if necessary. 0: unlimited.
+    /// Allows `count` requests per minute, all of them at once if necessary. A `count` of 0 means
+    /// no limit.
     pub(crate) fn per_minute(count: u32) -> Self {
         Self::new(NonZeroU32::new(count).map(Quota::per_minute))
     }
@@ -61,7 +62,7 @@ impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
         Self(quota.map(|quota| RateLimiter::new(quota, states(), DefaultClock::default())))
     }
 
-    /// Counts a request of `key`. Errors: `Busy`, the key has reached its limit.
+    /// Counts a request of `key`. Errors: `Busy` if the key has reached its limit.
     pub(crate) fn check(&self, key: &K) -> Result<(), Failure> {
         let Some(limiter) = &self.0 else { return Ok(()) };
         limiter.check_key(key).map_err(|rejected| {
@@ -96,11 +97,12 @@ impl<K: Eq + Hash> GuessLimiter<K> {
         guesses.is_some_and(|guesses| guesses.count >= MAX_GUESSES && !guesses.is_expired(now))
     }
 
-    /// Counts a wrong guess.
+    /// Counts a guess as wrong. Callers count it before they compare the password, and undo that
+    /// with [`Self::uncount`].
     pub(crate) fn count(&self, key: K, now: Instant) {
-        let mut all = self.0.lock();
-        let first = || WrongGuesses { count: 0, last: now, previous: now };
-        let guesses = all.get_or_insert_mut(key, first);
+        let mut by_key = self.0.lock();
+        let no_guesses = || WrongGuesses { count: 0, last: now, previous: now };
+        let guesses = by_key.get_or_insert_mut(key, no_guesses);
         let count = if guesses.is_expired(now) { 0 } else { guesses.count };
         let count = count.saturating_add(1);
         *guesses = WrongGuesses { count, last: now, previous: guesses.last };

@@ -1,13 +1,14 @@
-//! Session tokens.
+//! Issues and verifies session tokens, which a phone sends as bearer tokens.
 //!
 //! ```text
 //!  token = base64url( user 16 bytes | end in ms 8 | session id 16 | HMAC-SHA256 of the rest 32 )
 //! ```
 //!
-//! The signature rejects forged tokens without a read. A session is valid only while the user's
-//! login lists it, see [`super::logins`].
+//! The signature rejects forged tokens without a read. But a correct signature is not enough: a
+//! session is valid only while the user's login record lists it, see [`super::logins`].
 //!
-//! A program sends its own credential in place of a token, and may act for every user.
+//! A *program*, which is a trusted backend client, sends its own credential in place of a token,
+//! and may act for every user.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,6 +19,7 @@ use crate::access::keys::HmacKey;
 use crate::access::programs::ProgramCredentials;
 use crate::failure::RequestError;
 
+/// Length of the signed part of a token: the user, the end and the session id.
 const BODY_BYTES: usize = 40;
 
 /// The content of a token.
@@ -35,13 +37,17 @@ pub(crate) struct SessionTokens {
     key: HmacKey,
     programs: ProgramCredentials,
     /// Whether the node runs with `--open-registration`. Then calls need no token.
-    is_open: bool,
+    is_open_registration: bool,
 }
 
 impl SessionTokens {
     /// `key` must be the same on every node.
-    pub(crate) const fn new(key: HmacKey, programs: ProgramCredentials, is_open: bool) -> Self {
-        Self { key, programs, is_open }
+    pub(crate) const fn new(
+        key: HmacKey,
+        programs: ProgramCredentials,
+        is_open_registration: bool,
+    ) -> Self {
+        Self { key, programs, is_open_registration }
     }
 
     /// The token of a session.
@@ -75,7 +81,7 @@ impl SessionTokens {
         now: TimestampMs,
     ) -> Result<Option<UserSession>, RequestError> {
         let Some(token) = token else {
-            return if self.is_open { Ok(None) } else { Err(RequestError::BadToken) };
+            return if self.is_open_registration { Ok(None) } else { Err(RequestError::BadToken) };
         };
         match self.decode(token) {
             Some(session) if now < session.ends => Ok(Some(session)),
@@ -84,17 +90,17 @@ impl SessionTokens {
         }
     }
 
-    /// The name of the program with this credential; empty with open registration. Refuses:
-    /// `BadToken`.
+    /// Checks that the token is a program's credential, and returns the program's name. With open
+    /// registration every caller passes, and the name may be empty. Refuses: `BadToken`.
     pub(crate) fn check_program(&self, token: Option<&str>) -> Result<&str, RequestError> {
         match token.and_then(|token| self.programs.find(token)) {
             Some(program) => Ok(program),
-            None if self.is_open => Ok(""),
+            None if self.is_open_registration => Ok(""),
             None => Err(RequestError::BadToken),
         }
     }
 
-    /// `None`: the token is not signed by this cluster.
+    /// Returns `None` if the token is not signed by this cluster.
     fn decode(&self, token: &str) -> Option<UserSession> {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
         let (body, signature) = bytes.split_first_chunk::<BODY_BYTES>()?;
@@ -118,13 +124,13 @@ mod tests {
 
     const PROGRAM: &str = "reports.0123456789abcdef0123456789abcdef";
 
-    fn tokens(secret: &str, is_open: bool) -> SessionTokens {
+    fn tokens(secret: &str, is_open_registration: bool) -> SessionTokens {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         std::fs::write(file.path(), PROGRAM).expect("it is written");
         let programs =
             ProgramCredentials::read(&[file.path().to_owned()]).expect("a valid credential");
         let key = ClusterKeys::derived_from(secret.as_bytes()).sessions;
-        SessionTokens::new(key, programs, is_open)
+        SessionTokens::new(key, programs, is_open_registration)
     }
 
     #[test]
@@ -149,10 +155,13 @@ mod tests {
             let result = ours.check(token, UserId(user), TimestampMs(now));
             assert_eq!(result, expected, "{token:?} {user} {now}");
         }
-        let open = tokens("key", true);
-        assert_eq!(open.check(None, UserId(1), TimestampMs(0)), Ok(None));
-        assert_eq!(open.check(Some(&token), UserId(7), TimestampMs(1000)), Ok(Some(session)));
-        let forged = open.check(Some("no token"), UserId(1), TimestampMs(0));
+        let with_open_registration = tokens("key", true);
+        assert_eq!(with_open_registration.check(None, UserId(1), TimestampMs(0)), Ok(None));
+        assert_eq!(
+            with_open_registration.check(Some(&token), UserId(7), TimestampMs(1000)),
+            Ok(Some(session))
+        );
+        let forged = with_open_registration.check(Some("no token"), UserId(1), TimestampMs(0));
         assert_eq!(forged, Err(RequestError::BadToken), "invalid tokens are always refused");
         for token in [Some(token.as_str()), Some("kez"), Some(""), None] {
             assert_eq!(ours.check_program(token), Err(RequestError::BadToken), "{token:?}");

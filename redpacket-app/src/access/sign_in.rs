@@ -3,8 +3,8 @@
 //! A sign-in or recovery fails in the same way, and after the same work, whether the username
 //! exists or not. Only a sign-up shows that a username is taken.
 //!
-//! The client generates the recovery code, so a sign-up or recovery with a lost reply can be
-//! repeated.
+//! A *recovery code* is a random secret with which a user can reset a forgotten password. The
+//! client generates it, so a sign-up or recovery with a lost reply can be repeated.
 
 use std::net::IpAddr;
 
@@ -65,6 +65,7 @@ pub(crate) async fn sign_up(
     // The login is written last, so an account with a login is always complete.
     app.register(user, &form.name, form.fund_fen, None).await?;
     let session = app.logins.begin_session(user, &form.device, |login| {
+        // Revision 0 means that no login is stored yet.
         if login.revision == 0 {
             login.username.clone_from(&username);
             login.password_hash = password_hash.clone();
@@ -85,14 +86,16 @@ pub(crate) async fn sign_in(
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     app.admission.check_sign_in(address)?;
-    let found = app.logins.find(&username).await?;
-    let hash = match &found {
+    let user_and_login = app.logins.find(&username).await?;
+    let hash = match &user_and_login {
         Some((_, login)) => login.password_hash.clone(),
         None => Bytes::from_static(UNMATCHABLE_HASH.as_bytes()),
     };
-    let is_match =
-        app.account_passwords.verify(attempts_of(&username), &hash, &form.password).await?;
-    let (user, _) = found.filter(|_| is_match).ok_or(RequestError::SignInFailed)?;
+    let is_match = app
+        .account_passwords
+        .verify(username_attempt_counter(&username), &hash, &form.password)
+        .await?;
+    let (user, _) = user_and_login.filter(|_| is_match).ok_or(RequestError::SignInFailed)?;
     app.logins.begin_session(user, &form.device, |login| check_unchanged(login, &hash)).await
 }
 
@@ -106,28 +109,29 @@ pub(crate) async fn recover(
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     check_new_password(&form.password, &username)?;
-    let (code, new_code) =
+    let (code_hash, new_code_hash) =
         (recovery_hash(&form.recovery_code)?, recovery_hash(&form.new_recovery_code)?);
     app.admission.check_sign_in(address)?;
     // A retry of a successful recovery finds the new code stored, so the new code is accepted too.
-    let is_valid = |login: &Login| [code, new_code].contains(&login.recovery_hash);
-    let found = app.logins.find(&username).await?;
-    let (user, _) =
-        found.filter(|(_, login)| is_valid(login)).ok_or(RequestError::RecoveryCodeWrong)?;
+    let is_valid = |login: &Login| [code_hash, new_code_hash].contains(&login.recovery_hash);
+    let user_and_login = app.logins.find(&username).await?;
+    let (user, _) = user_and_login
+        .filter(|(_, login)| is_valid(login))
+        .ok_or(RequestError::RecoveryCodeWrong)?;
     let password_hash = app.account_passwords.hash(&form.password).await?;
     let session = app.logins.begin_session(user, &form.device, |login| {
         if !is_valid(login) {
             return Err(RequestError::RecoveryCodeWrong.into());
         }
         login.password_hash = password_hash.clone();
-        login.recovery_hash = new_code;
+        login.recovery_hash = new_code_hash;
         login.passkeys.clear();
         login.sessions.clear();
         Ok(())
     });
     let session = session.await?;
-    app.account_passwords.clear_attempts(attempts_of(&username)).await;
-    app.account_passwords.clear_attempts(attempts_when_signed_in(user)).await;
+    app.account_passwords.clear_attempts(username_attempt_counter(&username)).await;
+    app.account_passwords.clear_attempts(session_attempt_counter(user)).await;
     Ok(session)
 }
 
@@ -135,20 +139,21 @@ pub(crate) async fn recover(
 /// Refuses: `LockedOut`, `SignInFailed`.
 pub(crate) async fn confirm(app: &App, user: UserId, password: &str) -> Result<Login, Failure> {
     let login = app.logins.get(user).await?;
-    let attempts = attempts_when_signed_in(user);
+    let counter = session_attempt_counter(user);
     if login.password_hash.is_empty()
-        || !app.account_passwords.verify(attempts, &login.password_hash, password).await?
+        || !app.account_passwords.verify(counter, &login.password_hash, password).await?
     {
         return Err(RequestError::SignInFailed.into());
     }
     Ok(login)
 }
 
-/// Changes the password, ends all sessions but `current`, and removes all passkeys: an attacker
-/// with the old password may have added one. Refuses: as [`confirm`]; `AccountPasswordWeak`.
+/// Changes the password, ends all sessions but `current_session`, and removes all passkeys: an
+/// attacker with the old password may have added one. Refuses: as [`confirm`];
+/// `AccountPasswordWeak`.
 pub(crate) async fn change_password(
     app: &App,
-    (user, current): (UserId, Option<u128>),
+    (user, current_session): (UserId, Option<u128>),
     password: &str,
     new_password: &str,
 ) -> Result<(), Failure> {
@@ -156,16 +161,17 @@ pub(crate) async fn change_password(
     check_new_password(new_password, &confirmed.username)?;
     let hash = app.account_passwords.hash(new_password).await?;
     let update = app.logins.update(user, |login, _| {
+        // The new hash is already stored if an earlier attempt of this update has succeeded.
         if login.password_hash != hash {
             check_unchanged(login, &confirmed.password_hash)?;
         }
         login.password_hash = hash.clone();
         login.passkeys.clear();
-        login.sessions.retain(|session| Some(session.id) == current);
+        login.sessions.retain(|session| Some(session.id) == current_session);
         Ok(())
     });
     update.await?;
-    app.account_passwords.clear_attempts(attempts_of(&confirmed.username)).await;
+    app.account_passwords.clear_attempts(username_attempt_counter(&confirmed.username)).await;
     Ok(())
 }
 
@@ -177,12 +183,12 @@ pub(crate) async fn replace_recovery_code(
     (password, pay_password): (&str, &str),
     new_code: &str,
 ) -> Result<(), Failure> {
-    let new_code = recovery_hash(new_code)?;
+    let new_code_hash = recovery_hash(new_code)?;
     let confirmed = confirm(app, user, password).await?;
     app.passwords.check_if_set(user, pay_password).await?;
     let update = app.logins.update(user, |login, _| {
         check_unchanged(login, &confirmed.password_hash)?;
-        login.recovery_hash = new_code;
+        login.recovery_hash = new_code_hash;
         Ok(())
     });
     update.await
@@ -201,7 +207,7 @@ pub(crate) async fn check_recovery_code(
     }
 }
 
-/// Refuses: `SignInFailed`, the password was changed after it had been verified.
+/// Checks that the password has not changed since it was verified. Refuses: `SignInFailed`.
 pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(), Failure> {
     if login.password_hash == verified_hash {
         Ok(())
@@ -214,14 +220,14 @@ pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(),
 /// like existing ones. These counters are stored in a fixed number of slots, and a new one may
 /// evict an old one. Counters of existing usernames are evicted in the same way, so eviction does
 /// not reveal whether a username exists.
-fn attempts_of(username: &str) -> PasswordCheck {
+fn username_attempt_counter(username: &str) -> PasswordCheck {
     let account = AccountId(derive_id(&[b"username", username.as_bytes()]));
     let slot = Some(rand::random_range(0..SIGN_IN_COUNT_SLOTS));
     PasswordCheck { account, scope: ACCOUNT_PASSWORD_SCOPE, slot }
 }
 
 /// A separate counter for signed-in users, so that failed sign-ins by others cannot lock them out.
-const fn attempts_when_signed_in(user: UserId) -> PasswordCheck {
+const fn session_attempt_counter(user: UserId) -> PasswordCheck {
     PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD_SCOPE, slot: None }
 }
 
@@ -241,8 +247,8 @@ fn check_new_password(password: &str, username: &str) -> Result<(), RequestError
     if is_valid { Ok(()) } else { Err(RequestError::AccountPasswordWeak) }
 }
 
-/// A code has 128 random bits, so a fast hash is enough. Dashes and spaces are ignored. Refuses:
-/// `RecoveryCodeWrong`.
+/// Hashes a recovery code. A code has 128 random bits, so a fast hash is enough. Dashes and spaces
+/// are ignored. Refuses: `RecoveryCodeWrong`.
 fn recovery_hash(code: &str) -> Result<[u8; 32], RequestError> {
     let digits = code.to_ascii_lowercase().replace(['-', ' '], "");
     if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -273,7 +279,7 @@ mod tests {
 
     #[test]
     fn attempts_of_a_username_have_one_count_and_a_random_slot() {
-        let checks = [(); 4].map(|()| attempts_of("ann"));
+        let checks = [(); 4].map(|()| username_attempt_counter("ann"));
         assert!(checks.iter().all(|check| check.account == checks[0].account));
         let slots = checks.map(|check| check.slot.expect("a username counter has a slot"));
         assert!(slots.iter().all(|slot| *slot < SIGN_IN_COUNT_SLOTS));

@@ -1,11 +1,12 @@
 //! Subscribers: phones that hold an event stream open at this node.
 //!
-//! A stream polls the change counters, which is cheap, and reads the user's state only after a
-//! change. Reads of all streams together are limited, so with many changes each phone is updated a
-//! little later and nothing queues up.
+//! A stream polls in-memory counters ([`crate::packet::change_counters`]), which is cheap, and
+//! reads the user's state only after a change. The reads of all streams share one rate limit, so
+//! with many changes each phone is updated a little later and nothing queues up.
 //!
-//! The streams of a user are limited, and a new one evicts the oldest. A phone that has changed its
-//! network cannot close its old connection, which looks alive here for minutes.
+//! The number of streams of a user is limited. A new stream evicts the oldest instead of being
+//! refused, because a phone that has changed its network cannot close its old connection, which
+//! looks alive here for minutes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,20 +53,20 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscribers {
-    /// Adds a stream of `user`. If there are too many, the oldest ones end. Errors: `Busy`, the
-    /// node is full, or too many streams of the user have not closed yet.
+    /// Adds a stream of `user`. If there are too many, the oldest ones end. Errors: `Busy` if the
+    /// node is full, or if too many streams of the user have not closed yet.
     pub(crate) fn add(&self, user: UserId) -> Result<Subscriber, Failure> {
         let mut streams = self.streams.lock();
-        let user_streams = streams.by_user.get(&user).map_or(0, Vec::len);
+        let user_stream_count = streams.by_user.get(&user).map_or(0, Vec::len);
         let max_per_user = MAX_SUBSCRIBERS_PER_USER + MAX_SUBSCRIBERS_CLOSING;
-        if streams.count >= MAX_SUBSCRIBERS || user_streams >= max_per_user {
+        if streams.count >= MAX_SUBSCRIBERS || user_stream_count >= max_per_user {
             return Err(Failure::Busy { after_ms: RETRY_AFTER_MS });
         }
         streams.count += 1;
         let is_replaced = Arc::new(AtomicBool::new(false));
-        let own = streams.by_user.entry(user).or_default();
-        own.push(Arc::clone(&is_replaced));
-        for oldest in own.iter().rev().skip(MAX_SUBSCRIBERS_PER_USER) {
+        let user_streams = streams.by_user.entry(user).or_default();
+        user_streams.push(Arc::clone(&is_replaced));
+        for oldest in user_streams.iter().rev().skip(MAX_SUBSCRIBERS_PER_USER) {
             oldest.store(true, Ordering::Relaxed);
         }
         drop(streams);
@@ -77,7 +78,8 @@ impl Subscribers {
         self.streams.lock().count
     }
 
-    /// Pause between two checks of one stream.
+    /// Pause between two checks of one stream. It grows with the number of streams, so that all of
+    /// them together stay within `MAX_CHANGE_CHECKS_PER_S`.
     fn check_pause(&self) -> Duration {
         let count = u32::try_from(self.count()).unwrap_or(u32::MAX);
         let pause = Duration::from_secs(1).saturating_mul(count) / MAX_CHANGE_CHECKS_PER_S;
@@ -88,12 +90,12 @@ impl Subscribers {
     async fn wait_for_read(&self) {
         let mut next = self.next_read.lock().await;
         let now = Instant::now();
-        let turn = next.map_or(now, |next| next.max(now));
+        let read_at = next.map_or(now, |next| next.max(now));
         // Skip the timer if no wait is needed: even an expired one takes a millisecond.
-        if turn > now {
-            sleep_until(turn).await;
+        if read_at > now {
+            sleep_until(read_at).await;
         }
-        *next = Some(turn + Duration::from_secs(1) / MAX_STATE_READS_PER_S);
+        *next = Some(read_at + Duration::from_secs(1) / MAX_STATE_READS_PER_S);
     }
 }
 
@@ -118,9 +120,9 @@ impl Drop for Subscriber {
     fn drop(&mut self) {
         let mut streams = self.subscribers.streams.lock();
         streams.count = streams.count.saturating_sub(1);
-        if let Some(own) = streams.by_user.get_mut(&self.user) {
-            own.retain(|flag| !Arc::ptr_eq(flag, &self.is_replaced));
-            if own.is_empty() {
+        if let Some(user_streams) = streams.by_user.get_mut(&self.user) {
+            user_streams.retain(|flag| !Arc::ptr_eq(flag, &self.is_replaced));
+            if user_streams.is_empty() {
                 streams.by_user.remove(&self.user);
             }
         }

@@ -1,7 +1,8 @@
-//! The API: gRPC for programs and phones, HTTP for the phone page, health checks and metrics.
+//! The two APIs of a node. gRPC serves backend programs, phones, merchants and operators. HTTP
+//! serves the phone page, the JSON API for phones and merchants, health checks and metrics.
 //!
 //! These modules check the form of a request, convert it, call a service, and convert the result.
-//! They contain no rules of money or packets.
+//! The business rules for money and packets are not here, but in the services and state machines.
 
 pub(crate) mod grpc;
 pub(crate) mod http;

@@ -1,7 +1,8 @@
 //! The background audit: each node continuously checks its own copy of each ledger shard, in small
 //! steps.
 //!
-//! Every node does it, so that a damaged copy is found before it becomes the leader.
+//! It checks invariants such as "each balance is the sum of its journal entries". Every node runs
+//! it, so that a damaged copy is found before it becomes the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +59,8 @@ impl AuditedShard for LedgerShard {
 pub(crate) struct ShardAuditStatus {
     /// Number of complete audits.
     pub(crate) rounds: u64,
-    /// Discrepancies of the last audit by invariant; each one needs an operator.
+    /// How many discrepancies the last audit found, by the number of the violated invariant. An
+    /// operator must investigate each discrepancy.
     pub(crate) violations: BTreeMap<u32, u64>,
     /// Journal entries that the last audit has read.
     pub(crate) entries: u64,
@@ -75,7 +77,7 @@ impl BackgroundAuditStatus {
         self.0.lock().clone()
     }
 
-    fn record(&self, group: GroupId, report: &IncrementalAuditReport, took: Duration) {
+    fn record(&self, group: GroupId, report: &IncrementalAuditReport, duration: Duration) {
         let mut violations: BTreeMap<u32, u64> = SHARD_INVARIANTS.map(|number| (number, 0)).into();
         for discrepancy in &report.discrepancies {
             let invariant = violated_invariant(discrepancy);
@@ -87,7 +89,7 @@ impl BackgroundAuditStatus {
         status.rounds += 1;
         status.violations = violations;
         status.entries = report.entries;
-        status.round_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        status.round_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     }
 }
 
@@ -100,14 +102,16 @@ pub(crate) async fn run(
     let group = shard.group();
     let (mut audit, mut began) = (IncrementalAudit::default(), Instant::now());
     loop {
-        let (next, pause) = match audit_step(&shard, audit).await {
-            Ok((next, None, took)) => (next, took * BACKGROUND_AUDIT_PAUSE_FACTOR),
+        let (next_audit, pause) = match audit_step(&shard, audit).await {
+            Ok((next_audit, None, duration)) => {
+                (next_audit, duration * BACKGROUND_AUDIT_PAUSE_FACTOR)
+            }
             Ok((_, Some(report), _)) => {
                 status.record(group, &report, began.elapsed());
                 if report
                     .discrepancies
                     .iter()
-                    .any(|found| matches!(found, Discrepancy::ChecksumDiffers { .. }))
+                    .any(|discrepancy| matches!(discrepancy, Discrepancy::ChecksumDiffers { .. }))
                 {
                     log_details(&shard).await;
                 }
@@ -118,10 +122,11 @@ pub(crate) async fn run(
                 (IncrementalAudit::default(), BACKGROUND_AUDIT_EVERY)
             }
         };
-        audit = next;
+        audit = next_audit;
         if timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok() {
             return;
         }
+        // The long pause comes only between two audits, so a new audit begins now.
         if pause == BACKGROUND_AUDIT_EVERY {
             began = Instant::now();
         }
@@ -129,18 +134,19 @@ pub(crate) async fn run(
 }
 
 /// Logs which ids a discrepancy affects. The background audit has only found that checksums differ,
-/// so this scans the whole shard.
+/// so this scans the whole shard, in slices that fit into memory.
 async fn log_details(shard: &Arc<impl AuditedShard>) {
     let group = shard.group().0;
-    let logged = async {
+    let scan_and_log = async {
         let counts = shard.read(|state| state.machine.counts())?;
-        let parts = (counts.accounts + counts.holds + counts.packets) / MAX_AUDIT_RECORDS;
-        let slices = u32::try_from(parts).unwrap_or(u32::MAX).saturating_add(1);
-        for index in 0..slices {
+        let extra_slices = (counts.accounts + counts.holds + counts.packets) / MAX_AUDIT_RECORDS;
+        let slice_count = u32::try_from(extra_slices).unwrap_or(u32::MAX).saturating_add(1);
+        for index in 0..slice_count {
             let shard = Arc::clone(shard);
-            let part = AuditSlice { index, count: slices };
-            let audit =
-                spawn_blocking(move || shard.scan(|rows| LedgerView::over(rows).audit_slice(part)));
+            let slice = AuditSlice { index, count: slice_count };
+            let audit = spawn_blocking(move || {
+                shard.scan(|rows| LedgerView::over(rows).audit_slice(slice))
+            });
             let audit =
                 audit.await.map_err(|error| Failure::NotApplied(error.to_string()))???;
             for discrepancy in &audit.discrepancies {
@@ -149,12 +155,13 @@ async fn log_details(shard: &Arc<impl AuditedShard>) {
         }
         Ok::<_, Failure>(())
     };
-    if let Err(failure) = logged.await {
+    if let Err(failure) = scan_and_log.await {
         tracing::error!(group, %failure, "cannot find the details of the discrepancy");
     }
 }
 
-/// One step of an audit, with its report if it is complete, and the duration of the step.
+/// Advances an audit by one step. Returns the audit, its report if this was the last step, and the
+/// duration of the step.
 async fn audit_step(
     shard: &Arc<impl AuditedShard>,
     mut audit: IncrementalAudit,

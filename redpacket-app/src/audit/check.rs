@@ -1,4 +1,10 @@
-//! Compares the snapshots of an audit. Does no IO.
+//! The checks of the full audit: they compare snapshots of the ledger with snapshots of the packet
+//! groups, and do no IO. The parent module explains how the snapshots are taken. `INVARIANTS` lists
+//! the twelve numbered invariants.
+//!
+//! A *claim* is a share of a packet that a user has opened, and its *credit* is the ledger transfer
+//! that pays it. Until then the money is in the packet's *escrow* account, which is in the ledger
+//! shard of the packet's payer.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +31,7 @@ pub(crate) struct Snapshots {
     pub(crate) late_after_ms: u64,
     /// All ledger shards are read-only.
     pub(crate) is_read_only: bool,
-    /// Payments in the outboxes of read-only shards, by sender and receiver.
+    /// The number of payments in the outboxes of read-only shards, by source and target shard.
     pub(crate) in_outbox: BTreeMap<(GroupId, GroupId), u64>,
 }
 
@@ -56,13 +62,14 @@ pub(crate) struct FullAuditReport {
 }
 
 impl FullAuditReport {
-    /// Adds the report of another slice. The packet and fen totals are not added: every slice
-    /// already reports them for the whole group.
+    /// Adds the report of another slice. A slice is the part of all packets and accounts that one
+    /// pass of the audit covers. The packet and fen totals are not added: every slice already
+    /// reports them for the whole group.
     pub(crate) fn add(&mut self, slice: Self) {
-        for (item, more) in self.items.iter_mut().zip(slice.items) {
-            item.violations += more.violations;
+        for (item, slice_item) in self.items.iter_mut().zip(slice.items) {
+            item.violations += slice_item.violations;
             let is_new = |detail: &String| !item.details.contains(detail);
-            let details: Vec<String> = more.details.into_iter().filter(is_new).collect();
+            let details: Vec<String> = slice_item.details.into_iter().filter(is_new).collect();
             item.details.extend(details);
         }
         self.credits_now += slice.credits_now;
@@ -76,7 +83,8 @@ impl FullAuditReport {
     }
 }
 
-const NAMES: [(u32, &str); 12] = [
+/// The number and the text of each invariant.
+const INVARIANTS: [(u32, &str); 12] = [
     (
         1,
         "the sum of all balances is the issued money, and shards agree on the payments between them",
@@ -104,7 +112,9 @@ type Amounts = BTreeMap<(GroupId, LedgerPacket), i64>;
 /// What all ledger shards have booked for packets.
 #[derive(Default)]
 struct BookedAmounts {
+    /// The credit of each share.
     credits: BTreeMap<(GroupId, ShareId), i64>,
+    /// The sum of the credits of each packet.
     credited: Amounts,
     escrows: Amounts,
     refunds: Amounts,
@@ -118,7 +128,7 @@ struct Checker<'a> {
 }
 
 pub(crate) fn check(snapshots: &Snapshots) -> FullAuditReport {
-    let items = NAMES
+    let items = INVARIANTS
         .map(|(number, name)| InvariantResult { number, name, ..InvariantResult::default() })
         .into();
     let (groups, report) = (
@@ -126,13 +136,13 @@ pub(crate) fn check(snapshots: &Snapshots) -> FullAuditReport {
         FullAuditReport { items, ..FullAuditReport::default() },
     );
     let mut checker = Checker { snapshots, groups, booked: booked_amounts(snapshots), report };
-    checker.ledger();
-    checker.packet_groups();
-    checker.credits();
-    checker.refunds();
-    checker.escrows();
-    checker.late_claims();
-    checker.totals();
+    checker.check_ledger();
+    checker.check_packet_groups();
+    checker.check_credits();
+    checker.check_refunds();
+    checker.check_escrows();
+    checker.check_late_claims();
+    checker.add_totals();
     checker.report
 }
 
@@ -183,7 +193,7 @@ impl<'a> Checker<'a> {
         find_packet(&snapshots.after, packet).filter(|packet| self.payer_shard(packet) == group)
     }
 
-    fn violation(&mut self, number: u32, detail: String) {
+    fn add_violation(&mut self, number: u32, detail: String) {
         if let Some(item) = self.report.items.iter_mut().find(|item| item.number == number) {
             item.violations += 1;
             if item.details.len() < MAX_AUDIT_DETAILS {
@@ -192,17 +202,19 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn note(&mut self, number: u32, detail: String) {
+    /// Adds information to the result of an invariant without counting a violation.
+    fn add_note(&mut self, number: u32, detail: String) {
         if let Some(item) = self.report.items.iter_mut().find(|item| item.number == number) {
             item.details.push(detail);
         }
     }
 
-    /// Invariants 1, 2, 3, 10 and 12: each ledger shard, and all of them together.
-    fn ledger(&mut self) {
+    /// Invariants 1, 2, 3, 10 and 12: reports the discrepancies within each ledger shard and those
+    /// between the shards.
+    fn check_ledger(&mut self) {
         for (group, audit) in &self.snapshots.ledger {
             for discrepancy in &audit.discrepancies {
-                self.violation(
+                self.add_violation(
                     violated_invariant(discrepancy),
                     format!("shard {}: {discrepancy}", group.0),
                 );
@@ -214,16 +226,16 @@ impl<'a> Checker<'a> {
             .iter()
             .map(|(group, audit)| (*group, audit.summary.clone()))
             .collect();
-        let all = reconcile(&summaries);
-        for discrepancy in &all.discrepancies {
-            self.violation(violated_invariant(discrepancy), discrepancy.to_string());
+        let reconciliation = reconcile(&summaries);
+        for discrepancy in &reconciliation.discrepancies {
+            self.add_violation(violated_invariant(discrepancy), discrepancy.to_string());
         }
         if self.snapshots.is_read_only {
-            self.payments_between_shards();
+            self.check_payments_between_shards();
         }
-        let issued: i128 = all.issued.values().sum();
-        let in_transit: usize = all.in_transit.values().map(Vec::len).sum();
-        self.note(
+        let issued: i128 = reconciliation.issued.values().sum();
+        let in_transit: usize = reconciliation.in_transit.values().map(Vec::len).sum();
+        self.add_note(
             1,
             format!("{issued} fen issued, {in_transit} credits in transit between shards"),
         );
@@ -232,18 +244,16 @@ impl<'a> Checker<'a> {
     /// Invariant 1, checked only if all shards are read-only: every received payment was sent, and
     /// every sent one was received or is in the outbox. Writable shards cannot be compared in this
     /// way, because they change between their snapshots.
-    fn payments_between_shards(&mut self) {
+    fn check_payments_between_shards(&mut self) {
         let shards = &self.snapshots.ledger;
-        let count = |(group, peer, currency), is_sent: bool| {
-            let summary = shards.get(&group).map(|audit: &ShardAudit| &audit.summary);
-            let payments = summary.map(|all| if is_sent { &all.sent } else { &all.received });
-            payments.and_then(|all| all.get(&(peer, currency))).map_or(0, |payments| payments.count)
-        };
+        let summary_of = |group: &GroupId| shards.get(group).map(|audit| &audit.summary);
         let mut not_received: BTreeMap<(GroupId, GroupId), u64> = BTreeMap::new();
         let mut violations = Vec::new();
         for (group, audit) in shards {
             for ((source, currency), received) in &audit.summary.received {
-                let sent = count((*source, *group, *currency), true);
+                let sent = summary_of(source)
+                    .and_then(|summary| summary.sent.get(&(*group, *currency)))
+                    .map_or(0, |payments| payments.count);
                 if received.count > sent {
                     let (here, source) = (group.0, source.0);
                     let count = received.count;
@@ -253,7 +263,9 @@ impl<'a> Checker<'a> {
                 }
             }
             for ((target, currency), sent) in &audit.summary.sent {
-                let received = count((*target, *group, *currency), false);
+                let received = summary_of(target)
+                    .and_then(|summary| summary.received.get(&(*group, *currency)))
+                    .map_or(0, |payments| payments.count);
                 *not_received.entry((*group, *target)).or_default() +=
                     sent.count.saturating_sub(received);
             }
@@ -267,11 +279,12 @@ impl<'a> Checker<'a> {
                 ));
             }
         }
-        violations.into_iter().for_each(|what| self.violation(1, what));
+        violations.into_iter().for_each(|detail| self.add_violation(1, detail));
     }
 
-    /// Invariants 5, 10 and 11: each packet group.
-    fn packet_groups(&mut self) {
+    /// Invariants 5, 10 and 11: reports the violations that each packet group has found in its own
+    /// rows.
+    fn check_packet_groups(&mut self) {
         for group in &self.snapshots.after {
             for violation in &group.report.violations {
                 let packet = violation
@@ -282,14 +295,14 @@ impl<'a> Checker<'a> {
                     Invariant::Lists => 10,
                     Invariant::Luckiest => 11,
                 };
-                self.violation(number, format!("{packet}{}", violation.what));
+                self.add_violation(number, format!("{packet}{}", violation.what));
             }
         }
     }
 
     /// Invariant 4: every claim that is marked as credited is booked, and every booked credit has a
     /// claim with the same user and amount.
-    fn credits(&mut self) {
+    fn check_credits(&mut self) {
         for (packet, stored) in all_packets(&self.snapshots.before) {
             let group = self.payer_shard(stored);
             for (number, share) in numbered_shares(stored).filter(|(_, share)| share.is_credited())
@@ -301,7 +314,7 @@ impl<'a> Checker<'a> {
                         "share {number} of {:032x} is marked as credited with {}, booked {booked:?}",
                         packet.0, share.fen
                     );
-                    self.violation(4, what);
+                    self.add_violation(4, what);
                 }
             }
         }
@@ -310,7 +323,7 @@ impl<'a> Checker<'a> {
             let index = usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1);
             let claim = self.packet_of((group, packet)).and_then(|stored| stored.shares.get(index));
             if claim.map(|share| share.fen.0) != Some(fen) {
-                self.violation(
+                self.add_violation(
                     4,
                     format!(
                         "share {number} of {:032x} is booked with {fen}, claimed {:?}",
@@ -323,7 +336,7 @@ impl<'a> Checker<'a> {
             if let (Some(claim), Some(payee)) = (claim, payee)
                 && payee != wallet_of(claim.user)
             {
-                self.violation(
+                self.add_violation(
                     4,
                     format!(
                         "share {number} of {:032x} was claimed by user {:032x} and credited to account {:032x}",
@@ -334,8 +347,9 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// The account to which a share was credited; `group`: the shard of the payer. `None`: the
-    /// credit is in transit or in suspense.
+    /// The account to which a share was credited. `group` is the payer's shard. Returns `None` if
+    /// the money is still on its way to another shard, or is in the suspense account because the
+    /// user's account could not take it.
     fn payee_of(&self, group: GroupId, share: ShareId) -> Option<AccountId> {
         let payees_of = |audit: &'a ShardAudit| &audit.summary.payees;
         let payees = self.snapshots.ledger.get(&group).map(payees_of);
@@ -347,8 +361,9 @@ impl<'a> Checker<'a> {
         local.or_else(remote).copied()
     }
 
-    /// Invariants 6 and 7.
-    fn refunds(&mut self) {
+    /// Invariants 6 and 7: every booked refund belongs to an ended packet, and every packet that is
+    /// marked as refunded has a booked refund of its unclaimed amount.
+    fn check_refunds(&mut self) {
         let mut orphaned = 0_u64;
         for ((group, packet), fen) in self.booked.refunds.clone() {
             match self.packet_of((group, packet)) {
@@ -357,7 +372,7 @@ impl<'a> Checker<'a> {
                         stored.phase,
                         PacketPhase::RefundPending | PacketPhase::Refunded
                     ) && stored.refund.0 == fen => {}
-                Some(stored) => self.violation(
+                Some(stored) => self.add_violation(
                     7,
                     format!("{:032x} was refunded {fen}, it is {:?}", packet.0, stored.phase),
                 ),
@@ -365,7 +380,7 @@ impl<'a> Checker<'a> {
             }
         }
         if orphaned > 0 {
-            self.note(
+            self.add_note(
                 7,
                 format!("{orphaned} payments refunded because their packets could not be created"),
             );
@@ -383,7 +398,7 @@ impl<'a> Checker<'a> {
                 PacketPhase::Live | PacketPhase::RefundPending => true,
             };
             if !is_correct {
-                self.violation(
+                self.add_violation(
                     6,
                     format!(
                         "{:032x} has ended with {} unclaimed, refunded {refunded}",
@@ -395,10 +410,10 @@ impl<'a> Checker<'a> {
     }
 
     /// Invariant 8, and a part of 6: payment = escrow + credits + refund for each packet.
-    fn escrows(&mut self) {
+    fn check_escrows(&mut self) {
         for (packet, stored) in all_packets(&self.snapshots.before) {
-            let paid = (self.payer_shard(stored), packet);
-            let amount_in = |amounts: &Amounts| amounts.get(&paid).copied().unwrap_or_default();
+            let key = (self.payer_shard(stored), packet);
+            let amount_in = |amounts: &Amounts| amounts.get(&key).copied().unwrap_or_default();
             let (escrow, credited, refunded) = (
                 amount_in(&self.booked.escrows),
                 amount_in(&self.booked.credited),
@@ -409,28 +424,28 @@ impl<'a> Checker<'a> {
                     "{:032x} holds {}: {escrow} in escrow, {credited} credited, {refunded} refunded",
                     packet.0, stored.total
                 );
-                self.violation(8, what);
+                self.add_violation(8, what);
             }
         }
         let being_created =
-            self.booked.escrows.keys().filter(|paid| self.packet_of(**paid).is_none()).count();
+            self.booked.escrows.keys().filter(|key| self.packet_of(**key).is_none()).count();
         if being_created > 0 {
-            self.note(8, format!("{being_created} paid packets are being created"));
+            self.add_note(8, format!("{being_created} paid packets are being created"));
         }
     }
 
-    /// Invariant 9.
-    fn late_claims(&mut self) {
+    /// Invariant 9: no claim has waited too long without being booked or queued.
+    fn check_late_claims(&mut self) {
         let mut uncredited = 0_u64;
         for group in &self.snapshots.after {
-            let due = group.now.minus(self.snapshots.late_after_ms);
+            let late_before = group.now.minus(self.snapshots.late_after_ms);
             for (id, packet) in &group.packets {
                 for (number, share) in
                     numbered_shares(packet).filter(|(_, share)| !share.is_credited())
                 {
                     uncredited += 1;
-                    if share.state == CreditState::Waiting && share.since < due {
-                        self.violation(
+                    if share.state == CreditState::Waiting && share.since < late_before {
+                        self.add_violation(
                             9,
                             format!(
                                 "share {number} of {:032x} has waited since {}",
@@ -442,10 +457,10 @@ impl<'a> Checker<'a> {
                 }
             }
         }
-        self.note(9, format!("{uncredited} claims not credited yet"));
+        self.add_note(9, format!("{uncredited} claims not credited yet"));
     }
 
-    fn totals(&mut self) {
+    fn add_totals(&mut self) {
         for group in &self.snapshots.after {
             let counts = &group.report.counts;
             self.report.packets += counts.packets;

@@ -1,4 +1,12 @@
-//! Which invariant a discrepancy of the ledger violates.
+//! Maps each discrepancy that the ledger's audit can find to the number of the invariant that it
+//! violates. Reports and metrics use these numbers. `INVARIANTS` in [`super::check`] lists all of
+//! them; these concern the ledger:
+//!
+//! - 1: the balances add up to the issued money, and shards agree on their payments.
+//! - 2: each balance is the sum of its journal entries, and the journal has no gaps.
+//! - 3: no customer's balance is negative.
+//! - 10: the statements match the journal.
+//! - 12: every acknowledged transfer is stored, and no refused one.
 
 use ledger::Discrepancy;
 
@@ -12,7 +20,7 @@ pub(crate) fn violated_invariant(discrepancy: &Discrepancy) -> u32 {
             what: "statement line" | "statement lines" | "statement entries",
             ..
         } => 10,
-        // An idempotency key without its effect, or the reverse.
+        // A transfer's id is stored without its journal entry, or the entry without the id.
         Discrepancy::TransferEntryDiffers { .. }
         | Discrepancy::TransferLost { .. }
         | Discrepancy::ChecksumDiffers { what: "transfers" }

@@ -6,11 +6,11 @@
 //! ```
 //!
 //! The shards cannot be read at the same moment while payments continue. But the order of writes is
-//! fixed: a payment is booked before its packet is created, a claim is stored before its credit is
-//! booked, and the credit is booked before the claim is marked as credited. So every claim that the
-//! first snapshot marks as credited must be booked in the ledger's snapshot, and every credit
-//! booked there must have a claim in the last snapshot. These rules hold at any time, so money in
-//! transit causes no false alarm.
+//! fixed: a payment is booked before its packet is created, a claim (a user's share of a packet) is
+//! stored before its credit (the transfer that pays it) is booked, and the credit is booked before
+//! the claim is marked as credited. So every claim that the first snapshot marks as credited must
+//! be booked in the ledger's snapshot, and every credit booked there must have a claim in the last
+//! snapshot. These rules hold at any time, so money in transit causes no false alarm.
 //!
 //! If the details do not fit into memory, packets and accounts are audited in several slices, by
 //! the hash of their ids, and the reports are combined.
@@ -33,7 +33,8 @@ use crate::failure::Failure;
 use crate::limits::MAX_AUDIT_RECORDS;
 use crate::shard_map::ShardMap;
 
-/// Runs a full audit. Waits if another one is running. Errors: `NotApplied`, a shard cannot be
+/// Runs a full audit, after waiting for any other one to end. A claim that has been neither booked
+/// nor queued for `late_after_ms` is reported as late. Errors: `NotApplied` if a shard cannot be
 /// read.
 pub(crate) async fn audit(
     shards: &Arc<ShardMap>,
@@ -41,22 +42,22 @@ pub(crate) async fn audit(
 ) -> Result<FullAuditReport, Failure> {
     let lock = Arc::clone(&shards.audit_lock);
     let shards = Arc::clone(shards);
-    exclusively(lock, async move { audit_all(&shards, late_after_ms).await }).await?
+    run_exclusively(lock, async move { audit_all(&shards, late_after_ms).await }).await?
 }
 
 /// Runs `work` while holding the lock. A scan cannot be cancelled, so the work continues if the
-/// caller has given up. Errors: `NotApplied`, it has panicked.
-async fn exclusively<T: Send + 'static>(
+/// caller has given up. Errors: `NotApplied` if the work has panicked.
+async fn run_exclusively<T: Send + 'static>(
     lock: Arc<Mutex<()>>,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Failure> {
     let guard = lock.lock_owned().await;
-    let done = tokio::spawn(async move {
+    let task = tokio::spawn(async move {
         let result = work.await;
         drop(guard);
         result
     });
-    done.await.map_err(|error| Failure::NotApplied(format!("the audit was interrupted: {error}")))
+    task.await.map_err(|error| Failure::NotApplied(format!("the audit was interrupted: {error}")))
 }
 
 async fn audit_all(shards: &Arc<ShardMap>, late_after_ms: u64) -> Result<FullAuditReport, Failure> {
@@ -68,8 +69,8 @@ async fn audit_all(shards: &Arc<ShardMap>, late_after_ms: u64) -> Result<FullAud
     Ok(report)
 }
 
-/// The number of slices that keeps the memory of an audit bounded.
-fn slice_count(shards: &ShardMap) -> Result<u32, Failure> {
+/// The approximate number of records that an audit of all shards holds in memory.
+fn count_records(shards: &ShardMap) -> Result<u64, Failure> {
     let mut records = 0_u64;
     for shard in shards.ledger_shards() {
         records += shard.read_local(|state| {
@@ -78,10 +79,17 @@ fn slice_count(shards: &ShardMap) -> Result<u32, Failure> {
         })?;
     }
     for shard in shards.packet_shards() {
+        // A claim counts twice: the audit also holds its credit from the ledger.
         records += shard.read_local(|state| {
             state.machine.counts().packets + 2 * state.machine.counts().claims
         })?;
     }
+    Ok(records)
+}
+
+/// The number of slices that keeps the memory of an audit bounded.
+fn slice_count(shards: &ShardMap) -> Result<u32, Failure> {
+    let records = count_records(shards)?;
     Ok(u32::try_from(records / MAX_AUDIT_RECORDS).unwrap_or(u32::MAX).saturating_add(1))
 }
 
@@ -95,18 +103,18 @@ async fn audit_slice(
     let is_read_only = shards.ledger_shards().all(|shard| shard.group.is_read_only());
     let has_read_only_packets = shards.packet_shards().any(|shard| shard.group.is_read_only());
     let late_after_ms = if has_read_only_packets { u64::MAX } else { late_after_ms };
-    let before = packets(shards, slice).await?;
+    let before = snapshot_packet_groups(shards, slice).await?;
     let mut ledger = BTreeMap::new();
     for shard in shards.ledger_shards() {
         ledger.insert(shard.group.id(), snapshot::ledger(shard, slice).await?);
     }
-    let after = packets(shards, slice).await?;
-    let in_outbox = if is_read_only { in_outbox(shards) } else { BTreeMap::new() };
+    let after = snapshot_packet_groups(shards, slice).await?;
+    let in_outbox = if is_read_only { count_outbox_payments(shards) } else { BTreeMap::new() };
     Ok(check::check(&Snapshots { before, ledger, after, late_after_ms, is_read_only, in_outbox }))
 }
 
-/// Payments between shards that are still in the outbox, by sender and receiver.
-fn in_outbox(shards: &ShardMap) -> BTreeMap<(GroupId, GroupId), u64> {
+/// The number of payments between shards that are still in an outbox, by source and target shard.
+fn count_outbox_payments(shards: &ShardMap) -> BTreeMap<(GroupId, GroupId), u64> {
     let mut in_outbox = BTreeMap::new();
     for shard in shards.ledger_shards() {
         for status in shard.group.outbox_status() {
@@ -117,7 +125,7 @@ fn in_outbox(shards: &ShardMap) -> BTreeMap<(GroupId, GroupId), u64> {
     in_outbox
 }
 
-async fn packets(
+async fn snapshot_packet_groups(
     shards: &Arc<ShardMap>,
     slice: AuditSlice,
 ) -> Result<Vec<snapshot::PacketGroupSnapshot>, Failure> {
@@ -142,11 +150,11 @@ mod tests {
         let (lock, running) = (Arc::new(Mutex::new(())), Arc::new(AtomicU32::new(0)));
         let audit = || {
             let running = Arc::clone(&running);
-            exclusively(Arc::clone(&lock), async move {
-                let before = running.fetch_add(1, Ordering::Relaxed);
+            run_exclusively(Arc::clone(&lock), async move {
+                let other_audits = running.fetch_add(1, Ordering::Relaxed);
                 sleep(Duration::from_secs(10)).await;
                 running.fetch_sub(1, Ordering::Relaxed);
-                before
+                other_audits
             })
         };
         assert!(timeout(Duration::from_secs(1), audit()).await.is_err(), "the caller gives up");

@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::audit::audit;
 use crate::audit::check::FullAuditReport;
+use crate::audit::{audit, count_records};
 use crate::failure::Failure;
 use crate::limits::{
     AUDIT_GRACE_MS, FULL_AUDIT_EVERY, FULL_AUDIT_PAUSE_FACTOR, MAX_PERIODIC_AUDIT_RECORDS,
 };
 use crate::shard_map::ShardMap;
 
-/// The number of violations that the last full audit of this node has found, by invariant. Empty:
-/// no audit has run.
+/// The number of violations that the last full audit of this node has found, by invariant. It is
+/// empty if this node does not run the audit or has not completed one yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FullAuditStatus(Arc<Mutex<BTreeMap<u32, u64>>>);
 
@@ -52,7 +52,7 @@ pub(crate) async fn run(
         pause = FULL_AUDIT_EVERY;
         let leads_first_shard =
             shards.ledger_shards().next().is_some_and(|shard| shard.group.is_leader());
-        let is_small = records(&shards).is_ok_and(|records| records <= MAX_PERIODIC_AUDIT_RECORDS);
+        let is_small = count_rows(&shards).is_ok_and(|rows| rows <= MAX_PERIODIC_AUDIT_RECORDS);
         if !leads_first_shard || !is_small {
             status.0.lock().clear();
             continue;
@@ -66,25 +66,14 @@ pub(crate) async fn run(
     }
 }
 
-/// The approximate number of rows that an audit reads.
-fn records(shards: &ShardMap) -> Result<u64, Failure> {
-    let mut records = 0;
+/// The approximate number of rows that an audit reads: its records, and all journal entries.
+fn count_rows(shards: &ShardMap) -> Result<u64, Failure> {
+    let mut rows = count_records(shards)?;
     for shard in shards.ledger_shards() {
-        records += shard.read_local(|state| {
-            let counts = state.machine.counts();
-            counts.accounts
-                + counts.holds
-                + counts.packets
-                + counts.orders
-                + state.machine.journal_end().0.0
-        })?;
+        let (last_entry, _) = shard.read_local(|state| state.machine.journal_end())?;
+        rows += last_entry.0;
     }
-    for shard in shards.packet_shards() {
-        records += shard.read_local(|state| {
-            state.machine.counts().packets + 2 * state.machine.counts().claims
-        })?;
-    }
-    Ok(records)
+    Ok(rows)
 }
 
 #[cfg(test)]
@@ -99,8 +88,8 @@ mod tests {
         let mut report = check(&Snapshots::default());
         report.items[9].violations = 3;
         status.record(&report);
-        let read = status.read();
-        assert_eq!(read.keys().copied().collect::<Vec<_>>(), (1..=12).collect::<Vec<_>>());
-        assert_eq!((read[&9], read[&10]), (0, 3));
+        let violations = status.read();
+        assert_eq!(violations.keys().copied().collect::<Vec<_>>(), (1..=12).collect::<Vec<_>>());
+        assert_eq!((violations[&9], violations[&10]), (0, 3));
     }
 }

@@ -1,6 +1,8 @@
 //! Snapshots of one shard for the audit: a scan of its rows on this node, while payments continue.
 //!
-//! A snapshot is taken after this node has applied everything that was acknowledged before.
+//! A snapshot includes every write that was acknowledged before it was requested. To bound its
+//! memory, it has details only for one *slice*: a part of all packets and accounts, selected by a
+//! hash of their ids.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ pub(crate) struct PacketSnapshot {
     pub(crate) phase: PacketPhase,
     /// The refunded amount, or the one to be refunded.
     pub(crate) refund: Fen,
-    /// Its claims; the first has share number 1.
+    /// The claimed shares, in order. Index 0 holds share number 1.
     pub(crate) shares: Vec<Share>,
 }
 
@@ -64,12 +66,12 @@ fn read_packets(
     slice: AuditSlice,
 ) -> Result<PacketGroupSnapshot, LoadError> {
     let mut summaries: Vec<PacketSummary> = Vec::new();
-    let mut add = |packet: &PacketSummary| {
+    let mut collect_summary = |packet: &PacketSummary| {
         if slice.contains(packet.packet.bits()) {
             summaries.push(packet.clone());
         }
     };
-    let report = ::packets::audit(rows, &mut add)?;
+    let report = ::packets::audit(rows, &mut collect_summary)?;
     let mut packets = BTreeMap::new();
     for PacketSummary { packet, payer, total, phase, refund, .. } in summaries {
         let shares = read::packet(rows, packet)?.map(|view| view.shares).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Rejections by the API, before anything is proposed.
+//! The errors with which the API itself rejects a request. The state machines have their own
+//! errors, `ledger::Refusal` and `packets::Refusal`.
 
 /// Why the API rejects a request. The numbers are stable, because clients depend on them. If
 /// several reasons apply, the first one is returned.
@@ -23,10 +24,10 @@ pub(crate) enum RequestError {
     /// The amount exceeds the limit for funding.
     #[error("the amount exceeds the limit for funding a wallet")]
     FundTooLarge = 6,
-    /// The group does not exist, or is of another kind.
+    /// The Raft group does not exist, or is of another kind.
     #[error("group not found")]
     GroupUnknown = 7,
-    /// No group has this hold.
+    /// No ledger shard has a hold (a reservation of money) with this id.
     #[error("hold not found")]
     HoldUnknown = 8,
     /// The hold was posted or voided, or has expired.
@@ -53,7 +54,7 @@ pub(crate) enum RequestError {
     /// A payment password must have six digits.
     #[error("a payment password must have six digits")]
     PasswordWeak = 26,
-    /// The payment is too large, or the risk system has rejected it.
+    /// The payment exceeds the largest allowed amount, or the risk system has rejected it.
     #[error("the payment was rejected by the risk check")]
     TooRisky = 27,
     /// The user has a payment password, and the request has none.
@@ -62,7 +63,7 @@ pub(crate) enum RequestError {
     /// The order has no refund with this number.
     #[error("refund not found")]
     RefundUnknown = 28,
-    /// The change of members was rejected.
+    /// The change of the cluster's Raft membership was rejected.
     #[error("the members were not changed")]
     MembershipChangeRefused = 32,
     /// The payment password is easy to guess.

@@ -1,5 +1,5 @@
-//! Counts changes by user, chat and packet, so that a phone's stream can cheaply check whether
-//! anything has changed.
+//! Counts changes by user, chat and packet, so that a phone's event stream can cheaply check
+//! whether anything has changed.
 //!
 //! Reading the state of a user takes dozens of rows, thousands of phones are subscribed, and
 //! usually nothing has changed. Ids are hashed to a fixed number of counters, so several ids share
@@ -19,14 +19,15 @@ const COUNTERS: usize = 1 << 19;
 #[derive(Debug)]
 pub(crate) struct ChangeCounters {
     counters: Box<[AtomicU32]>,
-    /// Counts resets of a group's rows, after which any id may have changed.
-    all: AtomicU32,
+    /// Counts how often all rows of a group were replaced, as by a snapshot, after which any id may
+    /// have changed.
+    resets: AtomicU32,
 }
 
 impl ChangeCounters {
     fn new() -> Self {
         let counters = (0..COUNTERS).map(|_| AtomicU32::new(0)).collect();
-        Self { counters, all: AtomicU32::new(0) }
+        Self { counters, resets: AtomicU32::new(0) }
     }
 
     /// Counts the changes in all groups of this node from now on.
@@ -52,7 +53,7 @@ impl ChangeCounters {
     /// The sum of the counters of these users, chats and packets. It increases with each change of
     /// one of them.
     pub(crate) fn sum(&self, ids: &[u128]) -> u64 {
-        let counters = ids.iter().filter_map(|id| self.counter(*id)).chain([&self.all]);
+        let counters = ids.iter().filter_map(|id| self.counter(*id)).chain([&self.resets]);
         counters.map(|counter| u64::from(counter.load(Ordering::Acquire))).sum()
     }
 
@@ -63,7 +64,7 @@ impl ChangeCounters {
     }
 }
 
-/// The user, chat or packet to which a row belongs, by its key.
+/// Extracts from a row's key the id of the user, chat or packet to which the row belongs.
 type IdOfRow = fn(&[u8]) -> Option<u128>;
 
 /// Listens to the changes of one group.
@@ -80,7 +81,7 @@ impl ChangeListener for RowListener {
     }
 
     fn on_reset(&self) {
-        self.counters.all.fetch_add(1, Ordering::Release);
+        self.counters.resets.fetch_add(1, Ordering::Release);
     }
 }
 
@@ -95,12 +96,18 @@ mod tests {
             counters: Arc::clone(&counters),
             id_of: |key| key.first().map(|byte| u128::from(*byte)),
         };
-        let (changed, others) = ([1, 2], [3]);
-        let before = (counters.sum(&changed), counters.sum(&others));
+        let (changed_ids, other_ids) = ([1, 2], [3]);
+        let before = (counters.sum(&changed_ids), counters.sum(&other_ids));
         listener.on_row_change(&[2]);
         listener.on_row_change(&[]);
-        assert_eq!((counters.sum(&changed), counters.sum(&others)), (before.0 + 1, before.1));
+        assert_eq!(
+            (counters.sum(&changed_ids), counters.sum(&other_ids)),
+            (before.0 + 1, before.1)
+        );
         listener.on_reset();
-        assert_eq!((counters.sum(&changed), counters.sum(&others)), (before.0 + 2, before.1 + 1));
+        assert_eq!(
+            (counters.sum(&changed_ids), counters.sum(&other_ids)),
+            (before.0 + 2, before.1 + 1)
+        );
     }
 }

@@ -14,6 +14,7 @@ use crate::shard_map::ShardMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PacketDetails {
     pub(crate) view: PacketView,
+    /// The name of the sender.
     pub(crate) sender: String,
     /// Names of the users with a share, in the order of the shares.
     pub(crate) names: Vec<String>,
@@ -26,9 +27,10 @@ pub(crate) async fn read_details(
     user: UserId,
 ) -> Result<PacketDetails, Failure> {
     let shard = shards.packet_for(packet);
-    let read = || shard.read_linearizable(move |state| details(state.rows, packet, user));
+    let read = || shard.read_linearizable(move |state| load_details(state.rows, packet, user));
     match read().await?? {
         Err(Refusal::NotRecipient) => {
+            // The packet's group may lack its copy of the user's chat membership.
             repair_copies_for_packet(shards, packet, user).await?;
             Ok(read().await???)
         }
@@ -36,7 +38,8 @@ pub(crate) async fn read_details(
     }
 }
 
-fn details(
+/// The outer error is a storage failure, and the inner one refuses the request.
+fn load_details(
     rows: &dyn RowSource,
     packet: PacketId,
     user: UserId,

@@ -1,10 +1,10 @@
 //! Users, chats and their members.
 //!
 //! The first packet group is the directory: a user exists, or is a member of a chat, once that
-//! group has committed it. The other groups have copies, so that an open needs only one group. The
-//! copies are written right away, but these writes may fail. So when a group refuses a user as
-//! unknown or as a non-member, [`repair_copies`] writes any missing copies, and the check is
-//! repeated.
+//! group has committed it. The other packet groups have copies, so that opening a packet involves
+//! only the packet's own group. The copies are written right away, but these writes may fail. So
+//! when a group refuses a user as unknown or as a non-member, [`repair_copies`] writes any missing
+//! copies, and the check is repeated.
 
 use std::sync::Arc;
 
@@ -56,9 +56,9 @@ impl Directory {
     /// Commits a change in the directory, then tries to copy it to the other groups.
     async fn write(&self, command: &Command) -> Result<(), Failure> {
         propose(self.shards.directory(), command).await?;
-        let others = self.shards.packet_shards().skip(1);
+        let other_groups = self.shards.packet_shards().skip(1);
         // Failed copies are repaired when they are needed.
-        join_all(others.map(|shard| shard.propose(command, ATTEMPT_TIMEOUT))).await;
+        join_all(other_groups.map(|shard| shard.propose(command, ATTEMPT_TIMEOUT))).await;
         Ok(())
     }
 }
@@ -71,8 +71,8 @@ async fn propose(shard: &PacketShard, command: &Command) -> Result<(), Failure> 
     }
 }
 
-/// Copies these users, the chat and their memberships in it from the directory to `shard`, if it
-/// lacks any. Afterwards a linearizable read of `shard` agrees with the directory.
+/// Copies these users, the chat and their memberships in it from the directory to `shard`, as far
+/// as `shard` lacks them. Afterwards a linearizable read of `shard` agrees with the directory.
 pub(crate) async fn repair_copies(
     shards: &ShardMap,
     shard: &PacketShard,
@@ -80,16 +80,16 @@ pub(crate) async fn repair_copies(
     users: &[UserId],
 ) -> Result<(), Failure> {
     let directory = shards.directory();
-    let expected =
+    let in_directory =
         directory.read_linearizable(|state| commands_for(state.rows, chat, users)).await??;
-    let copied = shard.read_local(|state| commands_for(state.rows, chat, users))??;
-    for command in expected.iter().filter(|command| !copied.contains(command)) {
+    let in_shard = shard.read_local(|state| commands_for(state.rows, chat, users))??;
+    for command in in_directory.iter().filter(|command| !in_shard.contains(command)) {
         propose(shard, command).await?;
     }
     Ok(())
 }
 
-/// As [`repair_copies`], for a user of an existing packet.
+/// Calls [`repair_copies`] for `user` and the packet's chat, in the packet's group.
 pub(crate) async fn repair_copies_for_packet(
     shards: &ShardMap,
     packet: PacketId,

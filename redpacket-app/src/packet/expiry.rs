@@ -1,8 +1,8 @@
 //! Consumes the queue "packet-expiry": closes expired packets and refunds the unclaimed amount.
 //!
 //! The packet's group also closes expired packets itself. A packet is closed only once, by the
-//! earlier of the two. In both cases the time of the log entry decides whether the packet has
-//! expired.
+//! group or by this worker. In both cases the timestamp of the Raft log entry decides whether the
+//! packet has expired, so a message that arrives early does no harm.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) struct ExpiryWorker {
 }
 
 impl ExpiryWorker {
-    /// Processes one message. Errors: the message is released and redelivered.
+    /// Processes one message. After an error the queue delivers the message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let Ok(packet) = PacketId::from_bytes(&delivery.message.body) else {
             tracing::warn!(queue = PACKET_EXPIRY, "dropped a message without a packet");
@@ -31,6 +31,7 @@ impl ExpiryWorker {
         let shard = self.shards.packet_for(packet);
         match shard.propose(&Command::CloseExpired { packet }, COMMAND_TIMEOUT).await?.reply {
             Reply::Closed(refunds) => {
+                // Book each refund in the ledger, and mark the packet as refunded.
                 for refund in refunds {
                     self.refunds.settle(shard, &refund).await?;
                 }

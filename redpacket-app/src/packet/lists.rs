@@ -1,8 +1,9 @@
-//! Lists over all packet groups: sent, received and direct packets, packets of a chat, chats and
-//! their members.
+//! The paged lists that a phone shows: a user's sent, received and direct (one-to-one) packets, the
+//! packets of a chat, and chats with their members. Packets are spread over all packet groups, so a
+//! list of packets merges one page from each group.
 //!
-//! They are read from local rows and may be slightly old. A cursor consists of a time and a packet,
-//! so the next page can come from another node.
+//! The lists are read from this node's replicas and may be slightly stale. A cursor consists of a
+//! time and a packet, so the next page can come from another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(crate) type WithSenderName<T> = (T, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageRequest {
-    /// The last item of the previous page; `None`: the first page.
+    /// The last item of the previous page, or `None` for the first page.
     pub(crate) after: Option<ListCursor>,
     pub(crate) limit: usize,
 }
@@ -32,8 +33,8 @@ pub(crate) fn sent(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::sent(rows, user, page.after, page.limit)?;
-        add_names(rows, found, |item| item.packet.terms.sender)
+        let group_page = lists::sent(rows, user, page.after, page.limit)?;
+        add_names(rows, group_page, |item| item.packet.terms.sender)
     })
 }
 
@@ -44,8 +45,8 @@ pub(crate) fn received(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<ReceivedItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::received(rows, user, page.after, page.limit)?;
-        add_names(rows, found, |item| item.packet.terms.sender)
+        let group_page = lists::received(rows, user, page.after, page.limit)?;
+        add_names(rows, group_page, |item| item.packet.terms.sender)
     })
 }
 
@@ -56,12 +57,13 @@ pub(crate) fn direct_to(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::direct_to(rows, user, page.after, page.limit)?;
-        add_names(rows, found, |item| item.packet.terms.sender)
+        let group_page = lists::direct_to(rows, user, page.after, page.limit)?;
+        add_names(rows, group_page, |item| item.packet.terms.sender)
     })
 }
 
-/// Refuses: `NotMember`.
+/// Checks that the user is a member of the chat. Members are never removed, so only a negative
+/// local answer needs a linearizable read. Refuses: `NotMember`.
 pub(crate) async fn check_member(
     shards: &ShardMap,
     chat: ChatId,
@@ -84,12 +86,12 @@ pub(crate) fn of_chat(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::of_chat(rows, chat, page.after, page.limit)?;
-        add_names(rows, found, |item| item.packet.terms.sender)
+        let group_page = lists::of_chat(rows, chat, page.after, page.limit)?;
+        add_names(rows, group_page, |item| item.packet.terms.sender)
     })
 }
 
-/// Chats of a user, by id, after `after`.
+/// A page of a user's chats, ordered by id. It begins after the chat `after`.
 pub(crate) fn chats(
     shards: &Arc<ShardMap>,
     user: UserId,
@@ -106,7 +108,7 @@ pub(crate) fn chats(
     Ok(chats??)
 }
 
-/// Members of a chat with their names, by id, after `after`.
+/// A page of a chat's members with their names, ordered by id. It begins after the user `after`.
 pub(crate) fn members(
     shards: &Arc<ShardMap>,
     chat: ChatId,
@@ -160,6 +162,7 @@ pub(super) fn add_names<T>(
     let names = read::users(rows, &senders)?
         .into_iter()
         .map(|user| user.map(|user| user.name).unwrap_or_default());
-    let items = page.items.into_iter().zip(names).map(|((at, item), name)| (at, (item, name)));
+    let items =
+        page.items.into_iter().zip(names).map(|((cursor, item), name)| (cursor, (item, name)));
     Ok(ListPage { items: items.collect(), next: page.next })
 }

@@ -1,6 +1,8 @@
 //! The packet service: grabs and opens, users and chats, lists, and the state that phones show.
 //!
-//! No money moves here. A claim records that a credit is due, and [`crate::tenpay`] books it.
+//! A *grab* checks whether a packet has a share left, and an *open* takes one. No money moves here:
+//! an open stores a *claim*, and [`crate::tenpay`] then books the *credit* that pays the share into
+//! the user's wallet.
 
 pub(crate) mod change_counters;
 pub(crate) mod details;

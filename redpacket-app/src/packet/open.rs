@@ -1,4 +1,6 @@
-//! Grab and open: checks for a free share, and claims it.
+//! The two steps by which a user gets a share of a red packet. A *grab* checks whether a share is
+//! left and reserves nothing. An *open* claims a share and starts its *credit*, the transfer into
+//! the user's wallet.
 //!
 //! ```text
 //!  open ─> cached final result (sold out, or this user's share) ─> answered by this node
@@ -6,8 +8,8 @@
 //! ```
 //!
 //! A popular packet gets far more opens than it has shares. Results that never change are answered
-//! by any node; only users that may still get a share cause a log entry. A refusal that may be out
-//! of date is confirmed by a linearizable read.
+//! by any node; only an open that may still get a share is written to the Raft log. A refusal that
+//! may be out of date is confirmed by a linearizable read.
 
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ use crate::access::degradation::Degradation;
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::packet::directory::repair_copies_for_packet;
-use crate::packet::settle::{CreditStatus, ImmediateCredit, QueuedCredit, settle};
+use crate::packet::settle::{CreditStatus, ImmediateCredit, QueuedCredit, book_or_enqueue};
 use crate::queues::Queues;
 use crate::shard_map::{PacketShard, ShardMap};
 use crate::tenpay::credit_status::CreditStatusUpdater;
@@ -38,7 +40,7 @@ pub(crate) struct PacketOpener {
     pub(crate) queues: Queues,
     pub(crate) credit_status: CreditStatusUpdater,
     pub(crate) pending: PendingCredits,
-    /// Cache of final results.
+    /// Results that can no longer change: claimed shares and sold-out packets.
     pub(crate) results: Arc<Mutex<ResultCache>>,
     pub(crate) degradation: Arc<Degradation>,
 }
@@ -59,7 +61,7 @@ pub(crate) enum Grabbed {
 pub(crate) struct OpenAttempt {
     pub(crate) packet: PacketId,
     pub(crate) user: UserId,
-    /// Level for load shedding.
+    /// The request's priority level for load shedding.
     pub(crate) level: u32,
 }
 
@@ -71,8 +73,8 @@ pub(crate) struct OpenedShare {
 }
 
 impl PacketOpener {
-    /// Whether a share is left for the user. Reserves nothing. Refuses: as [`grab`]. Errors:
-    /// `Busy`, also if the packet's group would reject the open.
+    /// Whether a share is left for the user. Reserves nothing. Refuses: as [`grab`]. Errors: `Busy`
+    /// if the packet's group is shedding requests of this priority level.
     pub(crate) async fn grab(
         &self,
         packet: PacketId,
@@ -92,8 +94,8 @@ impl PacketOpener {
         }
     }
 
-    /// Takes a share. A repeat returns the same one. Refuses: as [`Command::OpenPacket`]. Errors:
-    /// also `Busy`.
+    /// Claims a share. A repeated call returns the same share. Refuses: as [`Command::OpenPacket`].
+    /// Errors: also `Busy`.
     pub(crate) async fn open(
         &self,
         attempt: OpenAttempt,
@@ -116,11 +118,13 @@ impl PacketOpener {
         match shard.propose_with_level(level, &open, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
                 self.results.lock().insert_claim(&credit);
-                let status = settle(&credit, self, self).await;
+                let status = book_or_enqueue(&credit, self, self).await;
                 Ok(OpenedShare { credit, status })
             }
             Reply::Refused(refusal) => {
-                self.cache_sold_out(shard, packet, refusal)?;
+                if refusal == Refusal::SoldOut {
+                    self.cache_sold_out(shard, packet)?;
+                }
                 Err(refusal.into())
             }
             other => Err(unexpected(&other)),
@@ -140,7 +144,7 @@ impl PacketOpener {
         match answer {
             GrabResult::Available { .. } | GrabResult::Claimed(_) => Ok(answer),
             GrabResult::Refused(Refusal::SoldOut) => {
-                self.cache_sold_out(shard, packet, Refusal::SoldOut)?;
+                self.cache_sold_out(shard, packet)?;
                 Ok(answer)
             }
             GrabResult::Refused(_) => read_grab_linearizable(&self.shards, packet, user).await,
@@ -148,25 +152,18 @@ impl PacketOpener {
     }
 
     /// Caches that a packet is sold out, once this node has applied all of its claims.
-    fn cache_sold_out(
-        &self,
-        shard: &PacketShard,
-        packet: PacketId,
-        refusal: Refusal,
-    ) -> Result<(), Failure> {
-        if refusal != Refusal::SoldOut {
-            return Ok(());
-        }
+    fn cache_sold_out(&self, shard: &PacketShard, packet: PacketId) -> Result<(), Failure> {
         let view = shard.read_local(|state| read::packet(state.rows, packet))??;
         if let Some(view) =
             view.filter(|view| view.shares.len() == usize::from(view.packet.terms.shares))
         {
-            self.results.lock().insert_ended(packet, refusal, view.holders());
+            self.results.lock().insert_ended(packet, Refusal::SoldOut, view.holders());
         }
         Ok(())
     }
 
-    /// A share that the user already has, with the current status of its credit.
+    /// A share that the user already has, with the current status of its credit. If the credit is
+    /// neither booked nor queued, this call tries again to book it.
     async fn existing_share(&self, credit: Credit) -> Result<OpenedShare, Failure> {
         let shard = self.shards.packet_for(credit.packet);
         let view = shard.read_local(|state| read::packet(state.rows, credit.packet))??;
@@ -175,14 +172,14 @@ impl PacketOpener {
         let status = match share.map(|share| share.state) {
             Some(CreditState::Credited | CreditState::CreditedFromQueue) => CreditStatus::Arrived,
             Some(CreditState::Queued) => CreditStatus::Waiting,
-            Some(CreditState::Waiting) | None => settle(&credit, self, self).await,
+            Some(CreditState::Waiting) | None => book_or_enqueue(&credit, self, self).await,
         };
         Ok(OpenedShare { credit, status })
     }
 }
 
-/// The current state of the packet for this user, with the chat membership checked against the
-/// directory.
+/// The current state of the packet for this user, from a linearizable read. If the packet's group
+/// lacks the user or the chat membership, they are copied from the directory group first.
 pub(super) async fn read_grab_linearizable(
     shards: &ShardMap,
     packet: PacketId,
@@ -226,14 +223,14 @@ impl QueuedCredit for PacketOpener {
         // Add the credit to the index of pending credits in the background. No money depends on
         // that index, so the reply need not wait for it.
         let (credit_status, pending) = (self.credit_status.clone(), self.pending.clone());
-        let copy = *credit;
-        tokio::spawn(async move { pending.announce(&copy).await });
+        let owned_credit = *credit;
+        tokio::spawn(async move { pending.add_to_index(&owned_credit).await });
         match self.queues.send_credit(credit).await {
             Ok(()) => {
-                // Mark it only after the queue's confirmation: this status makes a repeated open
-                // return "waiting".
+                // Mark the credit as queued only after the queue has confirmed it, because this
+                // status makes a repeated open return "waiting".
                 tokio::spawn(async move {
-                    if let Err(failure) = credit_status.mark_queued(&copy).await {
+                    if let Err(failure) = credit_status.mark_queued(&owned_credit).await {
                         tracing::debug!(%failure, "status update failed: left to the sweep");
                     }
                 });

@@ -1,22 +1,26 @@
-//! The status of a credit in the reply to an open.
+//! Pays a share that a user has just opened, and determines the status that the reply reports. The
+//! payment is called a *credit*, and it is *settled* once the money is in the user's wallet.
 //!
 //! ```text
 //!  ledger books it in time ─────────> arrived
 //!        │ not in time
 //!  queue stores the credit ─────────> waiting
 //!        │ no confirmation
-//!        └──────────────────────────> unknown: the phone repeats the request; the sweep finds the claim anyway
+//!        └──────────────────────────> unknown
 //! ```
+//!
+//! After "unknown" the phone repeats the request. Even if it does not, the share is paid, because
+//! [`super::sweep`] finds every unpaid claim.
 
 use packets::Credit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CreditStatus {
-    /// Booked: it can be spent.
+    /// The ledger has booked the credit, so the user can spend the money.
     Arrived,
-    /// In the queue: it will be booked.
+    /// The queue has stored the credit, and a worker will book it.
     Waiting,
-    /// Neither is confirmed.
+    /// Neither the ledger nor the queue has confirmed the credit.
     Unknown,
 }
 
@@ -32,8 +36,8 @@ pub(crate) trait QueuedCredit {
     fn try_enqueue(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
 }
 
-/// Settles the credit of a new claim.
-pub(crate) async fn settle(
+/// Books the credit of a claim, or queues it if the ledger does not confirm it in time.
+pub(crate) async fn book_or_enqueue(
     credit: &Credit,
     ledger: &impl ImmediateCredit,
     queue: &impl QueuedCredit,
@@ -104,7 +108,7 @@ mod tests {
         ];
         for (ledger, queue, status, calls) in table {
             let (ledger, queue) = (FakeService::new(ledger), FakeService::new(queue));
-            assert_eq!(settle(&credit, &ledger, &queue).await, status);
+            assert_eq!(book_or_enqueue(&credit, &ledger, &queue).await, status);
             assert_eq!(queue.calls.load(Ordering::Relaxed), calls, "{status:?}");
         }
     }

@@ -7,6 +7,7 @@
 //!  refunds that are not booked                 ─> ledger ─> marked as refunded
 //! ```
 //!
+//! A *claim* records that a user has opened a share, and the *credit* is the transfer that pays it.
 //! The claim is the durable record that a credit is due; a message only triggers the booking. A
 //! claim is queued after `--resend-after-ms`, and queued again only after ten times that delay. The
 //! second delay is long because messages wait in the queue while the ledger is down, and every
@@ -41,7 +42,7 @@ pub(crate) struct ClaimSweep {
 impl ClaimSweep {
     /// Sweeps while this node leads the group, until `stop`.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut last = None;
+        let mut queued_up_to = None;
         loop {
             tokio::select! {
                 () = tokio::time::sleep(SWEEP_EVERY) => {}
@@ -51,7 +52,7 @@ impl ClaimSweep {
                 continue;
             }
             let group = self.shard.group.id().0;
-            if let Err(failure) = self.resend(&mut last).await {
+            if let Err(failure) = self.resend(&mut queued_up_to).await {
                 tracing::warn!(group, %failure, "cannot queue credits; retrying");
             }
             if let Err(failure) = self.refunds.settle_all(&self.shard).await {
@@ -60,49 +61,51 @@ impl ClaimSweep {
         }
     }
 
-    /// Queues all late claims. `last` is a cursor that is kept between calls: all claims up to it
-    /// have been queued.
-    async fn resend(&self, last: &mut Option<UncreditedCursor>) -> Result<(), Failure> {
+    /// Queues all late claims. `queued_up_to` is a cursor that is kept between calls: all claims up
+    /// to it have been queued.
+    async fn resend(&self, queued_up_to: &mut Option<UncreditedCursor>) -> Result<(), Failure> {
         loop {
-            let after = *last;
-            let found = self.late_claims(self.resend_after_ms, |rows, until| {
+            let after = *queued_up_to;
+            let page = self.late_claims(self.resend_after_ms, |rows, until| {
                 sweep::unqueued(rows, after, until, SWEEP_BATCH)
             });
-            let (late, Some(reached)) = found? else { break };
-            self.queue(&late).await?;
-            *last = Some(reached);
-            // Yield to other tasks: if the page had nothing to queue, the calls above did not.
+            let (late, Some(page_end)) = page? else { break };
+            self.enqueue(&late).await?;
+            *queued_up_to = Some(page_end);
+            // Yield explicitly: if the page had nothing to queue, nothing above has awaited IO.
             yield_now().await;
         }
-        // Resend claims that were queued long ago. Their messages may be gone: suspended credits
-        // are acknowledged, and the queue may have lost its data.
-        let very_late_ms = self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR);
+        // Resend claims that were queued long ago. Their messages may be gone: the queue may have
+        // lost its data, and a worker acknowledges the message of a credit that the user's account
+        // cannot take.
+        let resend_again_ms = self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR);
         loop {
-            let late = self.late_claims(very_late_ms, |rows, until| {
+            let late = self.late_claims(resend_again_ms, |rows, until| {
                 sweep::uncredited(rows, until, SWEEP_BATCH)
             })?;
             if late.is_empty() {
                 return Ok(());
             }
-            self.queue(&late).await?;
+            self.enqueue(&late).await?;
         }
     }
 
-    /// Runs `find` for claims that are older than `after_ms`, unless all claims are credited.
+    /// Runs `find` for claims that are older than `min_age_ms`, unless all claims are credited;
+    /// then it returns an empty result.
     fn late_claims<T: Default>(
         &self,
-        after_ms: u64,
+        min_age_ms: u64,
         find: impl FnOnce(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
     ) -> Result<T, Failure> {
-        let found = self.shard.read_local(|state| match state.machine.counts().uncredited {
+        let page = self.shard.read_local(|state| match state.machine.counts().uncredited {
             0 => Ok(T::default()),
-            _ => find(state.rows, state.now.minus(after_ms)),
+            _ => find(state.rows, state.now.minus(min_age_ms)),
         });
-        Ok(found??)
+        Ok(page??)
     }
 
     /// Queues credits, then marks them as queued.
-    async fn queue(&self, credits: &[Credit]) -> Result<(), Failure> {
+    async fn enqueue(&self, credits: &[Credit]) -> Result<(), Failure> {
         let sent = self.queues.send_credits(credits).await;
         sent.map_err(|error| Failure::NotApplied(error.to_string()))?;
         let updates = credits.iter().map(|credit| self.credit_status.mark_queued(credit));

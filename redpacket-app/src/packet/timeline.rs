@@ -1,5 +1,5 @@
-//! The timeline of a chat, or of a user's direct packets: each packet with the claims that concern
-//! the user.
+//! The timeline of a chat, or of a user's direct packets: the packets as a conversation shows them,
+//! each with the claims that the user may see. A *claim* is a share that somebody has opened.
 
 use std::sync::Arc;
 
@@ -29,8 +29,9 @@ pub(crate) struct TimelineClaim {
     pub(crate) at: TimestampMs,
 }
 
-/// A page from local rows, newest first. `chat`: one of the user's chats, which the caller has
-/// checked; `None`: the direct packets.
+/// Reads a page of the timeline from this node's replicas, newest first. The caller must have
+/// checked that the user is a member of `chat`. Without a chat, the page has the direct packets for
+/// the user.
 pub(crate) fn read_timeline(
     shards: &Arc<ShardMap>,
     user: UserId,
@@ -55,6 +56,7 @@ pub(crate) fn read_timeline(
     Ok(ListPage { items, next: page.next })
 }
 
+/// The user and time of each claim that `user` may see.
 fn claims_for(
     rows: &dyn RowSource,
     user: UserId,
@@ -76,8 +78,8 @@ fn add_names(
     claims: Vec<(UserId, TimestampMs)>,
 ) -> Result<Vec<TimelineClaim>, LoadError> {
     let ids: Vec<UserId> = claims.iter().map(|(user, _)| *user).collect();
-    let named = claims.into_iter().zip(read::users(rows, &ids)?).map(|((user, at), row)| {
+    let named_claims = claims.into_iter().zip(read::users(rows, &ids)?).map(|((user, at), row)| {
         TimelineClaim { user, name: row.map(|row| row.name).unwrap_or_default(), at }
     });
-    Ok(named.collect())
+    Ok(named_claims.collect())
 }

@@ -21,7 +21,7 @@ pub(crate) type ListedItem<T> = (ListCursor, WithSenderName<T>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserState {
-    /// `None`: the user has no wallet.
+    /// `None` if the user has no wallet.
     pub(crate) balance: Option<Balance>,
     /// The newest shares that the user has opened.
     pub(crate) received: Vec<ListedItem<ReceivedItem>>,
@@ -33,7 +33,7 @@ pub(crate) struct UserState {
     pub(crate) chats: Vec<(ChatId, Chat, Option<ListedItem<PacketItem>>)>,
 }
 
-/// Reads the state of a user. Errors: a group has halted.
+/// Reads the state of a user. Fails only if this node cannot read one of its groups.
 pub(crate) fn read_state(
     shards: &Arc<ShardMap>,
     accounts: &Accounts,
@@ -73,13 +73,15 @@ fn newest_packet(
 }
 
 impl UserState {
-    /// The sorted ids of the user, packets and chats in this state. The state depends on these ids
-    /// only. The exception is a sender's name, which is refreshed with the next change.
+    /// The sorted ids of the user, packets and chats in this state. An event stream watches these
+    /// ids for changes. It does not watch the senders, so a changed sender name appears only with
+    /// the next other change.
     pub(crate) fn ids(&self, user: UserId) -> Vec<u128> {
-        let packets = self.sent.iter().chain(&self.direct).map(|(at, _)| at);
-        let packets = packets.chain(self.received.iter().map(|(at, _)| at));
+        let packets = self.sent.iter().chain(&self.direct).map(|(cursor, _)| cursor);
+        let packets = packets.chain(self.received.iter().map(|(cursor, _)| cursor));
         let newest = self.chats.iter().filter_map(|(.., newest)| newest.as_ref());
-        let packets = packets.chain(newest.map(|(at, _)| at)).map(|at| at.packet.bits());
+        let packets =
+            packets.chain(newest.map(|(cursor, _)| cursor)).map(|cursor| cursor.packet.bits());
         let chats = self.chats.iter().map(|(chat, ..)| chat.0);
         let mut ids: Vec<u128> = packets.chain(chats).chain([user.0]).collect();
         ids.sort_unstable();

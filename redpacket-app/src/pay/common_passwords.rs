@@ -10,15 +10,17 @@ const FREQUENT: [[u8; 6]; 24] = [
     *b"102030", *b"112358", *b"520131", *b"521131", *b"131452", *b"584520", *b"201314", *b"100200",
 ];
 
-/// Whether six digits are easy to guess: few different digits, repetitions, sequences, dates, or in
-/// the list.
+/// Whether a password of six digits is easy to guess: it has at most two different digits, is a
+/// repetition, a sequence or a date, or is in [`FREQUENT`].
 pub(super) fn is_common(password: [u8; 6]) -> bool {
     let digits = password.map(|digit| digit.saturating_sub(b'0'));
     let [a, b, c, d, e, f] = digits;
     let mut distinct = digits.to_vec();
     distinct.sort_unstable();
     distinct.dedup();
+    // A step of 1 counts up. A step of 9 counts down, because the digits wrap around.
     let is_sequence = |step: u8| digits.windows(2).all(|pair| (pair[0] + step) % 10 == pair[1]);
+    // The patterns 123123, 123321 and 112233.
     let is_repeated = [a, b, c] == [d, e, f] || [a, b, c] == [f, e, d] || [a, c, e] == [b, d, f];
     distinct.len() <= 2
         || is_sequence(1)
@@ -28,13 +30,14 @@ pub(super) fn is_common(password: [u8; 6]) -> bool {
         || FREQUENT.contains(&password)
 }
 
-/// Year, month and day in any usual order, or a year of this or the last century and a month.
+/// Whether three pairs of digits are a date in the form YYMMDD, DDMMYY, MMDDYY or YYYYMM.
 fn is_date([first, second, third]: [u8; 3]) -> bool {
-    let is_day = |month: u8, day: u8| (1..=12).contains(&month) && (1..=31).contains(&day);
-    is_day(second, third)
-        || is_day(second, first)
-        || is_day(first, second)
-        || (matches!(first, 19 | 20) && is_day(third, 1))
+    let is_month_and_day =
+        |month: u8, day: u8| (1..=12).contains(&month) && (1..=31).contains(&day);
+    is_month_and_day(second, third)
+        || is_month_and_day(second, first)
+        || is_month_and_day(first, second)
+        || (matches!(first, 19 | 20) && is_month_and_day(third, 1))
 }
 
 #[cfg(test)]
@@ -49,9 +52,9 @@ mod tests {
         ] {
             assert!(is_common(common.as_bytes().try_into().expect("six digits")), "{common}");
         }
-        let all = (0..1_000_000_u32).map(|number| format!("{number:06}"));
+        let passwords = (0..1_000_000_u32).map(|number| format!("{number:06}"));
         let is_allowed =
             |password: &String| !is_common(password.as_bytes().try_into().expect("six digits"));
-        assert!((850_000..950_000).contains(&all.filter(is_allowed).count()));
+        assert!((850_000..950_000).contains(&passwords.filter(is_allowed).count()));
     }
 }

@@ -26,7 +26,7 @@ use crate::pay::payment_passwords::fingerprint;
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// The number of times a merchant's keys were rotated.
+/// The number of times a merchant's keys were renewed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyGeneration(u32);
 
@@ -65,36 +65,41 @@ impl MerchantKeys {
         Ok(KeyGeneration::of(row.as_ref()))
     }
 
-    async fn row(&self, merchant: AccountId) -> Result<Option<PasswordHash>, Failure> {
+    async fn read_generation_row(
+        &self,
+        merchant: AccountId,
+    ) -> Result<Option<PasswordHash>, Failure> {
         let shard = self.shards.ledger_for(merchant);
         let read =
             shard.read_linearizable(|state| LedgerView::over(state.rows).password_hash(merchant));
         Ok(read.await??)
     }
 
-    /// The current generation, after increasing it if `renew`. Concurrent renewals count once.
+    /// Returns the current generation. If `renew` is true, it is increased first. Concurrent
+    /// renewals increase it only once.
     pub(crate) async fn generation(
         &self,
         merchant: AccountId,
         renew: bool,
     ) -> Result<KeyGeneration, Failure> {
-        let row = self.row(merchant).await?;
+        let row = self.read_generation_row(merchant).await?;
         let current = KeyGeneration::of(row.as_ref());
         if !renew {
             return Ok(current);
         }
-        let next = KeyGeneration(current.0.saturating_add(1));
+        let renewed = KeyGeneration(current.0.saturating_add(1));
         let set = SetPasswordHash {
             account: merchant,
             previous: fingerprint(row.as_ref()),
-            hash: Bytes::copy_from_slice(&next.0.to_be_bytes()),
+            hash: Bytes::copy_from_slice(&renewed.0.to_be_bytes()),
         };
         let operation = Operation::SetPasswordHash(set);
         match self.ledger_writer.execute(merchant, operation, COMMAND_TIMEOUT).await {
-            Ok(Effect::Updated) => Ok(next),
+            Ok(Effect::Updated) => Ok(renewed),
             Ok(other) => Err(unexpected(&other)),
-            Err(concurrent) if concurrent == ledger::Refusal::PasswordChanged.into() => {
-                Ok(KeyGeneration::of(self.row(merchant).await?.as_ref()))
+            // A concurrent request has renewed the keys first.
+            Err(failure) if failure == ledger::Refusal::PasswordChanged.into() => {
+                Ok(KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref()))
             }
             Err(failure) => Err(failure),
         }
@@ -107,22 +112,22 @@ impl MerchantKeys {
 
     /// The secret of the merchant's webhooks, in the form of the Standard Webhooks specification.
     pub(crate) fn webhook_secret(&self, merchant: AccountId, generation: KeyGeneration) -> String {
-        format!("whsec_{}", STANDARD.encode(self.sign_webhook_secret(merchant, generation.0)))
+        format!("whsec_{}", STANDARD.encode(self.derive_webhook_secret(merchant, generation.0)))
     }
 
-    fn sign_webhook_secret(&self, merchant: AccountId, generation: u32) -> [u8; 32] {
+    fn derive_webhook_secret(&self, merchant: AccountId, generation: u32) -> [u8; 32] {
         self.webhook_key.sign(&[&merchant.0.to_be_bytes(), &generation.to_be_bytes()])
     }
 
     /// The keys that sign the merchant's webhooks: the current one and the one before.
     pub(crate) fn webhook_keys(&self, merchant: AccountId) -> Result<Vec<HmacKey>, Failure> {
         let KeyGeneration(current) = self.local_generation(merchant)?;
-        let key = |generation| HmacKey::new(self.sign_webhook_secret(merchant, generation));
+        let key = |generation| HmacKey::new(self.derive_webhook_secret(merchant, generation));
         Ok((current.saturating_sub(1)..=current).rev().map(key).collect())
     }
 
-    /// The merchant and generation of a key that this cluster has signed. It may have been renewed
-    /// since. Refuses: `BadToken`.
+    /// The merchant and generation of a key that this cluster has signed. This does not check
+    /// whether the key is still current; [`Self::check`] does. Refuses: `BadToken`.
     pub(crate) fn authenticate(
         &self,
         key: Option<&str>,
@@ -144,7 +149,9 @@ impl MerchantKeys {
         // If the key has a later generation than the local rows, this node has not applied the
         // renewal yet, so read the generation linearizably.
         let current = match self.local_generation(merchant)? {
-            local if local < generation => KeyGeneration::of(self.row(merchant).await?.as_ref()),
+            local if local < generation => {
+                KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref())
+            }
             local => local,
         };
         if generation == current { Ok(()) } else { Err(invalid()) }
@@ -161,7 +168,7 @@ fn call_key(
     URL_SAFE_NO_PAD.encode([&merchant[..], &generation, &signature].concat())
 }
 
-/// The merchant and generation of a key; `None`: the key is invalid.
+/// The merchant and generation of a key, or `None` if the key is invalid.
 fn decode_key(signing_key: &HmacKey, key: &str) -> Option<(AccountId, KeyGeneration)> {
     let bytes = URL_SAFE_NO_PAD.decode(key).ok()?;
     let (merchant, rest) = bytes.split_first_chunk::<16>()?;
@@ -183,6 +190,7 @@ mod tests {
         assert_eq!(decode_key(&ours.merchants, &key), Some((AccountId(1), KeyGeneration(3))));
         assert_eq!(decode_key(&theirs.merchants, &key), None, "another cluster");
         assert_eq!(decode_key(&ours.webhooks, &key), None, "another purpose");
+        // Change the last byte of the merchant, and the last byte of the generation.
         let [merchant, generation] = [15, 19].map(|last_byte| {
             let mut forged = URL_SAFE_NO_PAD.decode(&key).expect("it is base64");
             forged[last_byte] += 1;

@@ -5,8 +5,10 @@
 //!                                                                     └─ order closed: returned to the payer
 //! ```
 //!
-//! A payment that was returned may be repeated while the order is open. Each attempt has its own
-//! id, and a new attempt starts only after the previous payment was returned.
+//! The payer and the merchant may be in different ledger shards. A payment is *returned* if the
+//! merchant's shard rejects it after the payer was debited. The payer may then try again while the
+//! order is open. Each attempt has its own id, and a new attempt starts only after the previous
+//! payment was returned.
 //!
 //! The order is read first, so that a closed order is usually reported before money moves. The
 //! merchant's shard makes the final decision: if the order closes in the meantime, the payment is
@@ -23,14 +25,14 @@ use tokio::time::Instant;
 
 use crate::failure::{Failure, after_commit, unexpected};
 use crate::ids::derive_id;
-use crate::limits::{COMMAND_TIMEOUT, MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
+use crate::limits::{MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::pending_credits::PendingCredits;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
-/// An order, with its shard's time at the read.
+/// An order together with the time at which it was read, which decides whether it has expired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OrderView {
     pub(crate) id: OrderId,
@@ -58,9 +60,9 @@ fn payment_id(order: OrderId, payer: AccountId, attempt: u32) -> TransferId {
 /// Which transfer id the payer's next payment request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextAttempt {
-    /// It has not been made yet.
+    /// No attempt with this id has been made yet.
     New(TransferId),
-    /// It was made before: the request gets the same result.
+    /// An attempt with this id was made before, and the request gets its result.
     Repeat(TransferId),
 }
 
@@ -70,21 +72,24 @@ enum NextAttempt {
 ///
 /// `was_returned` looks up an attempt by its id, and gives `None` if that attempt was never made.
 fn next_attempt(
-    (order, is_open): (OrderId, bool),
+    order: OrderId,
+    is_order_open: bool,
     payer: AccountId,
     mut was_returned: impl FnMut(TransferId) -> Result<Option<bool>, LoadError>,
 ) -> Result<NextAttempt, LoadError> {
-    let mut last = None;
+    let mut last_returned = None;
     for attempt in 0..MAX_PAYMENT_ATTEMPTS {
         let id = payment_id(order, payer, attempt);
-        match (was_returned(id)?, last) {
-            (None, Some(last)) if !is_open => return Ok(NextAttempt::Repeat(last)),
+        match (was_returned(id)?, last_returned) {
+            (None, Some(last_returned)) if !is_order_open => {
+                return Ok(NextAttempt::Repeat(last_returned));
+            }
             (None, _) => return Ok(NextAttempt::New(id)),
             (Some(false), _) => return Ok(NextAttempt::Repeat(id)),
-            (Some(true), _) => last = Some(id),
+            (Some(true), _) => last_returned = Some(id),
         }
     }
-    Ok(NextAttempt::Repeat(last.unwrap_or_else(|| payment_id(order, payer, 0))))
+    Ok(NextAttempt::Repeat(last_returned.unwrap_or_else(|| payment_id(order, payer, 0))))
 }
 
 /// The orders of all merchants.
@@ -101,13 +106,19 @@ impl MerchantOrders {
     pub(crate) async fn open_merchant(&self, merchant: AccountId) -> Result<(), Failure> {
         let (kind, currency) = (CustomerKind::Merchant, Currency::CNY);
         let open = OpenAccount { account: merchant, kind, currency };
-        self.execute(merchant, Operation::OpenAccount(open), Effect::Opened).await
+        self.accounts
+            .ledger_writer
+            .execute_expecting(merchant, Operation::OpenAccount(open), Effect::Opened)
+            .await
     }
 
     /// Places an order unless it exists. Refuses: as the ledger's `PlaceOrder`.
     pub(crate) async fn place(&self, place: PlaceOrder) -> Result<OrderView, Failure> {
         let (merchant, order) = (place.merchant, place.order);
-        self.execute(merchant, Operation::PlaceOrder(place), Effect::Opened).await?;
+        self.accounts
+            .ledger_writer
+            .execute_expecting(merchant, Operation::PlaceOrder(place), Effect::Opened)
+            .await?;
         self.get(merchant, order).await.map_err(after_commit)
     }
 
@@ -150,7 +161,9 @@ impl MerchantOrders {
         Ok(read.await??)
     }
 
-    /// An order of any merchant. Refuses: `OrderUnknown`.
+    /// Finds an order without its merchant, by searching all shards. The local replicas are
+    /// searched first, which usually saves the linearizable reads of the other shards. Refuses:
+    /// `OrderUnknown`.
     pub(crate) async fn find(&self, order: OrderId) -> Result<OrderView, Failure> {
         for shard in self.shards.ledger_shards() {
             // A shard that cannot be read locally is read again below.
@@ -177,12 +190,15 @@ impl MerchantOrders {
         order: OrderId,
     ) -> Result<OrderView, Failure> {
         let close = CloseOrder { order, merchant };
-        self.execute(merchant, Operation::CloseOrder(close), Effect::Closed).await?;
+        self.accounts
+            .ledger_writer
+            .execute_expecting(merchant, Operation::CloseOrder(close), Effect::Closed)
+            .await?;
         self.get(merchant, order).await.map_err(after_commit)
     }
 
-    /// Pays an order. A repeat returns the result of the last attempt, unless that one was returned
-    /// and the order is still open.
+    /// Pays an order. A repeated call gets the result of the last attempt. A new attempt is made
+    /// only if the last payment went back to the payer and the order is still open.
     ///
     /// Refuses: `OrderUnknown`, `OrderPaid`, `OrderClosed`, `TooRisky`; then as the ledger's
     /// `PayOrder`.
@@ -197,7 +213,7 @@ impl MerchantOrders {
         let to_group = self.shards.ledger_group(merchant);
         let is_open = view.state() == OrderState::Open;
         let read = self.shards.ledger_for(payer).read_linearizable(|state| {
-            next_attempt((order, is_open), payer, |id| {
+            next_attempt(order, is_open, payer, |id| {
                 let stored = LedgerView::over(state.rows).transfer(IdempotencyKey::Client(id))?;
                 let was_returned = || Ok(return_reason(state.rows, to_group, id)?.is_some());
                 stored.map(|_| was_returned()).transpose()
@@ -228,8 +244,8 @@ impl MerchantOrders {
         }
     }
 
-    /// Waits until the order has accepted a payment from another shard, or it was returned.
-    /// Refuses: with the reason of the return.
+    /// Waits until a payment to another shard has been accepted there or has come back to the
+    /// payer. If it came back, the call is refused with the reason that the merchant's shard gave.
     async fn wait_for_order(
         &self,
         pay: &PayOrder,
@@ -256,18 +272,6 @@ impl MerchantOrders {
             None => Ok(SettlementState::InTransit),
         }
     }
-
-    /// Executes an operation that has only one possible result.
-    async fn execute(
-        &self,
-        account: AccountId,
-        operation: Operation,
-        expected: Effect,
-    ) -> Result<(), Failure> {
-        let effect =
-            self.accounts.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await?;
-        if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
-    }
 }
 
 fn order_view(
@@ -278,7 +282,7 @@ fn order_view(
     Ok(LedgerView::over(rows).order(id)?.map(|order| OrderView { id, order, now }))
 }
 
-/// Why a payment to `group` was returned; `None`: it was not.
+/// Why the shard `group` has returned a payment, or `None` if it has not.
 fn return_reason(
     rows: &dyn RowSource,
     group: GroupId,
@@ -289,6 +293,7 @@ fn return_reason(
     let Some(number) = stored.and_then(|stored| stored.effect.journal_number()) else {
         return Ok(None);
     };
+    // The journal entry of a reversal stores the error number in its code.
     let code = view.journal_entry(number)?.map_or(0, |entry| entry.code);
     Ok(Some(Refusal::numbered(code).unwrap_or(Refusal::OrderClosed)))
 }
@@ -308,7 +313,7 @@ mod tests {
     fn next_attempt_is_new_only_if_the_last_one_was_returned() {
         let id = |attempt| payment_id(OrderId(1), AccountId(2), attempt);
         let last = id(MAX_PAYMENT_ATTEMPTS - 1);
-        let all = vec![true; MAX_PAYMENT_ATTEMPTS as usize];
+        let all_returned = vec![true; MAX_PAYMENT_ATTEMPTS as usize];
         let table = [
             // whether each attempt was returned; expected for an open and for a closed order
             (vec![], NextAttempt::New(id(0)), NextAttempt::New(id(0))),
@@ -316,7 +321,7 @@ mod tests {
             (vec![true], NextAttempt::New(id(1)), NextAttempt::Repeat(id(0))),
             (vec![true, false], NextAttempt::Repeat(id(1)), NextAttempt::Repeat(id(1))),
             (vec![true, true], NextAttempt::New(id(2)), NextAttempt::Repeat(id(1))),
-            (all, NextAttempt::Repeat(last), NextAttempt::Repeat(last)),
+            (all_returned, NextAttempt::Repeat(last), NextAttempt::Repeat(last)),
         ];
         for (returned, open, closed) in table {
             let was_returned = |requested| {
@@ -325,7 +330,7 @@ mod tests {
                 Ok(attempt.map(|(_, was_returned)| *was_returned))
             };
             for (is_open, expected) in [(true, open), (false, closed)] {
-                let next = next_attempt((OrderId(1), is_open), AccountId(2), was_returned);
+                let next = next_attempt(OrderId(1), is_open, AccountId(2), was_returned);
                 assert_eq!(next, Ok(expected), "{returned:?}, open {is_open}");
             }
         }

@@ -1,9 +1,9 @@
 //! Full and partial refunds of merchants' orders. The merchant's refund number is the idempotency
 //! key.
 //!
-//! Once the merchant's shard has booked a refund, the outbox retries until the payer's shard
-//! receives it. If the payer's account cannot be credited, the money waits in the suspense account
-//! for an operator.
+//! Once the merchant's shard has booked a refund, its outbox delivers the refund to the payer's
+//! shard, with retries. If the payer's account cannot be credited, the money waits in the suspense
+//! account, which holds undeliverable money until an operator resolves it.
 
 use std::time::Duration;
 
@@ -35,8 +35,8 @@ fn refund_id(order: OrderId, number: &str) -> TransferId {
 }
 
 impl MerchantOrders {
-    /// Refunds a part of an order. A repeat with the same number returns the result of the first
-    /// request.
+    /// Refunds a part of an order. `number` is the merchant's own refund number; a repeated call
+    /// with the same number returns the result of the first request.
     ///
     /// Refuses: `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`; also any refusal of the ledger's
     /// `RefundOrder`.
@@ -46,7 +46,7 @@ impl MerchantOrders {
         order: OrderId,
         (number, money): (&str, Money),
     ) -> Result<RefundView, Failure> {
-        let payment = self.payment(merchant, order).await?;
+        let payment = self.read_payment(merchant, order).await?;
         let refund = RefundOrder {
             id: refund_id(order, number),
             order,
@@ -74,18 +74,24 @@ impl MerchantOrders {
         order: OrderId,
         number: &str,
     ) -> Result<RefundView, Failure> {
-        let payment = self.payment(merchant, order).await?;
+        let payment = self.read_payment(merchant, order).await?;
         self.refund_view(merchant, (order, payment), number, Duration::ZERO).await
     }
 
-    async fn payment(&self, merchant: AccountId, order: OrderId) -> Result<OrderPayment, Failure> {
+    /// The payment with which an order was paid. Refuses: `OrderUnpaid`.
+    async fn read_payment(
+        &self,
+        merchant: AccountId,
+        order: OrderId,
+    ) -> Result<OrderPayment, Failure> {
         match self.get(merchant, order).await?.state() {
             OrderState::Paid(payment) => Ok(payment),
             _ => Err(Refusal::OrderUnpaid.into()),
         }
     }
 
-    /// Reads a refund, and waits up to `timeout` until it is settled. Refuses: `RefundUnknown`.
+    /// Reads a refund, and waits up to `timeout` until the money has reached the payer. Refuses:
+    /// `RefundUnknown`.
     async fn refund_view(
         &self,
         merchant: AccountId,

@@ -1,8 +1,9 @@
 //! The payment service: payments for packets and for merchants' orders, payment passwords, refunds,
 //! risk checks.
 //!
-//! A payment is never undone. A packet that cannot be created yet is created later, and a payment
-//! that its order rejects is returned by a compensating transfer.
+//! A booked payment is never rolled back. A paid packet that cannot be created yet is created
+//! later, and a payment for an order that has closed in the meantime is returned by a compensating
+//! transfer.
 
 mod common_passwords;
 pub(crate) mod merchant_keys;

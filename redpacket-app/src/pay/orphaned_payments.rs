@@ -6,8 +6,9 @@
 //! ```
 //!
 //! A packet is created from a message of the queue. If the queue is purged or restored from an
-//! older backup, the message is lost, and the payment would stay in escrow forever. The search
-//! waits a day by default, because by then the packet would have expired anyway.
+//! older backup, the message is lost, and the payment would stay in the packet's escrow account
+//! forever. The search waits a day by default, because by then the packet would have expired
+//! anyway.
 //!
 //! The refund is left to the packet's group, because the message may still arrive, and only that
 //! group can stop it from creating the packet.
@@ -31,12 +32,12 @@ use crate::limits::{
 use crate::pay::packet_creator::{PacketCreator, to_orphaned_payment};
 use crate::shard_map::LedgerShard;
 
-/// The results of the searches.
+/// The setting and the results of the searches, shared by all shards of this node.
 #[derive(Clone)]
 pub(crate) struct OrphanedPayments {
     /// Age at which a payment without a packet is refunded, in milliseconds.
     after_ms: u64,
-    /// Payments that could not be refunded, by shard.
+    /// The number of payments that could not be refunded, by shard.
     stuck: Arc<Mutex<BTreeMap<GroupId, u64>>>,
 }
 
@@ -45,8 +46,7 @@ impl OrphanedPayments {
         Self { after_ms, stuck: Arc::default() }
     }
 
-    /// Payments that the last search could not refund, by shard, for the shards that this node
-    /// leads.
+    /// How many payments the last search could not refund, for each shard that this node leads.
     pub(crate) fn stuck(&self) -> BTreeMap<GroupId, u64> {
         self.stuck.lock().clone()
     }
@@ -63,9 +63,9 @@ impl OrphanSearch {
     /// Searches while this node leads the shard, until `stop`.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
         let group = self.shard.group.id();
-        let every = Duration::from_millis(self.payments.after_ms / ORPHAN_SEARCHES);
-        let every = every.max(SWEEP_EVERY);
-        while timeout(every, stop.wait_for(|stopped| *stopped)).await.is_err() {
+        let interval = Duration::from_millis(self.payments.after_ms / ORPHAN_SEARCHES);
+        let interval = interval.max(SWEEP_EVERY);
+        while timeout(interval, stop.wait_for(|stopped| *stopped)).await.is_err() {
             if !self.shard.group.is_active_leader() {
                 self.payments.stuck.lock().remove(&group);
                 continue;
@@ -81,28 +81,30 @@ impl OrphanSearch {
         }
     }
 
-    /// Checks all payments at the pace of the background audit. Returns how many could not be
-    /// refunded.
+    /// Checks all payments page by page, with pauses that limit its CPU use as in the background
+    /// audit. Returns how many could not be refunded.
     async fn search(&self, stop: &mut watch::Receiver<bool>) -> Result<u64, Failure> {
         let (mut after, mut stuck) = (None, 0);
         loop {
             let start = Instant::now();
-            let (payments, last) = self.shard.read_local(|state| {
+            let (payments, page_end) = self.shard.read_local(|state| {
                 let until = state.now.minus(self.payments.after_ms);
                 LedgerView::over(state.rows).paid_packets(after, until, BACKGROUND_AUDIT_ROWS)
             })??;
             let pause = start.elapsed() * BACKGROUND_AUDIT_PAUSE_FACTOR;
             stuck += self.close_all(payments).await;
-            if last.is_none() || timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok() {
+            if page_end.is_none() || timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok()
+            {
                 return Ok(stuck);
             }
-            after = last;
+            after = page_end;
         }
     }
 
-    /// Closes the packets that were not created. Returns how many failed.
+    /// Closes the packet of each payment, unless that packet was created. Closing triggers the
+    /// refund. Returns how many packets could not be closed.
     async fn close_all(&self, payments: Vec<PaidPacket>) -> u64 {
-        let work = payments.into_iter().map(|payment| async move {
+        let closings = payments.into_iter().map(|payment| async move {
             let closed = self.packet_creator.close(to_orphaned_payment(&payment)).await;
             if let Err(failure) = &closed {
                 let packet = payment.packet.0;
@@ -110,7 +112,7 @@ impl OrphanSearch {
             }
             u64::from(closed.is_err())
         });
-        stream::iter(work)
+        stream::iter(closings)
             .buffer_unordered(MAX_REFUNDS_IN_FLIGHT)
             .fold(0, |sum, failed| async move { sum + failed })
             .await

@@ -5,7 +5,8 @@
 //! message only names the packet.
 //!
 //! A payment is refunded only if its packet can never be created: the terms are invalid, another
-//! payer has already used the packet id, or the packet was closed.
+//! payer has already used the packet id, or the payment was given up as orphaned (see
+//! [`super::orphaned_payments`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +55,7 @@ impl PacketCreator {
     }
 
     /// Closes a packet that was paid and never created, so that the payment is refunded. Does
-    /// nothing if the payer's packet exists.
+    /// nothing if the packet was created for this payer after all.
     pub(crate) async fn close(&self, orphan: OrphanedPayment) -> Result<(), Failure> {
         let packet = orphan.packet();
         let shard = self.shards.packet_for(packet);
@@ -85,9 +86,9 @@ impl PacketCreator {
     ) -> Result<(TimestampMs, TimestampMs), Failure> {
         match self.shards.packet_for(packet).propose(command, timeout).await?.reply {
             Reply::Created { created, expires } => Ok((created, expires)),
-            Reply::Refused(exists @ Refusal::AlreadyExists) => {
+            Reply::Refused(Refusal::AlreadyExists) => {
                 self.refund_duplicate(packet, payer, total).await?;
-                Err(exists.into())
+                Err(Refusal::AlreadyExists.into())
             }
             Reply::Refused(refusal) => Err(refusal.into()),
             other => Err(unexpected(&other)),
@@ -95,8 +96,8 @@ impl PacketCreator {
     }
 
     /// Refunds a payment for a packet id that belongs to another payer. This happens when payers on
-    /// different ledger shards use one order id concurrently: each shard accepts its payment.
-    /// Errors: the refund is not confirmed.
+    /// different ledger shards use one order id concurrently: each shard accepts its payment. Fails
+    /// if the ledger does not confirm the refund.
     async fn refund_duplicate(
         &self,
         packet: PacketId,
@@ -121,7 +122,8 @@ impl PacketCreator {
         }
     }
 
-    /// The payment for a packet in a ledger shard; `None`: there is none, or the packet has ended.
+    /// The payment for a packet in a ledger shard. Returns `None` if there is no payment or the
+    /// packet has ended.
     async fn find_payment(
         &self,
         group: GroupId,
@@ -138,8 +140,8 @@ impl PacketCreator {
         }
     }
 
-    /// Processes a message of the queue "packet-paid". Errors: the message is released and
-    /// redelivered.
+    /// Processes a message of the queue "packet-paid". After an error the queue delivers the
+    /// message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let record = LedgerRecord::from_bytes(&delivery.message.body);
         let Ok(LedgerRecord::PacketPaid { group, packet }) = record else {
@@ -154,11 +156,12 @@ impl PacketCreator {
         if check_terms(&terms).is_err() {
             return self.close(to_orphaned_payment(&payment)).await;
         }
-        let created = self.create(packet, terms, COMMAND_TIMEOUT).await;
-        if created == Err(Refusal::AlreadyExists.into()) {
+        let result = self.create(packet, terms, COMMAND_TIMEOUT).await;
+        // The packet id is taken, and `create` has already arranged the refund.
+        if result == Err(Refusal::AlreadyExists.into()) {
             return Ok(());
         }
-        let (created, expires) = created.inspect_err(|failure| {
+        let (created, expires) = result.inspect_err(|failure| {
             if matches!(failure, Failure::Refused(_)) {
                 tracing::error!(packet = packet.bits(), %failure, "cannot create a paid packet");
             }
@@ -206,11 +209,11 @@ mod tests {
             request: RequestId::default(),
             reason: "no answer in time".to_owned(),
         };
-        for (sent, is_done) in
+        for (sent, is_acknowledged) in
             [(Ok(()), true), (Err(full), true), (Err(unavailable), false), (Err(timed_out), false)]
         {
             let result = expiry_send_result(PacketId::new(0x100), sent.clone());
-            assert_eq!(result.is_ok(), is_done, "{sent:?}");
+            assert_eq!(result.is_ok(), is_acknowledged, "{sent:?}");
         }
     }
 }

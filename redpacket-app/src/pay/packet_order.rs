@@ -1,7 +1,8 @@
-//! The state of a payment for a packet, by its order id.
+//! Looks up what became of a request to send a packet. The sender chooses an *order id* for each
+//! packet, and can query it when a reply was lost.
 //!
-//! It is read from the payer's own shard, so a payment that may have happened is never reported as
-//! absent, and the orders of other users are not visible.
+//! The payment is read linearizably from the payer's own shard, so a payment that may have happened
+//! is never reported as absent, and the orders of other users are not visible.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub(crate) enum PacketOrderState {
     Paid,
     /// The packet exists, or has existed.
     Sent,
-    /// Cancelled before the payment.
+    /// The order was cancelled before it was paid.
     Cancelled,
     /// The unclaimed amount was refunded.
     Refunded,
@@ -58,8 +59,8 @@ pub(crate) async fn find(
     let mut status = read.await??;
     if let (PacketOrderState::Paid, Some(packet)) = (status.state, status.packet) {
         let shard = shards.packet_for(packet);
-        if shard.read_local(|state| exists(state.rows, packet, payer))??
-            || shard.read_linearizable(|state| exists(state.rows, packet, payer)).await??
+        if shard.read_local(|state| was_created_for(state.rows, packet, payer))??
+            || shard.read_linearizable(|state| was_created_for(state.rows, packet, payer)).await??
         {
             status.state = PacketOrderState::Sent;
         }
@@ -67,13 +68,19 @@ pub(crate) async fn find(
     Ok(status)
 }
 
-/// Whether the packet was created for this payer. False if another payer has used its id, or if it
-/// was closed as an orphan: in both cases the payment is refunded.
-fn exists(rows: &dyn RowSource, packet: PacketId, payer: AccountId) -> Result<bool, LoadError> {
+/// Whether the packet was created for this payer. False if another payer has used its id, or if the
+/// id was closed because the packet was not created in time. In both cases the payment is refunded.
+fn was_created_for(
+    rows: &dyn RowSource,
+    packet: PacketId,
+    payer: AccountId,
+) -> Result<bool, LoadError> {
     let terms = read::packet(rows, packet)?.map(|view| view.packet.terms);
     Ok(terms.is_some_and(|terms| terms.payer.0 == payer.0 && !terms.is_orphaned()))
 }
 
+/// The status as far as the ledger records it. This is never `Sent`, because only the packet's
+/// group has that information.
 fn ledger_status(
     rows: &dyn RowSource,
     order: OrderId,

@@ -6,7 +6,9 @@
 //!       refused                   └── still too low: refused                                        created by a worker
 //! ```
 //!
-//! A payment is not undone, so everything that could refuse the packet is checked before it.
+//! The payment moves the money into the packet's *escrow* account. It is never rolled back, so
+//! everything that could refuse the packet is checked first. *Pending credits* are shares that the
+//! payer has opened and that are not in the balance yet.
 
 use std::sync::Arc;
 
@@ -30,7 +32,7 @@ use crate::tenpay::pending_credits::PendingCredits;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SentPacket {
     pub(crate) packet: PacketId,
-    /// `None`: a worker will create the packet.
+    /// `None` if the packet does not exist yet; a worker will create it.
     pub(crate) expires: Option<TimestampMs>,
 }
 
@@ -38,7 +40,7 @@ pub(crate) struct SentPacket {
 /// machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PacketLimits {
-    /// Minimum average share.
+    /// Smallest average share.
     pub(crate) min_share_fen: i64,
     /// Largest average share.
     pub(crate) max_share_fen: i64,
@@ -85,7 +87,7 @@ impl PacketSender {
         match self.packet_creator.create(packet, terms, PACKET_CREATION_TIMEOUT).await {
             Ok((_, expires)) => Ok(SentPacket { packet, expires: Some(expires) }),
             // The payment is refunded: another payer has the packet id, or the packet was closed.
-            Err(exists) if exists == Refusal::AlreadyExists.into() => Err(exists),
+            Err(failure) if failure == Refusal::AlreadyExists.into() => Err(failure),
             Err(failure) => {
                 tracing::debug!(packet = packet.bits(), %failure, "a worker will create the packet");
                 Ok(SentPacket { packet, expires: None })
@@ -115,6 +117,7 @@ impl PacketSender {
         if shard.read_local(|state| validate_participants(state.rows, terms))??.is_ok() {
             return Ok(());
         }
+        // The packet's group may lack its copies of the users or the chat.
         repair_copies(&self.shards, shard, terms.kind.chat(), &users_of(terms)).await?;
         shard.read_linearizable(|state| validate_participants(state.rows, terms)).await???;
         Ok(())
@@ -162,7 +165,7 @@ fn users_of(terms: &PacketTerms) -> Vec<UserId> {
     let mut users = vec![terms.sender];
     match &terms.kind {
         PacketType::Direct { recipient } => users.push(*recipient),
-        PacketType::Exclusive { users: named, .. } => users.extend(named),
+        PacketType::Exclusive { users: recipients, .. } => users.extend(recipients),
         PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => {}
     }
     users
@@ -181,8 +184,8 @@ fn validate_participants(
     }
     let users = users_of(terms);
     // An unknown recipient in a chat is refused below, as a non-member.
-    let required = if terms.kind.chat().is_some() { &users[..1] } else { &users[..] };
-    if read::users(rows, required)?.iter().any(Option::is_none) {
+    let must_exist = if terms.kind.chat().is_some() { &users[..1] } else { &users[..] };
+    if read::users(rows, must_exist)?.iter().any(Option::is_none) {
         return Ok(Err(Refusal::UserUnknown));
     }
     let Some(chat) = terms.kind.chat() else { return Ok(Ok(())) };

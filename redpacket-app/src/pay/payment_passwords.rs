@@ -10,9 +10,9 @@ use packets::UserId;
 
 use super::common_passwords::is_common;
 use crate::access::password_verifier::PasswordVerifier;
-use crate::failure::{Failure, RequestError, unexpected};
+use crate::failure::{Failure, RequestError};
 use crate::ids::wallet_of;
-use crate::limits::{COMMAND_TIMEOUT, MAX_PASSWORD_STALENESS};
+use crate::limits::MAX_PASSWORD_STALENESS;
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -30,11 +30,13 @@ impl PaymentPasswords {
 
     /// Whether the user has a password.
     pub(crate) async fn is_set(&self, user: UserId) -> Result<bool, Failure> {
-        Ok(self.stored(user, Duration::ZERO).await?.is_some())
+        Ok(self.read_hash(user, Duration::ZERO).await?.is_some())
     }
 
-    /// Sets the password. Refuses: `PasswordWeak`, `PasswordCommon`; if there is a password
-    /// already, `PasswordNeeded`, `LockedOut`, `PasswordWrong`; as the ledger's `SetPasswordHash`.
+    /// Sets the password. If the user already has one, `current_password` must match it.
+    ///
+    /// Refuses: `PasswordWeak`, `PasswordCommon`, `PasswordNeeded`, `LockedOut`, `PasswordWrong`;
+    /// then as the ledger's `SetPasswordHash`.
     pub(crate) async fn set(
         &self,
         user: UserId,
@@ -42,7 +44,7 @@ impl PaymentPasswords {
         password: &str,
     ) -> Result<(), Failure> {
         check_strength(password)?;
-        let stored = self.stored(user, Duration::ZERO).await?;
+        let stored = self.read_hash(user, Duration::ZERO).await?;
         self.verify_if_set(user, stored.as_ref(), current_password).await?;
         self.replace(user, stored.as_ref(), password).await
     }
@@ -51,25 +53,26 @@ impl PaymentPasswords {
     /// recovery code. Refuses: `PasswordWeak`, `PasswordCommon`.
     pub(crate) async fn reset(&self, user: UserId, password: &str) -> Result<(), Failure> {
         check_strength(password)?;
-        let stored = self.stored(user, Duration::ZERO).await?;
+        let stored = self.read_hash(user, Duration::ZERO).await?;
         self.replace(user, stored.as_ref(), password).await?;
-        self.verifier.clear_attempts(attempts_of(user)).await;
+        self.verifier.clear_attempts(attempt_counter_of(user)).await;
         Ok(())
     }
 
     /// Checks the password of a payment. Refuses: `PasswordMissing`, `LockedOut`, `PasswordWrong`.
     /// Errors: `Busy`.
     pub(crate) async fn check(&self, user: UserId, password: &str) -> Result<(), Failure> {
-        let stored = self.stored(user, Duration::ZERO).await?;
+        let stored = self.read_hash(user, Duration::ZERO).await?;
         self.verify(user, &stored.ok_or(RequestError::PasswordMissing)?, password).await
     }
 
     /// Checks the password, if the user has one. Refuses: `PasswordNeeded`, `LockedOut`,
     /// `PasswordWrong`. Errors: `Busy`.
     ///
-    /// Sends are frequent, so the hash comes from a read that may be a second stale.
+    /// This check runs for every packet that is sent, so it accepts a hash that is up to a second
+    /// stale instead of making a linearizable read.
     pub(crate) async fn check_if_set(&self, user: UserId, password: &str) -> Result<(), Failure> {
-        let stored = self.stored(user, MAX_PASSWORD_STALENESS).await?;
+        let stored = self.read_hash(user, MAX_PASSWORD_STALENESS).await?;
         self.verify_if_set(user, stored.as_ref(), password).await
     }
 
@@ -92,7 +95,7 @@ impl PaymentPasswords {
         stored: &PasswordHash,
         password: &str,
     ) -> Result<(), Failure> {
-        if self.verifier.verify(attempts_of(user), &stored.0, password).await? {
+        if self.verifier.verify(attempt_counter_of(user), &stored.0, password).await? {
             Ok(())
         } else {
             Err(RequestError::PasswordWrong.into())
@@ -109,25 +112,26 @@ impl PaymentPasswords {
         let (account, hash) = (wallet_of(user), self.verifier.hash(password).await?);
         let set = SetPasswordHash { account, previous: fingerprint(stored), hash };
         let operation = Operation::SetPasswordHash(set);
-        match self.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await? {
-            Effect::Updated => Ok(()),
-            other => Err(unexpected(&other)),
-        }
+        self.ledger_writer.execute_expecting(account, operation, Effect::Updated).await
     }
 
-    /// The user's hash, from a state with bounded staleness; `None`: there is no password.
-    async fn stored(&self, user: UserId, age: Duration) -> Result<Option<PasswordHash>, Failure> {
+    /// Reads the user's password hash from a state that is at most `max_age` old. Returns `None` if
+    /// the user has no password.
+    async fn read_hash(
+        &self,
+        user: UserId,
+        max_age: Duration,
+    ) -> Result<Option<PasswordHash>, Failure> {
         let account = wallet_of(user);
-        let read = self
-            .shards
-            .ledger_for(account)
-            .read_max_staleness(age, |state| LedgerView::over(state.rows).password_hash(account));
+        let read = self.shards.ledger_for(account).read_max_staleness(max_age, |state| {
+            LedgerView::over(state.rows).password_hash(account)
+        });
         Ok(read.await??)
     }
 }
 
 /// The key of the attempt counter that payments and password changes share.
-const fn attempts_of(user: UserId) -> PasswordCheck {
+const fn attempt_counter_of(user: UserId) -> PasswordCheck {
     PasswordCheck { account: wallet_of(user), scope: 0, slot: None }
 }
 
@@ -141,7 +145,8 @@ fn check_strength(password: &str) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// The fingerprint of a stored hash; zeros if there is none.
+/// The fingerprint of a stored hash, or zeros if there is none. The ledger replaces a hash only if
+/// this fingerprint still matches (compare and swap).
 pub(super) fn fingerprint(hash: Option<&PasswordHash>) -> Fingerprint {
     hash.map_or_else(Fingerprint::default, PasswordHash::fingerprint)
 }

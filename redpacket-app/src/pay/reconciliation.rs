@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt as _, stream};
 use ledger::limits::MAX_PAGE_ITEMS;
 use ledger::{AccountId, LedgerView, StatementLine, StatementOrder, StatementQuery};
 use machine::{LoadError, TimestampMs};
-use packets::limits::YEAR_ZONE_MS;
+use packets::limits::YEAR_ZONE_MS as CHINA_UTC_OFFSET_MS;
 
 use crate::failure::{Failure, RequestError};
 use crate::shard_map::ShardMap;
@@ -27,10 +27,10 @@ pub(crate) async fn reconciliation_file(
     day: &str,
 ) -> Result<impl Stream<Item = Result<String, Failure>> + use<>, Failure> {
     let from = start_of_day(day).ok_or(RequestError::DayInvalid)?;
-    let end = from.plus(DAY_MS);
+    let day_end = from.plus(DAY_MS);
     let read = shards.ledger_for(merchant).read_linearizable_with_time(|state| {
         // The file ends before the current millisecond, in which more entries may be booked.
-        let (view, before) = (LedgerView::over(state.rows), end.min(state.now));
+        let (view, before) = (LedgerView::over(state.rows), day_end.min(state.now));
         let balances = (view.balance_at(merchant, from)?, view.balance_at(merchant, before)?);
         Ok::<_, LoadError>((before, balances))
     });
@@ -38,9 +38,9 @@ pub(crate) async fn reconciliation_file(
     if before < from {
         return Err(RequestError::DayInvalid.into());
     }
-    let first = format!("{HEADER}opening,,{},,,0,{}\n", from.0, opening.0);
-    let kind = if before == end { "closing" } else { "interim" };
-    let last = format!("{kind},,{},,,0,{}\n", before.0, closing.0);
+    let opening_rows = format!("{HEADER}opening,,{},,,0,{}\n", from.0, opening.0);
+    let kind = if before == day_end { "closing" } else { "interim" };
+    let closing_row = format!("{kind},,{},,,0,{}\n", before.0, closing.0);
     let mut query = Some(StatementQuery {
         order: StatementOrder::OldestFirst,
         from: Some(from),
@@ -49,20 +49,23 @@ pub(crate) async fn reconciliation_file(
         ..StatementQuery::default()
     });
     let pages = std::iter::from_fn(move || {
-        let current = query.take()?;
-        Some(read_page(&shards, merchant, current).map(|(rows, next)| {
+        let page_query = query.take()?;
+        Some(read_page(&shards, merchant, page_query).map(|(rows, next)| {
             query = next;
             rows
         }))
     });
     // Yield between pages, so that a large file does not starve other tasks.
-    Ok(stream::iter([Ok(first)].into_iter().chain(pages).chain([Ok(last)])).then(|piece| async {
-        tokio::task::yield_now().await;
-        piece
-    }))
+    Ok(stream::iter([Ok(opening_rows)].into_iter().chain(pages).chain([Ok(closing_row)])).then(
+        |chunk| async {
+            tokio::task::yield_now().await;
+            chunk
+        },
+    ))
 }
 
-/// The rows of a page, and the query of the next one.
+/// Returns the CSV rows of one page of the statement, and the query for the next page if there is
+/// one.
 fn read_page(
     shards: &ShardMap,
     merchant: AccountId,
@@ -87,12 +90,12 @@ fn read_page(
 
 /// Midnight in China at the start of a day such as `2026-02-17`.
 fn start_of_day(day: &str) -> Option<TimestampMs> {
-    if day.len() != 10 || !day.is_ascii() {
+    if day.len() != "YYYY-MM-DD".len() || !day.is_ascii() {
         return None;
     }
     let midnight = |day: &str| humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok();
     let since_epoch = midnight(day)?.duration_since(midnight("1970-01-01")?).ok()?;
-    u64::try_from(since_epoch.as_millis()).ok()?.checked_sub(YEAR_ZONE_MS).map(TimestampMs)
+    u64::try_from(since_epoch.as_millis()).ok()?.checked_sub(CHINA_UTC_OFFSET_MS).map(TimestampMs)
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Risk checks for payments: an external risk system, if there is one, assesses orders and packets.
-//! Orders also have a maximum amount and a rate limit.
+//! Even without a risk system, payments of orders have a maximum amount and a rate limit for each
+//! payer.
 //!
 //! If the risk system does not answer, small payments are allowed and large ones fail, so that
 //! everyday purchases still work while it restarts.
 //!
-//! Only new payments are checked. A repeat must return the result of the first request.
+//! Only new payments are checked. A repeated request must return the result of the first request.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::limits::{MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_PAYMENT_FEN, RISK_BURST, RI
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PaymentAttempt {
     pub(crate) payer: AccountId,
-    /// `None`: the payment is for a packet.
+    /// `None` if the payment is for a packet.
     pub(crate) merchant: Option<AccountId>,
     pub(crate) order: OrderId,
     pub(crate) fen: i64,
@@ -28,18 +29,18 @@ pub(crate) struct PaymentAttempt {
 
 /// The client of a risk system.
 pub(crate) trait RiskClient: Send + Sync {
-    /// Whether the payment is allowed. Errors: no answer.
+    /// Whether the payment is allowed. Fails if the risk system does not answer.
     fn is_allowed(&self, attempt: PaymentAttempt) -> BoxFuture<'_, Result<bool, String>>;
 }
 
 pub(crate) struct RiskCheck {
-    payers: KeyedRateLimiter<AccountId>,
+    payer_rate_limiter: KeyedRateLimiter<AccountId>,
     client: Option<Arc<dyn RiskClient>>,
 }
 
 impl RiskCheck {
     pub(crate) fn new(client: Option<Arc<dyn RiskClient>>) -> Self {
-        Self { payers: KeyedRateLimiter::per_second(1, RISK_BURST), client }
+        Self { payer_rate_limiter: KeyedRateLimiter::per_second(1, RISK_BURST), client }
     }
 
     /// Whether an external risk system is configured.
@@ -47,14 +48,14 @@ impl RiskCheck {
         self.client.is_some()
     }
 
-    /// Refuses: `TooRisky`. Errors: `Busy`, too many payments at once; `NotApplied`, no answer from
-    /// the risk system.
+    /// Refuses: `TooRisky`. Errors: `Busy` if the payer exceeds the rate limit, and `NotApplied` if
+    /// the payment is large and the risk system does not answer.
     pub(crate) async fn check(&self, attempt: PaymentAttempt) -> Result<(), Failure> {
         if attempt.fen > MAX_RISK_PAYMENT_FEN {
             return Err(RequestError::TooRisky.into());
         }
         if attempt.merchant.is_some() {
-            self.payers.check(&attempt.payer)?;
+            self.payer_rate_limiter.check(&attempt.payer)?;
         }
         let Some(client) = &self.client else { return Ok(()) };
         let error = match timeout(RISK_TIMEOUT, client.is_allowed(attempt)).await {
@@ -75,7 +76,7 @@ impl RiskCheck {
 mod tests {
     use super::*;
 
-    /// Returns a fixed answer; `None`: never answers.
+    /// Returns a fixed answer. With `None` it never answers.
     struct FakeRiskClient(Option<Result<bool, String>>);
 
     impl RiskClient for FakeRiskClient {
@@ -92,16 +93,16 @@ mod tests {
         let (small, large, too_large) =
             (MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_FAIL_OPEN_FEN + 1, MAX_RISK_PAYMENT_FEN + 1);
         let refused = || Err(Failure::from(RequestError::TooRisky));
-        let fails = || Err(Failure::NotApplied("the risk system does not answer".to_owned()));
+        let unavailable = || Err(Failure::NotApplied("the risk system does not answer".to_owned()));
         let table = [
             (Some(Ok(true)), small, Ok(())),
             (Some(Ok(true)), large, Ok(())),
             (Some(Ok(true)), too_large, refused()),
             (Some(Ok(false)), small, refused()),
             (Some(Err("down".to_owned())), small, Ok(())),
-            (Some(Err("down".to_owned())), large, fails()),
+            (Some(Err("down".to_owned())), large, unavailable()),
             (None, small, Ok(())),
-            (None, large, fails()),
+            (None, large, unavailable()),
         ];
         for (answer, fen, expected) in table {
             let risk = RiskCheck::new(Some(Arc::new(FakeRiskClient(answer.clone()))));

@@ -8,9 +8,9 @@
 //! in headers: `{"id", "timestamp", "signature", "payload"}`. The signature is an HMAC over
 //! "id.timestamp.payload".
 //!
-//! The topic's subscriptions provide leases, exponential backoff for a day, a limit for slow
-//! merchants, a check of the target address, and a dead-letter queue. A merchant without a webhook
-//! polls its orders instead.
+//! The queue server delivers the requests. Its subscriptions provide leases, exponential backoff
+//! for a day, throttling of slow merchants, a check of the target address, and a dead-letter queue.
+//! A merchant without a webhook polls its orders instead.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -53,11 +53,11 @@ fn routing_key(merchant: AccountId) -> String {
 }
 
 impl WebhookPublisher {
-    /// Sets the URL of a merchant's webhooks. Errors: `Refused`, the URL is invalid; otherwise the
-    /// outcome is unknown.
+    /// Sets the URL of a merchant's webhooks. Errors: `Refused` if the URL is invalid. After any
+    /// other error the outcome is unknown.
     pub(crate) async fn subscribe(&self, merchant: AccountId, url: &str) -> Result<(), Error> {
         let (name, key) = (format!("m-{:032x}", merchant.0), routing_key(merchant));
-        self.queues.subscribe_url(&topic(merchant), &name, (&key, url)).await
+        self.queues.subscribe_url(&topic(merchant), &name, &key, url).await
     }
 
     /// Publishes the events of outbox records, signed at `now`. After an error the caller must
@@ -67,20 +67,23 @@ impl WebhookPublisher {
         records: Vec<LedgerRecord>,
         now: TimestampMs,
     ) -> Result<(), String> {
-        let events: Vec<WebhookEvent> = records.iter().filter_map(event).collect();
-        let work = events.into_iter().map(|event| async move {
+        let events: Vec<WebhookEvent> = records.iter().filter_map(event_from_record).collect();
+        let publications = events.into_iter().map(|event| async move {
             let merchant = event.merchant;
             let keys = self.keys.webhook_keys(merchant).map_err(|error| error.to_string())?;
-            let (key, body) = (routing_key(merchant), signed(&event, now, &keys));
+            let (key, body) = (routing_key(merchant), signed_body(&event, now, &keys));
             let published = self.queues.publish(&topic(merchant), &key, vec![body]).await;
             publish_result(merchant, published).map_err(|error| error.to_string())
         });
-        futures::stream::iter(work).buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT).try_collect().await
+        futures::stream::iter(publications)
+            .buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT)
+            .try_collect()
+            .await
     }
 }
 
 /// The body of a webhook, signed with each of `keys`.
-fn signed(
+fn signed_body(
     WebhookEvent { id, payload, .. }: &WebhookEvent,
     now: TimestampMs,
     keys: &[HmacKey],
@@ -108,8 +111,9 @@ fn publish_result(merchant: AccountId, published: Result<(), Error>) -> Result<(
     }
 }
 
-/// The event of an outbox record; `None`: it does not concern a merchant.
-fn event(record: &LedgerRecord) -> Option<WebhookEvent> {
+/// The event for a record of the ledger's outbox, or `None` if the record does not concern a
+/// merchant.
+fn event_from_record(record: &LedgerRecord) -> Option<WebhookEvent> {
     let id = |id: u128| format!("{id:032x}");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let event = |merchant: AccountId, parts: &[&[u8]], payload: Value| WebhookEvent {
@@ -161,7 +165,7 @@ mod tests {
             (refused(63), true),      // no subscription
             (refused(64), true),      // no matching one
             (refused(20_002), true),  // no such name
-            (refused(20_031), true),  // no permission, so this server has subscribed nobody
+            (refused(20_031), true),  // no permission for topics, so no subscription either
             (refused(10_002), false), // too many sessions
             (refused(20_027), false), // unknown key
             (refused(20_029), false), // wrong clock
@@ -187,7 +191,7 @@ mod tests {
 
     #[test]
     fn event_has_number_and_amount_and_a_stable_id() {
-        let paid_event = event(&paid()).expect("it concerns a merchant");
+        let paid_event = event_from_record(&paid()).expect("it concerns a merchant");
         assert_eq!(
             (paid_event.merchant, topic(paid_event.merchant).as_str()),
             (AccountId(0x1f), "webhooks-f")
@@ -198,7 +202,7 @@ mod tests {
             (&payload["event"], &payload["number"], &payload["amount_fen"]),
             (&json!("order.paid"), &json!("A-1"), &json!(300))
         );
-        assert_eq!(event(&paid()), Some(paid_event), "a repeat is the same event");
+        assert_eq!(event_from_record(&paid()), Some(paid_event), "a repeat is the same event");
     }
 
     #[test]
@@ -214,7 +218,7 @@ mod tests {
         };
         let keys = [HmacKey::new(key), HmacKey::new([1; 32])];
         let body: Value =
-            serde_json::from_slice(&signed(&event, TimestampMs(1_614_265_330_999), &keys))
+            serde_json::from_slice(&signed_body(&event, TimestampMs(1_614_265_330_999), &keys))
                 .expect("the body is JSON");
         assert_eq!((&body["id"], &body["timestamp"]), (&json!(event.id), &json!(1_614_265_330)));
         assert_eq!(body["payload"], json!(event.payload));
@@ -230,18 +234,22 @@ mod tests {
         let page = include_str!("../../../docs/webhooks.md");
         let check = page.split("```python\n").nth(1).and_then(|rest| rest.split("```").next());
         let (at_s, keys) = (1_767_225_600, [HmacKey::new([7; 32]), HmacKey::new([8; 32])]);
-        let body = signed(&event(&paid()).expect("an event"), TimestampMs(at_s * 1000), &keys);
+        let body = signed_body(
+            &event_from_record(&paid()).expect("an event"),
+            TimestampMs(at_s * 1000),
+            &keys,
+        );
         let body = json!(String::from_utf8_lossy(&body)).to_string();
-        let [new, former, other] =
+        let [current_secret, previous_secret, wrong_secret] =
             [7, 8, 9].map(|key| format!("'whsec_{}'", STANDARD.encode([key; 32])));
         let program = format!(
             "{}
 body, seen = {body}, set()
 soon, late = (lambda: {at_s} + 60), (lambda: {at_s} + 26 * 3600)
-assert event_of(body, {new}, seen, soon)['number'] == 'A-1'
-assert event_of(body, {new}, seen, soon) is None
-assert event_of(body, {former}, set(), soon)['event'] == 'order.paid'
-for wrong in [(body, {other}, soon), (body.replace('300', '301'), {new}, soon), (body, {new}, late)]:
+assert event_of(body, {current_secret}, seen, soon)['number'] == 'A-1'
+assert event_of(body, {current_secret}, seen, soon) is None
+assert event_of(body, {previous_secret}, set(), soon)['event'] == 'order.paid'
+for wrong in [(body, {wrong_secret}, soon), (body.replace('300', '301'), {current_secret}, soon), (body, {current_secret}, late)]:
     try:
         event_of(wrong[0], wrong[1], set(), wrong[2])
     except ValueError:

@@ -1,5 +1,5 @@
-//! Shards of three nodes that replicate over loopback: callers learn the leader's limit from its
-//! replies, and followers read everything that was acknowledged.
+//! Shards of three nodes that replicate over loopback: a node learns from the leader's replies
+//! which priority levels the leader sheds, and followers read everything that was acknowledged.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::access::load_shedding::{RequestClass, level};
 
+/// The group that a test overloads, and a group that stays idle.
 const HOT: GroupId = GroupId(1);
 const COLD: GroupId = GroupId(2);
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -88,12 +89,16 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     let applied = || *follower.group.applied_index().borrow();
     let before = applied();
     for _ in 0..READS {
-        let acknowledged =
-            nodes[0].shards[&HOT].propose(&tick(), DEADLINE).await.expect("answered").receipt.index;
-        follower.catch_up().await.expect("it catches up");
-        assert!(applied() >= acknowledged, "it has applied the acknowledged entry");
+        let acknowledged = nodes[0].shards[&HOT]
+            .propose(&tick(), DEADLINE)
+            .await
+            .expect("the leader replies")
+            .receipt
+            .index;
+        follower.catch_up().await.expect("the follower catches up");
+        assert!(applied() >= acknowledged, "the follower has applied the acknowledged entry");
     }
-    // The leader writes an entry or two of its own.
+    // The reads added no log entries. The margin allows for the leader's own entries.
     assert!(
         applied() - before < READS + READS / 2,
         "{} entries for {READS} commands",
@@ -102,7 +107,10 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
 
     // The time advances even without commands.
     let time = async || {
-        follower.read_linearizable_with_time(|state| state.now).await.expect("it catches up")
+        follower
+            .read_linearizable_with_time(|state| state.now)
+            .await
+            .expect("the follower catches up")
     };
     let (before, until) = (time().await, Instant::now() + DEADLINE);
     while time().await <= before {
@@ -133,7 +141,8 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
     let (leader, caller) = (nodes.iter().find(leads), nodes.iter().find(|node| !leads(node)));
     let (leader, caller) = (leader.expect("a leader"), caller.expect("a follower"));
     let (hot, cold) = (&caller.shards[&HOT], &caller.shards[&COLD]);
-    let low_priority = level(RequestClass::Open, 0, 0).max(128 * RequestClass::Grab as u32 - 1);
+    // The last of the 128 levels of opens, which are the class just before grabs.
+    let low_priority = 128 * RequestClass::Grab as u32 - 1;
     assert_eq!(hot.downstream.check(low_priority, Instant::now()), Ok(()), "nothing is shed");
 
     overload(&leader.shards[&HOT]);
@@ -144,7 +153,7 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
         "the caller rejects further requests itself"
     );
     overload(&leader.shards[&HOT]);
-    hot.propose(&tick(), DEADLINE).await.expect("payments are accepted");
+    hot.propose(&tick(), DEADLINE).await.expect("level 0 is never shed");
     assert!(
         hot.downstream.check(low_priority, Instant::now()).is_err(),
         "replies report the limit too"
@@ -164,7 +173,7 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
         for _ in 0..2000 {
             leader.shards[&HOT].downstream.record_wait(Duration::ZERO);
         }
-        hot.propose(&tick(), DEADLINE).await.expect("payments are accepted");
+        hot.propose(&tick(), DEADLINE).await.expect("level 0 is never shed");
     }
     hot.propose_with_level(low_priority, &tick(), DEADLINE).await.expect("it is accepted");
 }

@@ -20,11 +20,11 @@ use crate::tenpay::ledger_writer::LedgerWriter;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Balance {
     pub(crate) booked: i64,
-    /// The part of it that holds have reserved.
+    /// The part of the booked balance that is reserved by holds and cannot be spent.
     pub(crate) held: i64,
-    /// Sum of the credits that are not booked yet.
+    /// Sum of the pending credits: shares that the user has opened and that are not booked yet.
     pub(crate) pending: i64,
-    /// Number of these credits.
+    /// Number of pending credits.
     pub(crate) pending_credits: u32,
 }
 
@@ -37,12 +37,12 @@ pub(crate) struct AccountView {
     pub(crate) journal: JournalNumber,
 }
 
-/// Spending limits of new wallets; 0: unlimited.
+/// Spending limits of new wallets. A limit of 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InitialLimits {
     /// Largest payment.
     pub(crate) max_payment: Fen,
-    /// Sum of the payments of a day.
+    /// Maximum sum of the payments of one day.
     pub(crate) max_day: Fen,
 }
 
@@ -76,7 +76,7 @@ impl Accounts {
                 .await?;
         }
         if fund_fen > 0 {
-            let id = first_funding(user);
+            let id = first_funding_id(user);
             let fund = ExternalTransfer { id, account, money: Money::cny(fund_fen), memo: 0 };
             self.ledger_writer.execute(account, Operation::Fund(fund), COMMAND_TIMEOUT).await?;
         }
@@ -88,13 +88,13 @@ impl Accounts {
         self.read_max_staleness(account, Duration::ZERO).await
     }
 
-    /// An account in a state with bounded staleness. Refuses: `AccountUnknown`.
+    /// Reads an account from a state that is at most `max_age` old. Refuses: `AccountUnknown`.
     pub(crate) async fn read_max_staleness(
         &self,
         account: ledger::AccountId,
-        age: Duration,
+        max_age: Duration,
     ) -> Result<AccountView, Failure> {
-        let read = self.shards.ledger_for(account).read_max_staleness(age, |state| {
+        let read = self.shards.ledger_for(account).read_max_staleness(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let row = view.account(AccountKey::Customer(account))?;
             Ok::<_, machine::LoadError>((
@@ -103,12 +103,13 @@ impl Accounts {
                 state.machine.journal_end().0,
             ))
         });
-        let (row, claims, journal) = read.await??;
+        let (row, pending_credits, journal) = read.await??;
         let account = row.ok_or(ledger::Refusal::AccountUnknown)?;
-        Ok(AccountView { account, balance: balance(&account, &claims), journal })
+        Ok(AccountView { account, balance: balance(&account, &pending_credits), journal })
     }
 
-    /// The balance as this node has applied it; `None`: the account is not in the local rows.
+    /// The balance as this node has applied it, or `None` if this node does not have the account
+    /// yet.
     pub(crate) fn local_balance(
         &self,
         account: ledger::AccountId,
@@ -121,15 +122,15 @@ impl Accounts {
         Ok(read??)
     }
 
-    /// A page of an account's statement, from a state with bounded staleness. Refuses:
+    /// A page of an account's statement, from a state that is at most `max_age` old. Refuses:
     /// `AccountUnknown`.
     pub(crate) async fn statement(
         &self,
         account: ledger::AccountId,
         query: &StatementQuery,
-        age: Duration,
+        max_age: Duration,
     ) -> Result<StatementPage, Failure> {
-        let read = self.shards.ledger_for(account).read_max_staleness(age, |state| {
+        let read = self.shards.ledger_for(account).read_max_staleness(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let exists = view.account(AccountKey::Customer(account))?.is_some();
             Ok::<_, machine::LoadError>((exists, view.statement(account, query)?))
@@ -141,17 +142,17 @@ impl Accounts {
     }
 }
 
-fn balance(account: &Account, claims: &[(PendingCreditKey, PendingCredit)]) -> Balance {
-    let fen = claims.iter().map(|(_, claim)| claim.money.amount.0);
+fn balance(account: &Account, pending_credits: &[(PendingCreditKey, PendingCredit)]) -> Balance {
+    let fen = pending_credits.iter().map(|(_, credit)| credit.money.amount.0);
     Balance {
         booked: account.balance.0,
         held: account.customer().map_or(0, |customer| customer.held.0),
         pending: fen.fold(0, i64::saturating_add),
-        pending_credits: u32::try_from(claims.len()).unwrap_or(u32::MAX),
+        pending_credits: u32::try_from(pending_credits.len()).unwrap_or(u32::MAX),
     }
 }
 
 /// Id of a user's first funding, so that a repeated registration funds the wallet once.
-fn first_funding(user: UserId) -> TransferId {
+fn first_funding_id(user: UserId) -> TransferId {
     TransferId(derive_id(&[b"first funding", &user.0.to_be_bytes()]))
 }

@@ -25,6 +25,9 @@ use crate::limits::{
 };
 use crate::shard_map::LedgerShard;
 
+/// Approximate size of an operation in the log, without the details of a packet.
+const OPERATION_BYTES: usize = 96;
+
 /// The ledger's answers to one caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LedgerReply {
@@ -32,8 +35,9 @@ pub(crate) struct LedgerReply {
     pub(crate) answers: Vec<OperationResult>,
     /// Index of the log entry.
     pub(crate) index: u64,
+    /// Timestamp of the log entry.
     at: TimestampMs,
-    /// First journal entry of the batch.
+    /// Number of the first journal entry that the batch has written.
     first: JournalNumber,
 }
 
@@ -46,8 +50,8 @@ impl LedgerReply {
         }
     }
 
-    /// The time at which this batch has booked `effect`. `None`: the effect has no journal entry,
-    /// or an earlier request with the same id has booked it.
+    /// The time at which this batch has booked `effect`. Returns `None` if the effect has no
+    /// journal entry, or if an earlier request with the same id has booked it.
     pub(crate) fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
         effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
     }
@@ -61,8 +65,9 @@ struct BatchRequest {
 }
 
 impl BatchRequest {
-    /// Whether the last operation is marked as linked to the next one. Such a request must be the
-    /// last of its batch; otherwise that operation would be linked to another caller's.
+    /// Whether the last operation is marked as linked to the next one. Linked operations form a
+    /// *chain* that succeeds or fails as a whole. Such a request must be the last of its batch;
+    /// otherwise that operation would be linked to another caller's.
     fn has_open_chain(&self) -> bool {
         self.items.last().is_some_and(|item| item.is_linked)
     }
@@ -88,8 +93,8 @@ impl LedgerBatcher {
         Self { requests }
     }
 
-    /// Executes operations. Errors: never `Refused`. After `Unknown` they may still be executed:
-    /// repeat them with the same ids.
+    /// Executes operations. The ledger's refusals are part of the reply, not errors. After
+    /// `Unknown` the operations may still be executed, so repeat them with the same ids.
     pub(crate) async fn execute(
         &self,
         items: Vec<BatchItem>,
@@ -104,8 +109,8 @@ impl LedgerBatcher {
                 .await
                 .unwrap_or_else(|_| Err(Failure::Unknown("the node is stopping".to_owned())))
         };
-        let late = || Failure::Unknown("no reply in time".to_owned());
-        timeout(max_wait, execution).await.unwrap_or_else(|_| Err(late()))
+        let timed_out = || Failure::Unknown("no reply in time".to_owned());
+        timeout(max_wait, execution).await.unwrap_or_else(|_| Err(timed_out()))
     }
 }
 
@@ -113,14 +118,14 @@ impl LedgerBatcher {
 fn encoded_bytes(item: &BatchItem) -> usize {
     let details =
         if let Operation::PayPacket(pay) = &item.operation { pay.details.len() } else { 0 };
-    details + 96
+    details + OPERATION_BYTES
 }
 
 async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>) {
     let in_flight = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT as usize));
-    let mut next = None;
+    let mut leftover = None;
     loop {
-        let first = match next.take() {
+        let first = match leftover.take() {
             Some(first) => first,
             None => match requests.recv().await {
                 Some(first) => first,
@@ -131,8 +136,8 @@ async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>
         let Ok(permits) = permits.await else { return };
         // Yield, so that the callers of the previous batch can add their next requests to this one.
         tokio::task::yield_now().await;
-        let (batch, rest) = collect(first, || requests.try_recv().ok());
-        next = rest;
+        let (batch, not_in_batch) = collect(first, || requests.try_recv().ok());
+        leftover = not_in_batch;
         if !batch.is_empty() {
             tokio::spawn(propose(Arc::clone(&shard), batch, permits));
         }
@@ -142,11 +147,11 @@ async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>
 /// Collects the requests that share a batch. Also returns the first one that does not fit.
 fn collect(
     first: BatchRequest,
-    mut more: impl FnMut() -> Option<BatchRequest>,
+    mut next_request: impl FnMut() -> Option<BatchRequest>,
 ) -> (Vec<BatchRequest>, Option<BatchRequest>) {
     let (mut batch, mut items, mut bytes) = (Vec::new(), 0, 0);
     let mut candidate = Some(first);
-    while let Some(request) = candidate.take().or_else(&mut more) {
+    while let Some(request) = candidate.take().or_else(&mut next_request) {
         if request.reply.is_closed() {
             // The caller has given up, and nothing was proposed yet.
             continue;
@@ -187,7 +192,8 @@ async fn propose(
     }
 }
 
-/// Splits the answers of a batch into those of its callers, by their numbers of operations.
+/// Splits the answers of a batch among its callers. `counts` has the number of operations of each
+/// caller.
 fn split(reply: Reply, index: u64, counts: &[usize]) -> Result<Vec<LedgerReply>, Failure> {
     let Reply { at, first, body } = reply;
     let answers = match body {
@@ -199,13 +205,13 @@ fn split(reply: Reply, index: u64, counts: &[usize]) -> Result<Vec<LedgerReply>,
         return Ok(vec![LedgerReply { answers, index, at, first }]);
     }
     let mut answers = answers.into_iter();
-    let part = |count: &usize| LedgerReply {
+    let reply_for = |count: &usize| LedgerReply {
         answers: answers.by_ref().take(*count).collect(),
         index,
         at,
         first,
     };
-    Ok(counts.iter().map(part).collect())
+    Ok(counts.iter().map(reply_for).collect())
 }
 
 #[cfg(test)]
@@ -220,7 +226,7 @@ mod tests {
         let (reply, receiver) = oneshot::channel();
         let item =
             BatchItem { is_linked, ..BatchItem::single(Operation::SettleOrCancel(OrderId(1))) };
-        (BatchRequest { items: vec![item; count], bytes: count * 96, reply }, receiver)
+        (BatchRequest { items: vec![item; count], bytes: count * OPERATION_BYTES, reply }, receiver)
     }
 
     #[test]
@@ -247,11 +253,15 @@ mod tests {
 
     #[test]
     fn only_large_batches_overlap() {
-        for (count, others) in
+        for (count, concurrent_batches) in
             [(LARGE_BATCH_OPERATIONS - 1, 0), (LARGE_BATCH_OPERATIONS, 1), (MAX_BATCH_ITEMS, 1)]
         {
             let (request, _receiver) = request(count, false);
-            assert_eq!(MAX_BATCHES_IN_FLIGHT - request.permits(), others, "{count} operations");
+            assert_eq!(
+                MAX_BATCHES_IN_FLIGHT - request.permits(),
+                concurrent_batches,
+                "{count} operations"
+            );
         }
     }
 

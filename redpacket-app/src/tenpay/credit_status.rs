@@ -1,9 +1,10 @@
-//! Updates the status of a credit in its packet's group: credited, or queued.
+//! Records in a packet's group that a share is credited or queued. A *credit* is the ledger
+//! transfer that pays an opened share into the user's wallet.
 //!
 //! A phone gets "arrived" as soon as the ledger has booked the credit; the status is updated
-//! afterwards. If that update is lost, the sweep queues the credit, the ledger ignores the
-//! duplicate, and the worker updates the status. So these updates have a low priority and share a
-//! log entry with other commands.
+//! afterwards. If that update is lost, the periodic sweep ([`crate::packet::sweep`]) queues the
+//! credit, the ledger ignores the duplicate, and the queue's consumer updates the status. So these
+//! updates have a low priority and share a log entry with other commands.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use ledger::ShareId;
 use packets::{Command, Credit, CreditState, PacketId, Reply, read};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::access::downstream::BACKGROUND_LEVEL;
+use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, MAX_STATUS_UPDATES_IN_FLIGHT, MAX_STATUS_UPDATES_WAITING};
 use crate::shard_map::ShardMap;
@@ -31,7 +32,7 @@ impl CreditStatusUpdater {
         Self { shards, background }
     }
 
-    /// The credit of a share with its status; `None`: the share is not claimed.
+    /// The credit of a share with its status, or `None` if nobody has opened the share.
     pub(crate) async fn find(
         &self,
         share: ShareId,
@@ -43,12 +44,12 @@ impl CreditStatusUpdater {
             None => Ok(shard
                 .read_linearizable(|state| read::credit(state.rows, packet, number))
                 .await??),
-            found => Ok(found),
+            local_result => Ok(local_result),
         }
     }
 
-    /// Marks a credit as booked, in the background. If the channel is full, the sweep marks it
-    /// later.
+    /// Marks a credit as booked, in the background. If too many updates are waiting, this one is
+    /// dropped, and the sweep makes up for it.
     pub(crate) fn mark_credited_later(&self, packet: PacketId, share: u16) {
         if self.background.try_send((packet, share)).is_err() {
             tracing::debug!("too many status updates wait: left to the sweep");
@@ -58,13 +59,14 @@ impl CreditStatusUpdater {
     /// Marks a credit as booked.
     pub(crate) async fn mark_credited(&self, credit: &Credit) -> Result<(), Failure> {
         let Credit { packet, share, .. } = *credit;
-        update(&self.shards, 0, packet, Command::MarkCredited { packet, share }).await
+        update(&self.shards, NEVER_SHED_LEVEL, packet, Command::MarkCredited { packet, share })
+            .await
     }
 
     /// Marks a credit as queued.
     pub(crate) async fn mark_queued(&self, credit: &Credit) -> Result<(), Failure> {
         let Credit { packet, share, .. } = *credit;
-        update(&self.shards, 0, packet, Command::MarkQueued { packet, share }).await
+        update(&self.shards, NEVER_SHED_LEVEL, packet, Command::MarkQueued { packet, share }).await
     }
 }
 

@@ -1,19 +1,21 @@
-//! Consumes the queue "credits": books each credit, updates its status, acknowledges the message.
+//! Consumes the queue "credits": books each credit, updates its status, and acknowledges the
+//! message. A *credit* is the transfer that pays a *claim*, a share that a user has opened.
 //!
 //! ```text
 //!  message: packet, share ──> read the claim ──> none, or already credited ──> ack
 //!     └──> book ── settled ────> update the status ──> ack
-//!            ├──── suspended ──> ack: the sweep sends it again until an operator has resolved it
-//!            └──── not yet ────> list it as a pending credit, release the message with a growing delay
+//!            ├──── suspended ──> ack
+//!            └──── not yet ────> list it as a pending credit ──> redelivery, with a growing delay
 //! ```
 //!
 //! A message is only a hint. User, account and amount are read from the packet's group, so a forged
-//! message books at most what is due anyway. Messages without a claim are dropped: the sweep sends
-//! real claims again.
+//! message books at most what is due anyway. Messages without a claim are dropped: the periodic
+//! sweep ([`crate::packet::sweep`]) sends real claims again.
 //!
 //! A credit is acknowledged only when it is booked and its status updated, or when it is suspended.
-//! A suspended credit may wait for days; without the acknowledgement, its resent messages would
-//! pile up in the queue.
+//! A credit is *suspended* if the user's account cannot take it; the money then waits in the
+//! suspense account for an operator. That may take days, and the sweep keeps resending the credit,
+//! so unacknowledged messages would pile up in the queue.
 
 use std::sync::Arc;
 
@@ -36,7 +38,7 @@ pub(crate) struct CreditWorker {
 }
 
 impl CreditWorker {
-    /// Processes one message. Errors: the message is released and redelivered.
+    /// Processes one message. After an error the queue delivers the message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let Ok(share) = ShareId::from_bytes(&delivery.message.body) else {
             tracing::warn!(queue = CREDITS, "dropped a message without a share");
@@ -58,14 +60,14 @@ impl CreditWorker {
                 Ok(())
             }
             Ok(SettlementState::InTransit) => {
-                self.pending.announce(&credit).await;
+                self.pending.add_to_index(&credit).await;
                 Err(Failure::NotApplied("the credit is in transit to another shard".to_owned()))
             }
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
                     tracing::error!(packet, share, %failure, "the ledger refuses a credit");
                 }
-                self.pending.announce(&credit).await;
+                self.pending.add_to_index(&credit).await;
                 Err(failure)
             }
         }

@@ -1,4 +1,5 @@
-//! Reads a shard's journal as a stream: existing postings first, then new ones.
+//! Reads a shard's journal as a stream: existing postings first, then new ones. A *posting* is one
+//! entry of the ledger's journal.
 //!
 //! Postings are numbered without gaps, so a reader that stores the last number can continue on any
 //! node and misses nothing.
@@ -17,7 +18,9 @@ use crate::shard_map::LedgerShard;
 /// A position in a shard's journal.
 pub(crate) struct JournalCursor {
     shard: Arc<LedgerShard>,
+    /// Changes whenever this node applies a log entry.
     applied: watch::Receiver<u64>,
+    /// The first posting that has not been returned yet.
     next: JournalNumber,
 }
 
@@ -34,20 +37,20 @@ impl JournalCursor {
         &mut self,
         limit: usize,
     ) -> Result<(JournalPage, JournalNumber), Failure> {
-        self.wait().await?;
+        self.wait_for_posting().await?;
         let next = self.next;
-        let (page, last) = self.shard.read_local(|state| {
+        let (page, journal_end) = self.shard.read_local(|state| {
             let page = LedgerView::over(state.rows).journal(next, limit);
             page.map(|page| (page, state.machine.journal_end().0))
         })??;
         if let Some((number, _)) = page.entries.last() {
             self.next = number.next();
         }
-        Ok((page, last))
+        Ok((page, journal_end))
     }
 
     /// Waits until there is a next posting.
-    async fn wait(&mut self) -> Result<(), Failure> {
+    async fn wait_for_posting(&mut self) -> Result<(), Failure> {
         loop {
             self.applied.mark_unchanged();
             if self.shard.read_local(|state| state.machine.journal_end().0)? >= self.next {
@@ -59,24 +62,24 @@ impl JournalCursor {
     }
 }
 
-/// Waits until the journal has advanced, and returns the new lines of an account's statement. There
-/// may be none.
+/// Waits until the journal has advanced, and returns the new lines of an account's statement. The
+/// page is empty if the new postings concern other accounts only.
 pub(crate) async fn next_statement_lines(
     shard: &LedgerShard,
     account: ledger::AccountId,
     cursor: &mut JournalCursor,
 ) -> Result<StatementPage, Failure> {
-    cursor.wait().await?;
+    cursor.wait_for_posting().await?;
     let query = StatementQuery {
         order: StatementOrder::OldestFirst,
         cursor: Some(cursor.next),
         limit: MAX_WATCH_LINES,
         ..StatementQuery::default()
     };
-    let (page, last) = shard.read_local(|state| {
+    let (page, journal_end) = shard.read_local(|state| {
         let page = LedgerView::over(state.rows).statement(account, &query);
         page.map(|page| (page, state.machine.journal_end().0))
     })??;
-    cursor.next = page.next.unwrap_or_else(|| last.next());
+    cursor.next = page.next.unwrap_or_else(|| journal_end.next());
     Ok(page)
 }

@@ -17,10 +17,9 @@ use ledger::{Command, JournalNumber, JournalPage, LedgerView};
 use machine::LoadError;
 use tokio::sync::watch;
 
-use crate::access::downstream::BACKGROUND_LEVEL;
+use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};
 use crate::limits::{
     COMMAND_TIMEOUT, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
-    OUTBOX_POLL,
 };
 use crate::queues::Queues;
 use crate::shard_map::LedgerShard;
@@ -41,16 +40,16 @@ impl JournalPublisher {
     /// Publishes while this node leads the shard, until `stop`.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
         let mut applied = self.shard.group.applied_index();
-        let mut pause = OUTBOX_POLL;
+        let mut has_failed = false;
         let mut has_topic = false;
         loop {
             tokio::select! {
                 // After a failure, wait for the full retry delay even if new postings arrive.
-                () = self.shard.wait_for_outbox(&mut applied), if pause == OUTBOX_POLL => {}
-                () = tokio::time::sleep(pause), if pause != OUTBOX_POLL => {}
+                () = self.shard.wait_for_outbox(&mut applied), if !has_failed => {}
+                () = tokio::time::sleep(JOURNAL_RETRY_AFTER), if has_failed => {}
                 _ = stop.wait_for(|stopped| *stopped) => return,
             }
-            pause = OUTBOX_POLL;
+            has_failed = false;
             while self.shard.group.is_active_leader() && !*stop.borrow() {
                 if !has_topic {
                     has_topic = self.queues.create_topic(&self.topic).await.is_ok();
@@ -61,7 +60,8 @@ impl JournalPublisher {
                     Err(reason) => {
                         let group = self.shard.group.id().0;
                         tracing::debug!(group, reason, "cannot publish the journal; retrying");
-                        (pause, has_topic) = (JOURNAL_RETRY_AFTER, false);
+                        has_failed = true;
+                        has_topic = false;
                         break;
                     }
                 }
@@ -72,21 +72,22 @@ impl JournalPublisher {
     /// Publishes the next messages. Returns false if there are none.
     async fn publish_next(&self) -> Result<bool, String> {
         let read = self.shard.read_local(|state| {
-            let (published, last) = (state.machine.published(), state.machine.journal_end().0);
-            next_pages(&LedgerView::over(state.rows), published, last)
+            let (published, journal_end) =
+                (state.machine.published(), state.machine.journal_end().0);
+            next_pages(&LedgerView::over(state.rows), published, journal_end)
         });
-        let (pages, last) =
+        let (pages, journal_end) =
             read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let Some((end, _)) = pages.last().and_then(|page| page.entries.last()) else {
+        let Some((page_end, _)) = pages.last().and_then(|page| page.entries.last()) else {
             return Ok(false);
         };
-        let bodies = pages.iter().map(|page| (self.encode)(page, last)).collect();
+        let bodies = pages.iter().map(|page| (self.encode)(page, journal_end)).collect();
         let key = routing_key(self.shard.group.id().0);
         self.queues.publish(&self.topic, &key, bodies).await.map_err(|error| error.to_string())?;
         // Once the publisher has caught up, storing the position is not urgent, so it can share a
         // log entry with a later command.
-        let level = if *end == last { BACKGROUND_LEVEL } else { 0 };
-        let command = Command::Published(*end);
+        let level = if *page_end == journal_end { BACKGROUND_LEVEL } else { NEVER_SHED_LEVEL };
+        let command = Command::Published(*page_end);
         let stored = self.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await;
         stored.map(|_| true).map_err(|failure| failure.to_string())
     }
@@ -97,19 +98,19 @@ fn routing_key(group: u32) -> String {
     format!("journal.{group}")
 }
 
-/// Reads the postings after `published`, one page for each message. Also returns `last`, the number
-/// of the last posting in the journal.
+/// Reads the postings after `published`, one page for each message. Also returns `journal_end`, the
+/// number of the last posting in the journal.
 fn next_pages(
     view: &LedgerView<'_>,
     published: JournalNumber,
-    last: JournalNumber,
+    journal_end: JournalNumber,
 ) -> Result<(Vec<JournalPage>, JournalNumber), LoadError> {
     let (mut pages, mut position) = (Vec::new(), published);
-    while position < last && pages.len() < MAX_JOURNAL_MESSAGES {
+    while position < journal_end && pages.len() < MAX_JOURNAL_MESSAGES {
         let page = view.journal(position.next(), JOURNAL_MESSAGE_POSTINGS)?;
-        let Some((end, _)) = page.entries.last() else { break };
-        position = *end;
+        let Some((page_end, _)) = page.entries.last() else { break };
+        position = *page_end;
         pages.push(page);
     }
-    Ok((pages, last))
+    Ok((pages, journal_end))
 }

@@ -5,6 +5,10 @@
 //!                 escrow ─> clearing ··outbox··> user         in transit, until the user's shard has applied it
 //! ```
 //!
+//! A *credit* pays one share of a packet from the packet's *escrow* account, which is in the
+//! payer's shard, to the user. If the user is in another shard, the money passes through a
+//! *clearing* account and the shard's outbox.
+//!
 //! The id of a credit consists of the packet and the share, and the ledger books each id only once.
 //! So any node may try to book a credit any number of times.
 
@@ -22,6 +26,7 @@ use proto::traces;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, RequestError, unexpected};
+use crate::limits::COMMAND_TIMEOUT;
 use crate::shard_map::ShardMap;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
@@ -58,9 +63,9 @@ impl LedgerWriter {
         Self { shards, batchers: Arc::new(batchers) }
     }
 
-    /// Books the credit of a share, and waits until it is settled or `timeout` has passed.
-    /// `Refused` means that the ledger has rejected a valid claim, which an operator must resolve.
-    /// After any other error the caller should retry.
+    /// Books the credit of a share, and waits until it has reached the user's account or `timeout`
+    /// has passed. `Refused` means that the ledger has rejected a valid claim, which an operator
+    /// must resolve. After any other error the caller should retry.
     pub(crate) async fn credit(
         &self,
         credit: &Credit,
@@ -137,6 +142,18 @@ impl LedgerWriter {
         self.execute_batch(self.shards.ledger_group(account), items, timeout).await?.single()
     }
 
+    /// Executes an operation in the shard of `account`. It must have only one possible effect,
+    /// `expected`.
+    pub(crate) async fn execute_expecting(
+        &self,
+        account: ledger::AccountId,
+        operation: Operation,
+        expected: Effect,
+    ) -> Result<(), Failure> {
+        let effect = self.execute(account, operation, COMMAND_TIMEOUT).await?;
+        if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
+    }
+
     /// Executes operations in a shard. Refuses: `GroupUnknown`.
     pub(crate) async fn execute_batch(
         &self,
@@ -163,8 +180,9 @@ impl LedgerWriter {
     }
 }
 
-/// The state of a credit in the user's shard; `None`: it has not arrived. A credit that went to the
-/// suspense account counts as settled once an operator has moved it out of there.
+/// The state of a credit in the user's shard, or `None` if it has not arrived there. A credit that
+/// the user's account cannot take goes to the suspense account. It counts as settled once an
+/// operator has moved it out of there.
 fn settlement_state(
     rows: &dyn RowSource,
     key: IdempotencyKey,
@@ -174,6 +192,7 @@ fn settlement_state(
     let Effect::InSuspense(number) = stored.effect else {
         return Ok(Some(SettlementState::Settled));
     };
+    // Read the first item from `number` on, to see whether this credit is still in the list.
     let suspended = view.suspense_items(JournalNumber(number.0.saturating_sub(1)), 1)?;
     let is_suspended = suspended.first().is_some_and(|(first, _)| *first == number);
     let state = if is_suspended { SettlementState::Suspended } else { SettlementState::Settled };

@@ -1,7 +1,8 @@
 //! Accounts and the ledger: the part of the server that books money.
 //!
-//! The module is named after Tenpay, the payment backend of WeChat. A credit is booked immediately
-//! if possible; otherwise it is queued and retried.
+//! The module is named after Tenpay, the payment backend of WeChat. A *credit*, the transfer that
+//! pays an opened share into a wallet, is booked immediately if possible; otherwise it is queued
+//! and retried.
 
 pub(crate) mod accounts;
 pub(crate) mod batcher;

@@ -5,9 +5,10 @@
 //!          └─ paid orders ──> merchants' webhooks ─> acknowledged in the shard
 //! ```
 //!
-//! An outbox record is written in the same log entry as the payment that it reports, so a paid
-//! packet is always created and a merchant is always notified. Packets and orders use separate
-//! streams of the outbox, so that an unavailable webhook topic does not delay packets.
+//! This is the transactional outbox pattern. An outbox record is written in the same log entry as
+//! the payment that it reports, so a paid packet is always created and a merchant is always
+//! notified. Packets and orders use separate streams of the outbox, so that an unavailable webhook
+//! topic does not delay packets.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ pub(crate) async fn relay(
     let mut applied = shard.group.applied_index();
     loop {
         tokio::select! {
-            // Returns within `OUTBOX_POLL`, so failed records are retried.
+            // This wait ends after `OUTBOX_POLL` at the latest, so failed records are retried.
             () = shard.wait_for_outbox(&mut applied) => {}
             _ = stop.wait_for(|stopped| *stopped) => return,
         }
@@ -56,21 +57,27 @@ async fn relay_next(
     webhooks: &WebhookPublisher,
 ) -> Result<bool, String> {
     let records = shard.group.outside_records(stream).map_err(|error| error.to_string())?;
-    let Some(last) = records.last().map(|record| record.sequence) else { return Ok(false) };
-    let (mut orders, mut packets) = (Vec::new(), Vec::new());
+    let Some(last_sequence) = records.last().map(|record| record.sequence) else {
+        return Ok(false);
+    };
+    let (mut order_events, mut paid_packets) = (Vec::new(), Vec::new());
     for record in records {
         match LedgerRecord::from_bytes(&record.bytes) {
             Ok(order @ (LedgerRecord::OrderPaid { .. } | LedgerRecord::OrderRefunded { .. })) => {
-                orders.push(order);
+                order_events.push(order);
             }
-            // Paid packets. A record that cannot be decoded goes to the queue too, and the consumer
-            // logs it.
-            _ => packets.push(record.bytes),
+            // The remaining records are paid packets. One that cannot be decoded goes to the queue
+            // too, and the consumer logs it.
+            _ => paid_packets.push(record.bytes),
         }
     }
-    queues.send_paid_packets(packets).await.map_err(|error| error.to_string())?;
+    queues.send_paid_packets(paid_packets).await.map_err(|error| error.to_string())?;
     let now = shard.read_local(|state| state.now).map_err(|error| error.to_string())?;
-    webhooks.publish(orders, now).await?;
-    shard.group.acknowledge_outside(stream, last).await.map_err(|error| error.to_string())?;
+    webhooks.publish(order_events, now).await?;
+    shard
+        .group
+        .acknowledge_outside(stream, last_sequence)
+        .await
+        .map_err(|error| error.to_string())?;
     Ok(true)
 }

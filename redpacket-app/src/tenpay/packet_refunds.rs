@@ -1,4 +1,7 @@
-//! Refunds the unclaimed amount of closed packets to their payers.
+//! Refunds the unclaimed amount of expired packets to their payers.
+//!
+//! A refund takes two steps in two Raft groups: the ledger books it, and then the packet's group
+//! marks it as done. Both steps are idempotent, so an interrupted refund is simply repeated.
 
 use std::sync::Arc;
 
@@ -16,8 +19,8 @@ pub(crate) struct PacketRefunds {
 }
 
 impl PacketRefunds {
-    /// Settles all pending refunds of a packet group. A failed refund does not block the others;
-    /// the next call retries it.
+    /// Books and marks all pending refunds of a packet group. A failed refund does not block the
+    /// others; the next call retries it.
     pub(crate) async fn settle_all(&self, shard: &Arc<PacketShard>) -> Result<(), Failure> {
         let mut after = None;
         loop {
@@ -25,19 +28,20 @@ impl PacketRefunds {
                 .read_local(|state| sweep::pending_refunds(state.rows, after, SWEEP_BATCH))??;
             let Some(last) = refunds.last() else { return Ok(()) };
             after = Some(packets::lists::ListCursor { at: last.ended, packet: last.packet });
-            let work = refunds.into_iter().map(|refund| async move {
+            let attempts = refunds.into_iter().map(|refund| async move {
                 if let Err(failure) = self.settle(shard, &refund).await {
                     tracing::warn!(packet = refund.packet.bits(), %failure, "refund failed; retrying");
                 }
             });
-            futures::stream::iter(work)
+            futures::stream::iter(attempts)
                 .buffer_unordered(MAX_REFUNDS_IN_FLIGHT)
                 .for_each(|()| async {})
                 .await;
         }
     }
 
-    /// Settles one refund. Errors: it is tried again.
+    /// Books one refund and marks it as done. After an error it stays pending, and
+    /// [`Self::settle_all`] retries it.
     pub(crate) async fn settle(&self, shard: &PacketShard, refund: &Refund) -> Result<(), Failure> {
         self.ledger_writer.refund(refund, COMMAND_TIMEOUT).await?;
         let command = Command::MarkRefunded { packet: refund.packet };

@@ -1,10 +1,12 @@
-//! Pending credits: an index of the credits that are not booked yet, by account. Their sum is shown
-//! with the balance. If the balance is too low for a payment, the payer's pending credits are
-//! booked first. So a user can spend a share at once, even while its credit waits in the queue.
+//! A *pending credit* is a share that a user has opened and that is not booked into the wallet yet.
+//! The ledger keeps an index of them for each account. Their sum is shown with the balance. If the
+//! balance is too low for a payment, the payer's pending credits are booked first. So a user can
+//! spend a share at once, even while its credit waits in the queue.
 //!
 //! The index holds no money: each credit is paid once, from the packet's escrow. The index may also
 //! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no
-//! longer exists. Each claim is therefore checked with its packet's group.
+//! longer exists. Before a credit is booked, its *claim* (the record of the open) is therefore
+//! looked up in the packet's group.
 
 use std::sync::Arc;
 
@@ -27,6 +29,9 @@ use crate::tenpay::batcher::LedgerReply;
 use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account, ledger_share};
 use crate::tenpay::settlement::SettlementState;
 
+/// Pending credits of one account that are booked concurrently.
+const MAX_CREDITS_IN_FLIGHT: usize = MAX_CREDITS_PER_PAYMENT / 8;
+
 /// A pending credit, with the account that paid for its packet.
 struct VerifiedClaim {
     key: PendingCreditKey,
@@ -48,12 +53,12 @@ impl PendingCredits {
 
     /// Adds a credit to its account's index, on a best-effort basis. The ledger ignores a credit
     /// that was booked meanwhile.
-    pub(crate) async fn announce(&self, credit: &Credit) {
+    pub(crate) async fn add_to_index(&self, credit: &Credit) {
         let account = ledger_account(credit.payee);
         let source = self.shards.ledger_group(ledger_account(credit.payer));
         let key = PendingCreditKey { account, source, share: ledger_share(credit) };
-        let announce = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
-        let operation = Operation::AddPendingCredit(announce);
+        let addition = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
+        let operation = Operation::AddPendingCredit(addition);
         if let Err(failure) =
             self.ledger_writer.execute(account, operation, IMMEDIATE_CREDIT_TIMEOUT).await
         {
@@ -61,10 +66,14 @@ impl PendingCredits {
         }
     }
 
-    /// Books pending credits of an account, the oldest first, until they cover `missing` fen or the
-    /// timeout has passed. Returns the fen that were booked.
-    pub(crate) async fn settle(&self, account: AccountId, missing: i64) -> Result<i64, Failure> {
-        let mut settled = 0;
+    /// Books pending credits of an account, the oldest first, until they cover `missing_fen` fen or
+    /// the timeout has passed. Returns the fen that were booked.
+    pub(crate) async fn settle(
+        &self,
+        account: AccountId,
+        missing_fen: i64,
+    ) -> Result<i64, Failure> {
+        let mut booked_fen = 0;
         let settling = async {
             let claims = self.verified_claims(account).await?;
             let mut credits = futures::stream::iter(claims)
@@ -80,51 +89,52 @@ impl PendingCredits {
                         self.ledger_writer.credit_share(operation, PENDING_CREDITS_TIMEOUT).await;
                     if state == Ok(SettlementState::Settled) { claim.money.amount.0 } else { 0 }
                 })
-                .buffered(MAX_CREDITS_PER_PAYMENT / 8);
-            while settled < missing
+                .buffered(MAX_CREDITS_IN_FLIGHT);
+            while booked_fen < missing_fen
                 && let Some(fen) = credits.next().await
             {
-                settled += fen;
+                booked_fen += fen;
             }
             Ok(())
         };
         match timeout(PENDING_CREDITS_TIMEOUT, settling).await {
             Ok(Err(failure)) => Err(failure),
-            Ok(Ok(())) | Err(_) => Ok(settled),
+            Ok(Ok(())) | Err(_) => Ok(booked_fen),
         }
     }
 
-    /// Books pending credits of a payer, if they cover a payment. Errors: `NotApplied` if they
-    /// cover it but cannot be booked in time.
+    /// Books enough pending credits of a payer for a payment of `fen`. Does nothing if all of them
+    /// together would not be enough. Errors: `NotApplied` if they cannot be booked in time.
     async fn cover(&self, accounts: &Accounts, payer: AccountId, fen: i64) -> Result<(), Failure> {
         let view = accounts.read(payer).await?;
-        let missing = fen.saturating_sub(view.account.available().0);
-        if view.balance.pending < missing {
+        let missing_fen = fen.saturating_sub(view.account.available().0);
+        if view.balance.pending < missing_fen {
             return Ok(());
         }
-        if self.settle(payer, missing).await? < missing {
+        if self.settle(payer, missing_fen).await? < missing_fen {
             return Err(Failure::NotApplied("the payer's credits are not booked yet".to_owned()));
         }
         Ok(())
     }
 
     /// Books pending credits of a payer until the balance covers `fen` or no credits are left.
-    /// `since` is when the payment was refused for insufficient funds; the balance is read from a
-    /// state that is at least that recent. Errors: `NotApplied`.
+    /// `refused_at` is when the payment was refused for insufficient funds; the balance is read
+    /// from a state that is at least that recent. Errors: `NotApplied`.
     pub(crate) async fn settle_for_payment(
         &self,
         payer: AccountId,
         fen: i64,
-        since: Instant,
+        refused_at: Instant,
     ) -> Result<(), Failure> {
         let key = AccountKey::Customer(payer);
         let shard = self.shards.ledger_for(payer);
-        let read = shard
-            .read_max_staleness(since.elapsed(), |state| LedgerView::over(state.rows).account(key));
+        let read = shard.read_max_staleness(refused_at.elapsed(), |state| {
+            LedgerView::over(state.rows).account(key)
+        });
         let available = read.await??.map_or(0, |account| account.available().0);
-        let missing = fen.saturating_sub(available);
-        if missing > 0 {
-            self.settle(payer, missing).await?;
+        let missing_fen = fen.saturating_sub(available);
+        if missing_fen > 0 {
+            self.settle(payer, missing_fen).await?;
         }
         Ok(())
     }
@@ -138,8 +148,12 @@ impl PendingCredits {
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
         let group = self.shards.ledger_group(payer);
-        let first = BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
-        let reply = self.ledger_writer.execute_batch(group, vec![first], COMMAND_TIMEOUT).await?;
+        // With this flag the ledger does not store a refusal that pending credits could still
+        // avert.
+        let first_attempt =
+            BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
+        let reply =
+            self.ledger_writer.execute_batch(group, vec![first_attempt], COMMAND_TIMEOUT).await?;
         if reply.answers.first() != Some(&Err(ledger::Refusal::InsufficientUntilCredited)) {
             return Ok(reply);
         }
@@ -158,7 +172,7 @@ impl PendingCredits {
         let claims = read.await??;
         let mut verified = Vec::new();
         for (key, claim) in claims.into_iter().take(MAX_CREDITS_PER_PAYMENT) {
-            match self.payer(&key, &claim).await {
+            match self.find_payer(&key, &claim).await {
                 Ok(Some(payer)) => verified.push(VerifiedClaim { key, claim, payer }),
                 Ok(None) => self.remove(key).await,
                 // A halted group delays only its own credits.
@@ -170,8 +184,8 @@ impl PendingCredits {
         Ok(verified)
     }
 
-    /// The payer of a claim's packet; `None`: the claim does not exist. Errors: `NotApplied`.
-    async fn payer(
+    /// The payer of a claim's packet, or `None` if the claim does not exist. Errors: `NotApplied`.
+    async fn find_payer(
         &self,
         key: &PendingCreditKey,
         claim: &PendingCredit,
@@ -195,8 +209,8 @@ impl PendingCredits {
     }
 }
 
-/// The payer of a claim's packet; `None`: the claim does not exist, or has another account or
-/// amount.
+/// The payer of a claim's packet. Returns `None` if the claim does not exist, or has another
+/// account or amount.
 fn payer_of(
     rows: &dyn RowSource,
     key: &PendingCreditKey,

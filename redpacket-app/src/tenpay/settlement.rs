@@ -1,4 +1,6 @@
-//! Waits until money that moves between shards has arrived, or has returned.
+//! Waits until money that moves between shards has arrived, or has come back to its source. Such a
+//! transfer is debited in one shard and delivered to the other one through an outbox, so it is *in
+//! transit* for a moment.
 //!
 //! The local state of both shards is checked again after each entry that this node applies, so
 //! waiting sends no requests.
@@ -11,16 +13,17 @@ use crate::shard_map::LedgerShard;
 /// The progress of a credit, payment or refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SettlementState {
-    /// It is booked on the target account, or on the account that an operator has chosen.
+    /// The money is booked on the target account, or on the account that an operator has chosen.
     Settled,
-    /// It has left the source, and the outbox delivers it to the target's shard.
+    /// The money has left the source account, and the outbox delivers it to the target's shard.
     InTransit,
-    /// The target account cannot be credited. It waits in the suspense account for an operator.
+    /// The target account cannot be credited. The money waits in the suspense account for an
+    /// operator.
     Suspended,
 }
 
-/// Repeats `check` whenever a shard has applied an entry, until it returns a value. `None`: the
-/// deadline has passed.
+/// Repeats `check` whenever a shard has applied an entry, until it returns a value. Returns `None`
+/// if the deadline passes first. A caller that watches only one shard passes it twice.
 pub(crate) async fn wait_for_settlement<T>(
     (source, target): (&LedgerShard, &LedgerShard),
     deadline: Instant,
@@ -30,8 +33,8 @@ pub(crate) async fn wait_for_settlement<T>(
     loop {
         source.mark_unchanged();
         target.mark_unchanged();
-        if let Some(found) = check()? {
-            return Ok(Some(found));
+        if let Some(result) = check()? {
+            return Ok(Some(result));
         }
         let has_advanced = async {
             tokio::select! {

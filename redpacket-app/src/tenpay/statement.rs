@@ -1,4 +1,5 @@
-//! Looks up what a statement line is about: a packet or a merchant's order.
+//! Looks up what a statement line is about: a packet or a merchant's order. The ledger stores only
+//! ids, but a statement also shows texts such as the greeting and the sender's name.
 
 use ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
 use packets::{PacketId, read};
@@ -37,6 +38,7 @@ pub(crate) const fn kind_name(line: &StatementLine) -> &'static str {
 /// Looks up the packet or order of a line in local rows.
 pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<LineSubject, Failure> {
     if line.kind == EntryKind::Payment {
+        // The memo of an order's payment or refund holds the order id.
         return order_subject(shards, OrderId(line.entry.memo));
     }
     let packet = match (line.entry.key, line.entry.credit) {
@@ -54,9 +56,9 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
         };
         // The stored packet may belong to another payer that has used the same packet id. Its
         // details must not be shown for this line.
-        let wallet = AccountKey::Customer(ledger::AccountId(terms.payer.0));
+        let payer_wallet = AccountKey::Customer(ledger::AccountId(terms.payer.0));
         if line.kind != EntryKind::Credit
-            && ![line.entry.debit, line.entry.credit].contains(&wallet)
+            && ![line.entry.debit, line.entry.credit].contains(&payer_wallet)
         {
             return Ok(LineSubject::default());
         }

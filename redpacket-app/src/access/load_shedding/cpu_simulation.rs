@@ -1,5 +1,5 @@
-//! The load shedder with a simulated node that is limited by its processors: everything waits in
-//! one run queue, rejections cost time too, and clients respect the retry-after time.
+//! Tests the load shedder with a simulated CPU-bound node. Everything waits in one run queue,
+//! rejections cost time too, and clients respect the retry-after time.
 //!
 //! ```text
 //!  client, unless it must wait longer ─> run queue ─> read, accepted? ─no─> rejected
@@ -18,12 +18,13 @@ use super::*;
 const ALL_CLASSES: [RequestClass; CLASSES] =
     [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List];
 /// CPU time of a node per millisecond, in microseconds.
-const STEP_US: u64 = 1000;
-/// Reading and rejecting a request.
+const CPU_US_PER_MS: u64 = 1000;
+/// CPU time for reading a request and admitting or rejecting it.
 const READ_US: u64 = 20;
-/// Processing a request, by class.
+/// CPU time for processing a request, by class.
 const WORK_US: [u64; CLASSES] = [300, 600, 60, 80];
-/// Steps of a request. After each it waits in the run queue again. An open calls three groups.
+/// Number of steps of a request, by class. After each step it waits in the run queue again. An open
+/// has the most steps, because it calls three groups.
 const STEPS: [u64; CLASSES] = [10, 30, 1, 1];
 /// Requests by class, in thousandths: the published traffic mix, plus some money requests.
 const MIX: [u64; CLASSES] = [3, 40, 640, 317];
@@ -32,14 +33,14 @@ const CLIENT_TIMEOUT_MS: u64 = 5000;
 /// Replies within this time are fast.
 const FAST_MS: u64 = 500;
 /// Results are counted from this time on, when the limit has stabilized.
-const SETTLED_MS: u64 = 20_000;
+const WARMUP_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
 
 struct RunnableRequest {
     class: RequestClass,
     client: u64,
     requested_ms: u64,
-    /// `None`: it was not read yet.
+    /// `None` until the node has read the request.
     admitted_ms: Option<u64>,
     /// Completed steps.
     steps: u64,
@@ -62,7 +63,8 @@ struct SimulatedNode {
     has_queue_delay: bool,
     in_flight: usize,
     queue: VecDeque<RunnableRequest>,
-    /// The rejected class of each client, and when it may retry.
+    /// For each client, the class of its last rejected request and the time of its retry. Until
+    /// then it sends no request of this class or a lower priority.
     retry_times: Vec<(usize, u64)>,
     has_request: Vec<bool>,
     result: SimulationResult,
@@ -88,15 +90,15 @@ impl SimulatedNode {
 
     fn request(&mut self, class: RequestClass, client: u64, now_ms: u64, obeys_retry_after: bool) {
         let index = usize::try_from(client).expect("it fits");
-        let (from, until) = self.retry_times[index];
+        let (rejected_class, until) = self.retry_times[index];
         // A client sends one request at a time.
         if self.has_request[index]
-            || (obeys_retry_after && class as usize >= from && now_ms < until)
+            || (obeys_retry_after && class as usize >= rejected_class && now_ms < until)
         {
             return;
         }
         self.has_request[index] = true;
-        if now_ms >= SETTLED_MS {
+        if now_ms >= WARMUP_MS {
             self.result.arrived += 1;
         }
         self.queue.push_back(RunnableRequest {
@@ -111,7 +113,7 @@ impl SimulatedNode {
     /// Runs requests for one millisecond.
     fn run(&mut self, now_ms: u64) {
         let mut used_us = self.overdraft_us;
-        while used_us < STEP_US {
+        while used_us < CPU_US_PER_MS {
             let Some(mut request) = self.queue.pop_front() else { break };
             let level = level(request.class, u128::from(request.client), 0);
             let index = usize::try_from(request.client).expect("it fits");
@@ -137,7 +139,7 @@ impl SimulatedNode {
                 }
             }
         }
-        self.overdraft_us = used_us.saturating_sub(STEP_US);
+        self.overdraft_us = used_us.saturating_sub(CPU_US_PER_MS);
     }
 
     /// Runs one step of a request that was admitted `since_us` ago, and returns its cost in
@@ -158,7 +160,7 @@ impl SimulatedNode {
         self.in_flight -= 1;
         self.has_request[usize::try_from(request.client).expect("it fits")] = false;
         let took_ms = now_ms - request.requested_ms;
-        if now_ms >= SETTLED_MS && took_ms <= CLIENT_TIMEOUT_MS {
+        if now_ms >= WARMUP_MS && took_ms <= CLIENT_TIMEOUT_MS {
             self.result.done[class] += 1;
             self.result.fast +=
                 u64::from(request.class == RequestClass::Open && took_ms <= FAST_MS);
@@ -169,10 +171,12 @@ impl SimulatedNode {
 
 /// Requests of the mix that a node can process in a second.
 fn capacity_per_s() -> u64 {
-    let each: u64 = MIX.iter().zip(WORK_US).map(|(part, us)| part * (us + READ_US)).sum();
-    STEP_US * 1000 * 1000 / each
+    let thousand_requests_us: u64 =
+        MIX.iter().zip(WORK_US).map(|(part, us)| part * (us + READ_US)).sum();
+    CPU_US_PER_MS * 1000 * 1000 / thousand_requests_us
 }
 
+/// Runs a node at a load of `load_tenths` tenths of its capacity.
 fn simulate(load_tenths: u64, obeys_retry_after: bool) -> SimulationResult {
     simulate_node(SimulatedNode::new(true), load_tenths, obeys_retry_after)
 }
@@ -182,10 +186,10 @@ fn simulate_node(
     load_tenths: u64,
     obeys_retry_after: bool,
 ) -> SimulationResult {
-    let mut number = 0;
+    let mut request_count = 0;
     for now_ms in 0..END_MS {
         let until = capacity_per_s() * load_tenths * (now_ms + 1) / 10_000;
-        for number in number..until {
+        for number in request_count..until {
             let mut position = mix(number) % 1000;
             let class = ALL_CLASSES.into_iter().find(|class| {
                 let share = MIX[*class as usize];
@@ -200,7 +204,7 @@ fn simulate_node(
                 obeys_retry_after,
             );
         }
-        number = until;
+        request_count = until;
         node.run(now_ms);
     }
     node.result
@@ -208,20 +212,20 @@ fn simulate_node(
 
 #[test]
 fn goodput_is_kept_at_ten_times_the_capacity_of_the_processors() {
-    let best = simulate(10, true);
+    let at_capacity = simulate(10, true);
     for load_tenths in [20, 50, 100] {
         let overloaded = simulate(load_tenths, true);
         let opens = |result: &SimulationResult| result.done[RequestClass::Open as usize];
-        let kept = opens(&overloaded) * 100 / opens(&best);
+        let goodput_percent = opens(&overloaded) * 100 / opens(&at_capacity);
         assert!(
-            kept >= 90,
+            goodput_percent >= 90,
             "{load_tenths} tenths: {} of {} opens",
             opens(&overloaded),
-            opens(&best)
+            opens(&at_capacity)
         );
         let money = overloaded.done[RequestClass::Money as usize];
         assert!(
-            money * 100 >= best.done[RequestClass::Money as usize] * 90,
+            money * 100 >= at_capacity.done[RequestClass::Money as usize] * 90,
             "{load_tenths} tenths: {money} money requests"
         );
     }
@@ -253,7 +257,7 @@ fn queue_delay_keeps_opens_fast() {
 
 #[test]
 fn retry_after_times_limit_the_load_to_the_capacity() {
-    let seconds = (END_MS - SETTLED_MS) / 1000;
+    let seconds = (END_MS - WARMUP_MS) / 1000;
     let (with_backoff, without_backoff) = (simulate(100, true), simulate(100, false));
     assert!(
         with_backoff.arrived / seconds <= capacity_per_s(),
@@ -288,10 +292,7 @@ fn retry_after_is_short_for_accepted_classes_and_long_for_others() {
     );
     assert_eq!(retry_after(&shedder, RequestClass::Grab), max_ms, "no grab was accepted");
     let longest = shedder.retry_after_ms(RequestClass::Grab as u32 * USER_LEVELS + USER_LEVELS - 1);
-    assert!(
-        longest > max_ms && longest <= max_ms * 3 / 2,
-        "{longest}: users return one after the other"
-    );
+    assert!(longest > max_ms && longest <= max_ms * 3 / 2, "{longest}: jitter adds up to 50 %");
     shedder.record_delay(0, max_ms);
     assert_eq!(
         retry_after(&shedder, RequestClass::Grab),

@@ -1,5 +1,6 @@
-//! The load shedder of a group that advertises its limit: two groups and three callers; one
-//! group is overloaded.
+//! Tests load shedding across nodes: a group's leader reports its limit, and the calling nodes
+//! reject excess requests on its behalf. The simulation has three callers and two groups, of which
+//! one is overloaded.
 //!
 //! ```text
 //!  arrivals ─> caller ─above the known limit─> rejected, and reported with the next call
@@ -19,7 +20,7 @@ const CALLERS: usize = 3;
 const WORK_PER_MS: usize = 2;
 const CAPACITY_PER_S: u64 = WORK_PER_MS as u64 * 1000;
 /// Results are counted from this time on, when the limit has stabilized.
-const SETTLED_MS: u64 = 20_000;
+const WARMUP_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
 
 struct QueuedCall {
@@ -48,6 +49,7 @@ struct SimulatedGroup {
     shedder: LoadShedder,
     queue: VecDeque<QueuedCall>,
     callers: Vec<SimulatedCaller>,
+    /// Whether replies report the group's limit to the callers.
     has_feedback: bool,
     counts: SimulatedCounts,
 }
@@ -64,7 +66,7 @@ impl SimulatedGroup {
     }
 
     fn request(&mut self, caller: usize, level: u32, now_ms: u64) {
-        let is_counted = now_ms >= SETTLED_MS;
+        let is_counted = now_ms >= WARMUP_MS;
         let caller_state = &mut self.callers[caller];
         let valid_ms = u64::try_from(ADVERTISED_LIMIT_LIFETIME.as_millis()).expect("seconds fit");
         if caller_state
@@ -98,41 +100,44 @@ impl SimulatedGroup {
     fn work(&mut self, now_ms: u64) {
         // Abandoned calls are skipped, as in a group.
         let max_ms = u64::try_from(ATTEMPT_TIMEOUT.as_millis()).expect("seconds fit");
-        while self.queue.front().is_some_and(|first| now_ms - first.since_ms >= max_ms) {
+        while self.queue.front().is_some_and(|oldest| now_ms - oldest.since_ms >= max_ms) {
             self.queue.pop_front();
         }
         for _ in 0..WORK_PER_MS {
-            let Some(first) = self.queue.pop_front() else { return };
-            self.shedder.record_delay((now_ms - first.since_ms) * 1000, now_ms);
-            self.counts.done += u64::from(now_ms >= SETTLED_MS);
-            self.report(first.caller, now_ms);
+            let Some(oldest) = self.queue.pop_front() else { return };
+            self.shedder.record_delay((now_ms - oldest.since_ms) * 1000, now_ms);
+            self.counts.done += u64::from(now_ms >= WARMUP_MS);
+            self.report(oldest.caller, now_ms);
         }
     }
 }
 
-/// Sends opens to one group at `times` its capacity until `overload_end_ms`, and to another one at
-/// half of its capacity.
-fn simulate(times: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedGroup; 2] {
+/// Sends opens to one group at `load_factor` times its capacity until `overload_end_ms`, and to
+/// another one at half of its capacity.
+fn simulate(load_factor: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedGroup; 2] {
     let mut groups = [SimulatedGroup::new(has_feedback), SimulatedGroup::new(has_feedback)];
-    let mut numbers = [0_u64; 2];
+    let mut request_counts = [0_u64; 2];
     for now_ms in 0..END_MS {
-        let hot_per_s =
-            if now_ms < overload_end_ms { CAPACITY_PER_S * times } else { CAPACITY_PER_S / 2 };
-        for ((group, number), per_s) in
-            groups.iter_mut().zip(&mut numbers).zip([hot_per_s, CAPACITY_PER_S / 2])
+        let hot_per_s = if now_ms < overload_end_ms {
+            CAPACITY_PER_S * load_factor
+        } else {
+            CAPACITY_PER_S / 2
+        };
+        for ((group, request_count), per_s) in
+            groups.iter_mut().zip(&mut request_counts).zip([hot_per_s, CAPACITY_PER_S / 2])
         {
             for nth in 0..per_s / 1000 {
-                let random = mix(*number + nth);
+                let random = mix(*request_count + nth);
                 let caller = usize::try_from(random % 3).expect("three callers");
                 // Money requests are a tenth of the capacity.
-                let level = if random % 100 < 10 / times {
+                let level = if random % 100 < 10 / load_factor {
                     0
                 } else {
                     level(RequestClass::Open, u128::from(random), 0)
                 };
                 group.request(caller, level, now_ms);
             }
-            *number += per_s / 1000;
+            *request_count += per_s / 1000;
             group.work(now_ms);
         }
     }
@@ -143,23 +148,23 @@ fn simulate(times: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedG
 fn callers_reject_most_of_an_overload_without_a_call() {
     // The goal of 90 % applies up to ten times the capacity. At twenty times the limit is too
     // coarse for it: a single level holds a sixth of the capacity.
-    for (times, min_percent) in [(2, 90), (5, 90), (10, 90), (20, 80)] {
-        let [hot, cold] = simulate(times, true, END_MS);
-        let seconds = (END_MS - SETTLED_MS) / 1000;
+    for (load_factor, min_percent) in [(2, 90), (5, 90), (10, 90), (20, 80)] {
+        let [hot, cold] = simulate(load_factor, true, END_MS);
+        let seconds = (END_MS - WARMUP_MS) / 1000;
         let done = hot.counts.done;
         assert!(
             done * 100 >= CAPACITY_PER_S * seconds * min_percent,
-            "{times} times: {done} done in {seconds} s"
+            "{load_factor} times: {done} done in {seconds} s"
         );
         let (shed_early, rejected) = (hot.counts.shed_early, hot.counts.rejected);
         assert!(
             rejected * 100 <= (shed_early + rejected) * 5,
-            "{times} times: {rejected} wasted calls, {shed_early} rejected by callers"
+            "{load_factor} times: {rejected} wasted calls, {shed_early} rejected by callers"
         );
         assert_eq!(
             (cold.counts.shed_early, cold.counts.rejected),
             (0, 0),
-            "{times} times: the other group rejects nothing"
+            "{load_factor} times: the other group rejects nothing"
         );
         assert_eq!(cold.counts.done, CAPACITY_PER_S / 2 * seconds);
     }
@@ -178,8 +183,8 @@ fn without_feedback_every_excess_request_causes_a_call() {
 
 #[test]
 fn callers_accept_everything_again_after_the_overload() {
-    let [hot, _] = simulate(10, true, SETTLED_MS);
-    let requested = CAPACITY_PER_S / 2 * ((END_MS - SETTLED_MS) / 1000);
+    let [hot, _] = simulate(10, true, WARMUP_MS);
+    let requested = CAPACITY_PER_S / 2 * ((END_MS - WARMUP_MS) / 1000);
     assert!(
         hot.counts.done * 100 >= requested * 97,
         "{} of {requested} after the overload",
@@ -194,6 +199,7 @@ fn requests_rejected_by_callers_are_counted_at_rejected_levels() {
     for _ in 0..1060 {
         shedder.record_shed(RequestClass::Open as usize, 7);
     }
+    // Opens have the levels 128 to 255, so 106 of them are rejected. Each gets 7 * 1060 / 106.
     let (below, beyond) = shedder.requested.split_at(150);
     assert!(below.iter().all(|count| *count == 0));
     assert!(

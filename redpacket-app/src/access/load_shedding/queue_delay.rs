@@ -6,19 +6,19 @@
 //! ```
 //!
 //! The load shedder reacts within a second, which is too slow for a sudden spike, such as at
-//! midnight on New Year's Eve. The thresholds are low because an open passes through the run queue
-//! dozens of times, while a grab passes once. With a delay of 20 ms for each pass, an open takes a
-//! second.
+//! midnight on New Year's Eve. The thresholds are low because an *open* (claiming a share) passes
+//! through the run queue dozens of times, while a *grab* (checking for a share) passes once. With a
+//! delay of 20 ms for each pass, an open takes a second.
 //!
 //! Sends are shed before opens. Sending a packet costs as much as an open, and shedding opens helps
 //! less, because their clients retry.
 
 use super::{LEVELS, MAX_OPENS_DELAY_US, RequestClass, USER_LEVELS};
 
-/// For grabs and for lists: the delays in microseconds at which shedding begins and at which it is
-/// total.
+/// For grabs and for lists: the delays in microseconds at which shedding begins and at which all
+/// requests are shed.
 const THRESHOLDS_US: [(u32, u32); 2] = [(4_000, 8_000), (2_000, 4_000)];
-/// The same for sends.
+/// The same two delays for requests that send a packet.
 const SEND_THRESHOLDS_US: (u32, u32) = (12_000, 20_000);
 /// With fewer requests in flight nothing is rejected: the delay is then not caused by load.
 const MIN_IN_FLIGHT: usize = 32;
@@ -78,9 +78,10 @@ impl QueueDelay {
     }
 }
 
-/// How many levels of a class pass at this delay.
-fn levels_below((all, none): (u32, u32), delay_us: u32) -> u32 {
-    USER_LEVELS * none.saturating_sub(delay_us).min(none - all) / (none - all)
+/// How many levels of a class are accepted at this delay. The number falls linearly from all at
+/// `start_us` to none at `total_us`.
+fn levels_below((start_us, total_us): (u32, u32), delay_us: u32) -> u32 {
+    USER_LEVELS * total_us.saturating_sub(delay_us).min(total_us - start_us) / (total_us - start_us)
 }
 
 #[cfg(test)]
@@ -92,7 +93,7 @@ mod tests {
     const LISTS: u32 = RequestClass::List as u32 * USER_LEVELS;
 
     /// The average after 500 requests with this delay.
-    fn after(delay_us: u64) -> QueueDelay {
+    fn with_mean_delay(delay_us: u64) -> QueueDelay {
         let mut delay = QueueDelay::default();
         (0..500).for_each(|_| delay.record(delay_us, 0));
         delay
@@ -111,7 +112,7 @@ mod tests {
             (u64::MAX, GRABS, GRABS),
         ];
         for (delay_us, lowest, highest) in table {
-            let limit = after(delay_us).limit(MIN_IN_FLIGHT, 0);
+            let limit = with_mean_delay(delay_us).limit(MIN_IN_FLIGHT, 0);
             assert!((lowest..=highest).contains(&limit), "{delay_us} µs: {limit}");
         }
     }
@@ -121,7 +122,7 @@ mod tests {
         for (delay_us, lowest, highest) in
             [(0, 100, 100), (11_000, 100, 100), (16_000, 35, 65), (21_000, 0, 0)]
         {
-            let delay = after(delay_us);
+            let delay = with_mean_delay(delay_us);
             let is_accepted = |user: &u128| {
                 level(RequestClass::Send, *user, 0) < delay.limit_for_sends(MIN_IN_FLIGHT, 0)
             };
@@ -130,17 +131,17 @@ mod tests {
             let limit = delay.limit(MIN_IN_FLIGHT, 0);
             assert!((0..1000).all(|user| level(RequestClass::Open, user, 0) < limit));
         }
-        assert_eq!(after(1_000_000).limit_for_sends(MIN_IN_FLIGHT - 1, 0), LEVELS);
+        assert_eq!(with_mean_delay(1_000_000).limit_for_sends(MIN_IN_FLIGHT - 1, 0), LEVELS);
     }
 
     #[test]
     fn few_requests_and_old_samples_reject_nothing() {
-        let delay = after(1_000_000);
+        let delay = with_mean_delay(1_000_000);
         assert_eq!(delay.limit(MIN_IN_FLIGHT, 0), GRABS);
         assert_eq!(delay.limit(MIN_IN_FLIGHT - 1, 0), LEVELS, "few requests in flight");
         assert_eq!(delay.limit(MIN_IN_FLIGHT, 10 * HALF_LIFE_MS), LEVELS, "old samples");
-        let mut once = after(100);
-        once.record(30_000, 0);
-        assert_eq!(once.limit(MIN_IN_FLIGHT, 0), LEVELS, "a single long delay");
+        let mut one_outlier = with_mean_delay(100);
+        one_outlier.record(30_000, 0);
+        assert_eq!(one_outlier.limit(MIN_IN_FLIGHT, 0), LEVELS, "a single long delay");
     }
 }

@@ -1,5 +1,5 @@
-//! When rejected clients should retry: one after the other, at the rate at which their class is
-//! accepted.
+//! Computes the retry-after times of rejected clients. They return one after the other, at the rate
+//! at which requests of their class are being accepted.
 //!
 //! If 500 requests of a class are accepted in a second, each rejected client returns 2 ms after the
 //! previous one, and not before one second has passed.
@@ -20,11 +20,11 @@ pub(super) struct RetrySchedule {
 }
 
 impl RetrySchedule {
-    /// Adds `count` rejected clients while `per_s` requests are accepted in a second. None waits
-    /// longer than `max_ms`.
-    pub(super) fn add(&mut self, count: u64, per_s: u64, max_ms: u64, now_ms: u64) {
+    /// Schedules `count` rejected clients, spaced so that `accepted_per_s` of them return each
+    /// second. No client waits longer than `max_ms`.
+    pub(super) fn add(&mut self, count: u64, accepted_per_s: u64, max_ms: u64, now_ms: u64) {
         let (now_us, max_us) = (now_ms * 1000, max_ms.saturating_sub(MIN_RETRY_AFTER_MS) * 1000);
-        let last_us = self.last_us.max(now_us) + count * 1_000_000 / per_s.max(1);
+        let last_us = self.last_us.max(now_us) + count * 1_000_000 / accepted_per_s.max(1);
         self.last_us = last_us.min(now_us + max_us);
     }
 
@@ -49,18 +49,18 @@ mod tests {
             (2_000, 50_000, 1_040),
             (3, 0, 4_000),
         ];
-        for (count, per_s, expected_ms) in table {
+        for (count, accepted_per_s, expected_ms) in table {
             let (mut schedule, mut last_ms) = (RetrySchedule::default(), 0);
             for _ in 0..count {
-                schedule.add(1, per_s, 15_000, 7);
+                schedule.add(1, accepted_per_s, 15_000, 7);
                 assert!(schedule.last_ms(7) >= last_ms, "{count}: the order is kept");
                 last_ms = schedule.last_ms(7);
             }
-            assert_eq!(last_ms, expected_ms, "{count} at {per_s} a second");
+            assert_eq!(last_ms, expected_ms, "{count} at {accepted_per_s} a second");
             assert_eq!(schedule.last_ms(7 + 500), (expected_ms - 500).max(MIN_RETRY_AFTER_MS));
             let mut at_once = RetrySchedule::default();
-            at_once.add(count, per_s, 15_000, 7);
-            assert_eq!(at_once, schedule, "one by one or together");
+            at_once.add(count, accepted_per_s, 15_000, 7);
+            assert_eq!(at_once, schedule, "adding clients together gives the same schedule");
         }
     }
 }

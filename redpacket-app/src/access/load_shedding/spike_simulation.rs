@@ -1,5 +1,5 @@
-//! Simulates the spike at midnight on New Year's Eve: all clients grab at once, and the node can
-//! serve only a few.
+//! Simulates the spike at midnight on New Year's Eve: all clients send a *grab* (a check for a free
+//! share) at once, and the node can serve only a few.
 //!
 //! ```text
 //!  client, unless it must wait longer ─> capacity left? ─yes─> accepted
@@ -19,16 +19,18 @@ const SPIKE_PER_MS: u64 = 8;
 const BASE_LOAD_EVERY_MS: u64 = 4;
 /// The node accepts one grab in this many milliseconds, and a few at once after a pause.
 const CAPACITY_EVERY_MS: u64 = 3;
-const MAX_CAPACITY: u64 = 10 * CAPACITY_EVERY_MS;
+const MAX_SAVED_CAPACITY_MS: u64 = 10 * CAPACITY_EVERY_MS;
+/// The simulated time of midnight.
 const SPIKE_MS: u64 = 5_000;
 
-/// The number of rejections until this time after midnight.
+/// Simulates until `after_spike_ms` after midnight, and returns the number of rejections.
 fn rejections(after_spike_ms: u64) -> u64 {
-    let (mut shedder, mut capacity, mut rejections) = (LoadShedder::default(), MAX_CAPACITY, 0);
+    let (mut shedder, mut capacity, mut rejections) =
+        (LoadShedder::default(), MAX_SAVED_CAPACITY_MS, 0);
     // When each client may retry.
-    let mut clients = vec![0; usize::try_from(CLIENTS).expect("it fits")];
+    let mut retry_times = vec![0; usize::try_from(CLIENTS).expect("it fits")];
     for now_ms in 0..SPIKE_MS + after_spike_ms {
-        capacity = (capacity + 1).min(MAX_CAPACITY);
+        capacity = (capacity + 1).min(MAX_SAVED_CAPACITY_MS);
         let is_spike = now_ms >= SPIKE_MS;
         let arrivals = if is_spike {
             SPIKE_PER_MS
@@ -37,7 +39,7 @@ fn rejections(after_spike_ms: u64) -> u64 {
         };
         for nth in 0..arrivals {
             let client = mix(now_ms * SPIKE_PER_MS + nth) % CLIENTS;
-            let retry_ms = &mut clients[usize::try_from(client).expect("it fits")];
+            let retry_ms = &mut retry_times[usize::try_from(client).expect("it fits")];
             if now_ms < *retry_ms {
                 continue;
             }
@@ -62,10 +64,10 @@ fn rejections(after_spike_ms: u64) -> u64 {
 #[test]
 fn client_is_rejected_about_once_at_midnight() {
     assert_eq!(rejections(0), 0, "before midnight nothing is rejected");
-    let (soon, in_a_minute) = (rejections(5_000), rejections(60_000));
+    let (in_five_seconds, in_a_minute) = (rejections(5_000), rejections(60_000));
     assert!(
-        soon * 10 <= CLIENTS * 13,
-        "{soon} rejections of {CLIENTS} clients in the first seconds"
+        in_five_seconds * 10 <= CLIENTS * 13,
+        "{in_five_seconds} rejections of {CLIENTS} clients in the first seconds"
     );
     assert!(
         in_a_minute <= CLIENTS * 5,

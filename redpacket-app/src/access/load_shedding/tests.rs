@@ -1,5 +1,5 @@
-//! The load shedder with a simulated node: a queue for a fixed number of permits, at many times the
-//! capacity.
+//! Tests the load shedder, alone and in a simulated node. In that node, requests queue for a fixed
+//! number of permits, and arrive at many times its capacity.
 //!
 //! ```text
 //!  arrivals ─> shedder ─rejected
@@ -21,7 +21,7 @@ const WORK_MS: u64 = 200;
 const PERMITS: usize = MAX_REQUESTS_IN_FLIGHT;
 const CAPACITY_PER_S: u64 = PERMITS as u64 * 1000 / WORK_MS;
 /// The load begins at time 0. Results are counted from this time on, when the limit has stabilized.
-const SETTLED_MS: u64 = 20_000;
+const WARMUP_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
 
 struct QueuedRequest {
@@ -42,7 +42,7 @@ impl QueueingNode {
     fn step(&mut self, now_ms: u64, arrivals: impl Iterator<Item = (RequestClass, u128)>) {
         while self.in_flight.front().is_some_and(|(ends, _)| *ends <= now_ms) {
             if let Some((_, class)) = self.in_flight.pop_front()
-                && now_ms >= SETTLED_MS
+                && now_ms >= WARMUP_MS
             {
                 self.done[class as usize] += 1;
             }
@@ -63,7 +63,7 @@ impl QueueingNode {
             if !is_late {
                 self.in_flight.push_back((now_ms + WORK_MS, first.class));
             }
-            if now_ms >= SETTLED_MS {
+            if now_ms >= WARMUP_MS {
                 self.longest_wait_ms = self.longest_wait_ms.max(waited_ms);
             }
             self.queue.pop_front();
@@ -71,9 +71,9 @@ impl QueueingNode {
     }
 }
 
-/// Runs a node at `times` its capacity with this percentage of requests by class. Returns the
-/// requests of each class that were done in a second, and the node.
-fn simulate(times: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], QueueingNode) {
+/// Runs a node at `load_factor` times its capacity. `percentages` is the mix of request classes.
+/// Returns the requests of each class that were done in a second, and the node.
+fn simulate(load_factor: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], QueueingNode) {
     let mut node = QueueingNode {
         shedder: LoadShedder::default(),
         queue: VecDeque::new(),
@@ -83,8 +83,9 @@ fn simulate(times: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], Queuein
     };
     let mut number = 0_u64;
     for now_ms in 0..END_MS {
-        let until = CAPACITY_PER_S * times * (now_ms + 1) / 1000;
+        let until = CAPACITY_PER_S * load_factor * (now_ms + 1) / 1000;
         let arrivals = (number..until).map(|number| {
+            // 37 is coprime to 100, so this visits every percentile in a scattered order.
             let mut position = number * 37 % 100;
             let class = ALL_CLASSES.into_iter().find(|class| {
                 let percent = percentages[*class as usize];
@@ -97,7 +98,7 @@ fn simulate(times: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], Queuein
         node.step(now_ms, arrivals);
         number = until;
     }
-    (node.done.map(|done| done * 1000 / (END_MS - SETTLED_MS)), node)
+    (node.done.map(|done| done * 1000 / (END_MS - WARMUP_MS)), node)
 }
 
 #[test]
@@ -112,22 +113,23 @@ fn goodput_of_opens_stays_at_90_percent_at_ten_times_the_capacity() {
     for (name, percentages) in table {
         // The goal of 90 % applies to ten times the capacity. At twenty times the node takes longer
         // to recover from the first second, in which nothing is shed yet.
-        for (times, min_percent) in [(10, 90), (20, 80)] {
-            let (done, node) = simulate(times, percentages);
-            let requested =
-                |class: RequestClass| CAPACITY_PER_S * times * percentages[class as usize] / 100;
+        for (load_factor, min_percent) in [(10, 90), (20, 80)] {
+            let (done, node) = simulate(load_factor, percentages);
+            let requested = |class: RequestClass| {
+                CAPACITY_PER_S * load_factor * percentages[class as usize] / 100
+            };
             // All requested opens, up to the capacity that money requests leave.
             let goal = requested(RequestClass::Open)
                 .min(CAPACITY_PER_S.saturating_sub(requested(RequestClass::Money)));
             let opens = done[RequestClass::Open as usize];
             assert!(
                 opens * 100 >= goal * min_percent,
-                "{name} at {times} times: {opens} of {goal} opens a second"
+                "{name} at {load_factor} times: {opens} of {goal} opens a second"
             );
-            let all: u64 = done.iter().sum();
+            let total: u64 = done.iter().sum();
             assert!(
-                all * 100 >= CAPACITY_PER_S * min_percent,
-                "{name} at {times} times: {all} of {CAPACITY_PER_S} in all"
+                total * 100 >= CAPACITY_PER_S * min_percent,
+                "{name} at {load_factor} times: {total} of {CAPACITY_PER_S} in total"
             );
             assert_eq!(
                 node.shedder.shed()[RequestClass::Money as usize],
@@ -268,8 +270,8 @@ fn everything_passes_soon_after_the_load_has_fallen() {
     }
 }
 
-/// A second with 1,000 opens and this queueing delay. Returns the number of accepted opens.
-fn second(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) -> usize {
+/// Runs one second with 1,000 opens and this queueing delay. Returns the number of accepted opens.
+fn run_second(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) -> usize {
     let accepted = (0..1000)
         .filter(|user| shedder.admit(level(RequestClass::Open, *user, 0), *now_ms))
         .count();
@@ -286,7 +288,7 @@ fn limit_recovers_quickly_after_a_short_burst() {
     let accepted = |delays_us: &[u64]| {
         let (mut shedder, mut now, mut accepted) = (LoadShedder::default(), 0, 0);
         for delay_us in [0; 10].iter().chain(&[LATE_US; 5]).chain(delays_us) {
-            accepted = second(&mut shedder, *delay_us, &mut now);
+            accepted = run_second(&mut shedder, *delay_us, &mut now);
         }
         accepted
     };
@@ -315,12 +317,12 @@ fn limit_rises_although_nothing_is_accepted() {
 
 #[test]
 fn users_are_reshuffled_every_hour() {
-    let moved = (0..100)
+    let users_with_new_level = (0..100)
         .filter(|user| {
             level(RequestClass::List, *user, 0) != level(RequestClass::List, *user, SHUFFLE_MS)
         })
         .count();
-    assert!(moved > 90, "{moved}");
+    assert!(users_with_new_level > 90, "{users_with_new_level}");
 }
 
 #[test]

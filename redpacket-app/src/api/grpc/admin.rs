@@ -1,4 +1,5 @@
-//! The administration service of a node, for operators.
+//! The gRPC service `Admin`, with which operators read a node's status, transfer leadership, run
+//! audits and compare replicas.
 
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl Admin for ApiService {
         let group = GroupId(group);
         let transferred = app.replica.transfer_leader(group, to).await;
         transferred.map_err(|reason| not_applied(&reason, Hint::default()))?;
-        let leader = new_leader(app, group).await?;
+        let leader = wait_for_new_leader(app, group).await?;
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
     }
 
@@ -114,13 +115,13 @@ impl Admin for ApiService {
             .packet_shards()
             .map(|shard| (shard.group.id(), shard.group.outbox_backlog()));
         let pairs = ledger.chain(packets).flat_map(|(source, targets)| {
-            targets.into_iter().map(move |waiting| OutboxBacklog {
+            targets.into_iter().map(move |backlog| OutboxBacklog {
                 source: source.0,
-                target: waiting.status.target.group.0,
-                stream: waiting.status.target.stream.0.into(),
-                waiting: waiting.status.waiting,
-                first: waiting.status.first,
-                refused: waiting.refused.unwrap_or_default(),
+                target: backlog.status.target.group.0,
+                stream: backlog.status.target.stream.0.into(),
+                waiting: backlog.status.waiting,
+                first: backlog.status.first,
+                refused: backlog.refused.unwrap_or_default(),
             })
         });
         Ok(Response::new(OutboxStatusReply { pairs: pairs.collect() }))
@@ -156,13 +157,13 @@ pub(super) fn audit_reply(report: FullAuditReport) -> AuditReply {
 }
 
 /// Waits until another node leads `group`.
-async fn new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
-    let until = Instant::now() + LEADER_TRANSFER_TIMEOUT;
+async fn wait_for_new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
+    let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
     loop {
         let status = app.replica.status().into_iter().find(|status| status.group == group);
         match status.and_then(|status| status.leader) {
             Some(leader) if leader != app.replica.node() => return Ok(leader),
-            _ if Instant::now() >= until => {
+            _ if Instant::now() >= deadline => {
                 return Err(unknown("no new leader is known yet", Hint::default()));
             }
             _ => sleep(Duration::from_millis(20)).await,

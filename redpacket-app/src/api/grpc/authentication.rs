@@ -7,11 +7,13 @@
 //! | calls of phones | a session token or a program credential |
 //! | calls of merchants | a merchant's key |
 //! | `Ledger`, registering users and merchants | a program credential |
-//! | `Admin.Audit` | as in the next row, or the certificate of a queue node, for its console |
+//! | `Admin.Audit` | an operator (next row), or the certificate of a queue node, for its console |
 //! | all others, also future ones | the certificate of an operator or an app node; without TLS an address of this machine |
 //!
 //! The services then check that a token or key is still in use, and that it belongs to the user or
 //! merchant in the request.
+//!
+//! A *program* is a trusted backend client with a credential from `--program-key`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -83,7 +85,7 @@ pub(in crate::api) struct Authentication {
     /// Whether the port has no TLS.
     is_plain: bool,
     /// Memory for incomplete bodies of programs and operators.
-    bodies: SharedBudget,
+    trusted_bodies: SharedBudget,
     /// Memory for incomplete bodies of users and merchants.
     customer_bodies: SharedBudget,
     /// Memory for incomplete bodies of callers without credentials.
@@ -92,19 +94,20 @@ pub(in crate::api) struct Authentication {
 
 impl Authentication {
     pub(in crate::api) fn new(api: ApiService, is_plain: bool) -> Self {
-        let small =
+        let small_budget =
             || SharedBudget::new(MAX_GRPC_OPEN_HELD_BYTES, MAX_GRPC_OPEN_ADDRESS_HELD_BYTES);
         Self {
             api,
             is_plain,
-            bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
-            customer_bodies: small(),
-            open_bodies: small(),
+            trusted_bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
+            customer_bodies: small_budget(),
+            open_bodies: small_budget(),
         }
     }
 
-    /// Checks the credentials, and protects the connection from eviction if they are valid.
-    /// Refuses: `BadToken`, `PERMISSION_DENIED`. Errors: not applied, the node is starting.
+    /// Checks the credentials, and marks the connection as authenticated if they are valid. The
+    /// listener closes only unauthenticated connections to make room for new ones. Refuses:
+    /// `BadToken`, `PERMISSION_DENIED`. Errors: "not applied" while the node is starting.
     pub(in crate::api) fn check(
         &self,
         access: Access,
@@ -152,7 +155,7 @@ impl Authentication {
         let bodies = match access {
             Access::Open => &self.open_bodies,
             Access::User | Access::Merchant => &self.customer_bodies,
-            Access::Program | Access::Auditor | Access::Operator => &self.bodies,
+            Access::Program | Access::Auditor | Access::Operator => &self.trusted_bodies,
         };
         match name {
             Some(name) => bodies.of(&name.to_string()),
@@ -175,7 +178,8 @@ fn may_operate(access: Access, peer: &PeerInfo, is_plain: bool) -> bool {
     peer.names.iter().any(is_allowed) || (is_plain && is_local)
 }
 
-/// Checks a call, and limits the size and time of its body.
+/// Middleware that checks a call's credentials, and limits the memory and the time for receiving
+/// its body.
 pub(super) async fn authenticate(
     State(authentication): State<Arc<Authentication>>,
     request: Request,
@@ -197,8 +201,8 @@ pub(super) async fn authenticate(
     next.run(request.map(|body| Body::new(LimitedBody::new(body, limits)))).await
 }
 
-fn body_error(fault: BodyError) -> Status {
-    let text = match fault {
+fn body_error(error: BodyError) -> Status {
+    let text = match error {
         BodyError::BudgetExhausted => "too many large requests at once; retry later",
         BodyError::TimedOut => "the request did not arrive in time",
     };

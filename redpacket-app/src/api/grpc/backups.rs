@@ -26,15 +26,20 @@ impl Backups for ApiService {
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let BackupRequest { group, index, known, hash_only } = request.into_inner();
-        let (id, at, replica) =
+        // Index 0 means any index. `known` has the hashes of the chunks that the caller already
+        // has.
+        let (group_id, at_index, replica) =
             (GroupId(group), (index > 0).then_some(index), &self.app()?.replica);
-        let parts =
-            if hash_only { replica.export_hash(id, at) } else { replica.export(id, at, known) };
-        let parts = parts.map_err(|reason| failed(&reason))?;
+        let parts = if hash_only {
+            replica.export_hash(group_id, at_index)
+        } else {
+            replica.export(group_id, at_index, known)
+        };
+        let parts = parts.map_err(|reason| to_status(&reason))?;
         tracing::info!(group, index, hash_only, "backup of the group requested");
         let parts =
             futures::stream::unfold(parts, async |mut parts| Some((parts.recv().await?, parts)));
-        let parts = parts.map(|part| part.map(encode).map_err(|reason| failed(&reason)));
+        let parts = parts.map(|part| part.map(encode).map_err(|reason| to_status(&reason)));
         Ok(Response::new(parts.boxed()))
     }
 
@@ -45,7 +50,7 @@ impl Backups for ApiService {
         let PauseWritesRequest { group, timeout_ms } = request.into_inner();
         let timeout = Duration::from_millis(timeout_ms);
         let paused = self.app()?.replica.pause_writes(GroupId(group), timeout).await;
-        Ok(Response::new(PauseWritesReply { index: paused.map_err(|reason| failed(&reason))? }))
+        Ok(Response::new(PauseWritesReply { index: paused.map_err(|reason| to_status(&reason))? }))
     }
 
     async fn resume_writes(
@@ -53,11 +58,13 @@ impl Backups for ApiService {
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesReply>, Status> {
         let resumed = self.app()?.replica.resume_writes(GroupId(request.into_inner().group)).await;
-        Ok(Response::new(ResumeWritesReply { index: resumed.map_err(|reason| failed(&reason))? }))
+        Ok(Response::new(ResumeWritesReply {
+            index: resumed.map_err(|reason| to_status(&reason))?,
+        }))
     }
 }
 
-fn failed(reason: &str) -> Status {
+fn to_status(reason: &str) -> Status {
     not_applied(reason, Hint::default())
 }
 

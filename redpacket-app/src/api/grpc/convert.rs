@@ -1,4 +1,5 @@
-//! Helpers for all services: ids, pages, errors, and the checks of a phone's request.
+//! Helpers for all gRPC services. They convert failures to statuses, encode ids and page cursors,
+//! and admit the requests of phones.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,8 +22,8 @@ use crate::packet::lists::PageRequest;
 /// that it differs from the numbers of packet refusals.
 const PAYMENT_REFUSALS: u16 = API_REFUSALS + 1000;
 
-/// The service that reports a failure. Error numbers below 10,000 belong to that service's own
-/// state machine.
+/// The service that reports a failure. It determines the error number: a service reports the errors
+/// of its own state machine unchanged, and adds an offset to all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServiceKind {
     Packets,
@@ -31,9 +32,11 @@ pub(super) enum ServiceKind {
 
 pub(super) fn status(failure: &Failure, service: ServiceKind) -> Status {
     match failure {
-        Failure::Refused(refusal) => {
-            outcome::refused(code(*refusal), number(*refusal, service), &refusal.to_string())
-        }
+        Failure::Refused(refusal) => outcome::refused(
+            grpc_code(*refusal),
+            refusal_number(*refusal, service),
+            &refusal.to_string(),
+        ),
         Failure::NotApplied(reason) => outcome::not_applied(reason, Hint::default()),
         Failure::Busy { after_ms } => {
             let retry_after = Some(Duration::from_millis(*after_ms));
@@ -60,7 +63,7 @@ pub(super) fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
     result.map(Response::new).map_err(packet_status)
 }
 
-fn number(refusal: Refusal, service: ServiceKind) -> u16 {
+fn refusal_number(refusal: Refusal, service: ServiceKind) -> u16 {
     match (refusal, service) {
         (Refusal::Packets(refusal), _) => refusal.number(),
         (Refusal::Ledger(refusal), ServiceKind::Ledger) => refusal.number(),
@@ -69,7 +72,7 @@ fn number(refusal: Refusal, service: ServiceKind) -> u16 {
     }
 }
 
-fn code(refusal: Refusal) -> Code {
+fn grpc_code(refusal: Refusal) -> Code {
     use ledger::Refusal as L;
     use packets::Refusal as P;
     match refusal {
@@ -81,6 +84,7 @@ fn code(refusal: Refusal) -> Code {
             Code::PermissionDenied
         }
         Refusal::Packets(P::ChatFull) => Code::ResourceExhausted,
+        // Both state machines list their errors for invalid arguments first.
         Refusal::Packets(refusal) if refusal <= P::SenderIsRecipient => Code::InvalidArgument,
         Refusal::Ledger(
             L::PacketUnknown
@@ -124,13 +128,13 @@ pub(in crate::api) fn wire_id(id: u128) -> Bytes {
     Bytes::copy_from_slice(&id.to_be_bytes())
 }
 
-/// Refuses: `BadField`.
+/// Decodes the cursor and the size of a page. Refuses: `BadField`.
 pub(in crate::api) fn page(cursor: &Bytes, limit: u32) -> Result<PageRequest, Failure> {
     let limit = decode::limit(limit, packets::limits::MAX_PAGE_ITEMS)?;
     Ok(PageRequest { after: decode::cursor(cursor)?, limit })
 }
 
-/// `None` is encoded as an empty cursor.
+/// Encodes the cursor of the next page. It is empty if there is no next page.
 pub(in crate::api) fn wire_cursor(cursor: Option<ListCursor>) -> Bytes {
     cursor.map_or_else(Bytes::new, |cursor| {
         let mut out = machine::Writer::with_capacity(24);
@@ -150,11 +154,12 @@ pub(in crate::api) fn bearer(value: &str) -> Option<&str> {
     value.strip_prefix("Bearer ")
 }
 
-/// The client's address of an HTTP request that has passed the rate limit.
+/// The client's address, stored in the extensions of an HTTP request once it has passed the address
+/// rate limit.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api) struct CheckedAddress(pub(in crate::api) IpAddr);
 
-/// The client's address; `None`: the connection is closed.
+/// The client's address, or `None` if it is unknown, as for a closed connection.
 pub(super) fn address<T>(app: &App, request: &Request<T>) -> Option<IpAddr> {
     if let Some(CheckedAddress(address)) = request.extensions().get() {
         return Some(*address);
@@ -171,8 +176,8 @@ pub(super) fn check_address<T>(app: &App, request: &Request<T>) -> Result<(), Fa
     address(app, request).map_or(Ok(()), |address| app.admission.check_address(address))
 }
 
-/// Admits a phone's request: checks its address and session, then waits in the queue. Refuses:
-/// `BadToken`. Errors: `Busy`.
+/// Admits a phone's request: checks its address and session, then waits for admission control.
+/// Refuses: `BadToken`. Errors: `Busy`.
 pub(in crate::api) async fn admit<T>(
     app: &App,
     request: &Request<T>,

@@ -25,7 +25,7 @@ use crate::limits::{DEFAULT_ORDER_LIFETIME_MS, DEFAULT_PAGE_ITEMS};
 /// A decoded field.
 type Decoded<T> = Result<T, RequestError>;
 
-/// An id has 16 bytes. Refuses: `BadId`.
+/// Decodes an id, which must have 16 bytes. Refuses: `BadId`.
 pub(crate) fn id(bytes: &Bytes) -> Decoded<u128> {
     <[u8; 16]>::try_from(bytes.as_ref()).map(u128::from_be_bytes).map_err(|_| RequestError::BadId)
 }
@@ -55,13 +55,13 @@ pub(crate) fn transfer(bytes: &Bytes) -> Decoded<TransferId> {
     id(bytes).map(TransferId)
 }
 
-/// The size of a page; 0: the default. Refuses: `BadField`.
+/// The size of a page. A `limit` of 0 selects the default. Refuses: `BadField`.
 pub(crate) fn limit(limit: u32, max: usize) -> Decoded<usize> {
     let limit = if limit == 0 { DEFAULT_PAGE_ITEMS } else { limit };
     usize::try_from(limit).ok().filter(|limit| *limit <= max).ok_or(RequestError::BadField)
 }
 
-/// The cursor of a page; `None`: the first page. Refuses: `BadField`.
+/// The cursor of a page, or `None` for the first page. Refuses: `BadField`.
 pub(crate) fn cursor(bytes: &Bytes) -> Decoded<Option<ListCursor>> {
     if bytes.is_empty() {
         Ok(None)
@@ -92,7 +92,7 @@ pub(crate) fn u16_field(number: u32) -> Decoded<u16> {
     u16::try_from(number).map_err(|_| RequestError::BadField)
 }
 
-/// The currency with this number; 0: yuan.
+/// The currency with this ISO 4217 number. The number 0 means yuan.
 pub(crate) const fn currency(number: u16) -> Currency {
     if number == 0 { Currency::CNY } else { Currency(number) }
 }
@@ -114,7 +114,8 @@ pub(crate) fn transfer_request(request: &TransferRequest) -> Decoded<Transfer> {
     })
 }
 
-/// The transfers of a batch, as (linked to the next, transfer) pairs. Refuses: `BadId`, `BadField`.
+/// The transfers of a batch, each with a flag that is true if it is linked to the next transfer.
+/// Refuses: `BadId`, `BadField`.
 pub(crate) fn batch_transfers(request: &BatchRequest) -> Decoded<Vec<(bool, Transfer)>> {
     let decode_item = |item: &BatchTransfer| {
         let transfer = item.transfer.as_ref().ok_or(RequestError::BadField)?;
@@ -127,7 +128,7 @@ pub(crate) fn batch_transfers(request: &BatchRequest) -> Decoded<Vec<(bool, Tran
 pub(crate) fn line_kind(kind: wire::StatementLineKind) -> Decoded<EntryKind> {
     EntryKind::ALL
         .into_iter()
-        .find(|known| wire_line_kind(*known) == kind)
+        .find(|entry_kind| wire_line_kind(*entry_kind) == kind)
         .ok_or(RequestError::BadField)
 }
 
@@ -144,7 +145,8 @@ pub(crate) const fn wire_line_kind(kind: EntryKind) -> wire::StatementLineKind {
     }
 }
 
-/// The terms of a new packet. Refuses: `BadId`, `BadField`, `BadKind`.
+/// The terms of a new packet: everything that its sender has chosen. Refuses: `BadId`, `BadField`,
+/// `BadKind`.
 pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
     let sender = user(&request.sender)?;
     Ok(PacketTerms {
@@ -165,9 +167,9 @@ pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
     })
 }
 
-/// The hash of a packet's password; empty: none.
-pub(crate) fn password(given: &str) -> Option<PacketPasswordHash> {
-    (!given.is_empty()).then(|| PacketPasswordHash(Sha256::digest(given).into()))
+/// The hash of a packet's password, or `None` if the password is empty.
+pub(crate) fn password(text: &str) -> Option<PacketPasswordHash> {
+    (!text.is_empty()).then(|| PacketPasswordHash(Sha256::digest(text).into()))
 }
 
 /// Refuses: `BadId`, `BadKind`.

@@ -1,4 +1,4 @@
-//! Encodes accounts, transfers and journal entries of the ledger.
+//! Encodes accounts, transfers and journal entries of the ledger as protobuf messages.
 
 use bytes::Bytes;
 use ledger::{
@@ -25,7 +25,8 @@ pub(super) const fn account_kind(kind: CustomerKind) -> AccountKind {
     }
 }
 
-/// The operation of a transfer: within the shard `from`, or to another one.
+/// Builds the ledger operation for a transfer that is debited in the shard `from`. It is a
+/// cross-shard transfer if the credited account is in another shard.
 pub(super) fn transfer_operation(
     shards: &ShardMap,
     from: GroupId,
@@ -56,7 +57,8 @@ pub(super) fn transfer_result((answer, at): &TimedResult) -> TransferResult {
     }
 }
 
-/// A credit in suspense.
+/// A credit that its account could not take, and that waits in the suspense account for an
+/// operator.
 pub(super) fn suspense_item(number: JournalNumber, credit: &ledger::SuspenseItem) -> SuspenseItem {
     SuspenseItem {
         number: number.0,
@@ -76,12 +78,12 @@ pub(super) fn statement_line(
     line: &ledger::StatementLine,
 ) -> StatementLine {
     let entry = &line.entry;
-    let other =
+    let counterparty =
         if entry.debit == AccountKey::Customer(account) { entry.credit } else { entry.debit };
     StatementLine {
         number: line.number.0,
         transfer: transfer_id(entry.key),
-        other: account_id(other),
+        other: account_id(counterparty),
         amount_fen: line.change.0,
         balance_fen: line.balance.0,
         code: u32::from(entry.code),
@@ -92,7 +94,8 @@ pub(super) fn statement_line(
     }
 }
 
-/// An entry of the journal; `link`: the hash chain's value at this entry, if one is stored.
+/// An entry of the journal, which the API calls a *posting*. `link` is the value of the journal's
+/// hash chain at this entry; it is stored for some entries only.
 pub(super) fn posting(
     number: JournalNumber,
     entry: &JournalEntry,
@@ -115,7 +118,7 @@ pub(super) fn posting(
     }
 }
 
-/// The request of a booked transfer.
+/// Reconstructs the request of a booked transfer from its journal entry.
 pub(super) fn transfer_request(entry: &JournalEntry) -> TransferRequest {
     TransferRequest {
         id: transfer_id(entry.key),
@@ -128,7 +131,7 @@ pub(super) fn transfer_request(entry: &JournalEntry) -> TransferRequest {
     }
 }
 
-/// The number of a currency; 0: yuan.
+/// The ISO 4217 number of a currency, except that yuan is encoded as 0.
 pub(super) fn wire_currency(currency: Currency) -> u32 {
     if currency == Currency::CNY { 0 } else { u32::from(currency.0) }
 }

@@ -1,4 +1,6 @@
-//! Encodes packets, claims, orders and statements. Passwords and their hashes are never encoded.
+//! Encodes packets, claims, orders and statements as protobuf messages. A *claim* is a share that a
+//! user has opened, and its *credit* is the transfer that pays it. Passwords and their hashes are
+//! never encoded.
 
 use bytes::Bytes;
 use ledger::{IdempotencyKey, StatementLine as LedgerLine};
@@ -7,7 +9,7 @@ use packets::lists::{PacketItem, ReceivedItem};
 use packets::read::{PacketView, YearView};
 use packets::{
     Credit, CreditState as StoredCreditState, Packet as StoredPacket, PacketId, PacketPhase,
-    PacketProgress, PacketType, Share, YearTotals as Totals,
+    PacketProgress, PacketType, Share,
 };
 use proto::packet::v1 as wire;
 use proto::packet::v1::{
@@ -76,24 +78,29 @@ pub(super) fn details(details: &PacketDetails) -> GetPacketReply {
 }
 
 /// An item of a list of packets.
-pub(in crate::api) fn item(id: PacketId, item: &PacketItem, sender: &str) -> Packet {
-    packet(id, &item.packet, &item.progress, sender)
+pub(in crate::api) fn item(id: PacketId, item: &PacketItem, sender_name: &str) -> Packet {
+    packet(id, &item.packet, &item.progress, sender_name)
 }
 
 /// An item of the list of shares that a user has received.
-pub(in crate::api) fn received(id: PacketId, item: &ReceivedItem, sender: &str) -> Received {
+pub(in crate::api) fn received(id: PacketId, item: &ReceivedItem, sender_name: &str) -> Received {
     let terms = &item.packet.terms;
     Received {
         packet: wire_id(id.bits()),
         sender: wire_id(terms.sender.0),
-        sender_name: sender.to_owned(),
+        sender_name: sender_name.to_owned(),
         kind: wire_kind(&terms.kind).into(),
         claim: Some(share(id, item.number, &item.share, "")),
         is_luckiest: item.is_luckiest,
     }
 }
 
-fn packet(id: PacketId, packet: &StoredPacket, progress: &PacketProgress, sender: &str) -> Packet {
+fn packet(
+    id: PacketId,
+    packet: &StoredPacket,
+    progress: &PacketProgress,
+    sender_name: &str,
+) -> Packet {
     let terms = &packet.terms;
     let state = match progress.phase {
         PacketPhase::Live => PacketState::Live,
@@ -105,7 +112,7 @@ fn packet(id: PacketId, packet: &StoredPacket, progress: &PacketProgress, sender
         packet: wire_id(id.bits()),
         order: wire_id(terms.order.0),
         sender: wire_id(terms.sender.0),
-        sender_name: sender.to_owned(),
+        sender_name: sender_name.to_owned(),
         kind: wire_kind(&terms.kind).into(),
         chat: terms.kind.chat().map_or_else(Bytes::new, |chat| wire_id(chat.0)),
         total_fen: terms.total.0,
@@ -130,15 +137,26 @@ const fn wire_kind(kind: &PacketType) -> PacketKind {
     }
 }
 
-/// The yearly totals of sent packets if `is_sent`, otherwise those of received shares.
-pub(super) fn years(years: &[(u16, YearView)], is_sent: bool) -> Vec<YearTotals> {
-    let year = |(year, view): &(u16, YearView)| {
-        let Totals { sent, sent_fen, received, received_fen } = view.totals;
-        let (count, fen, luckiest) =
-            if is_sent { (sent, sent_fen, 0) } else { (received, received_fen, view.luckiest) };
-        YearTotals { year: u32::from(*year), count, fen: fen.0, luckiest }
-    };
-    years.iter().map(year).filter(|year| year.count > 0).collect()
+/// The yearly totals of sent packets, without the years that have none.
+pub(super) fn sent_years(years: &[(u16, YearView)]) -> Vec<YearTotals> {
+    let totals = years.iter().map(|(year, view)| YearTotals {
+        year: u32::from(*year),
+        count: view.totals.sent,
+        fen: view.totals.sent_fen.0,
+        luckiest: 0,
+    });
+    totals.filter(|totals| totals.count > 0).collect()
+}
+
+/// The yearly totals of received shares, without the years that have none.
+pub(super) fn received_years(years: &[(u16, YearView)]) -> Vec<YearTotals> {
+    let totals = years.iter().map(|(year, view)| YearTotals {
+        year: u32::from(*year),
+        count: view.totals.received,
+        fen: view.totals.received_fen.0,
+        luckiest: view.luckiest,
+    });
+    totals.filter(|totals| totals.count > 0).collect()
 }
 
 pub(super) fn order(status: &PacketOrderStatus) -> OrderReply {

@@ -1,4 +1,4 @@
-//! Encodes orders and refunds of merchants.
+//! Encodes merchants' orders and refunds as protobuf messages.
 
 use bytes::Bytes;
 use ledger::{OrderId, OrderPayment, OrderState};
@@ -41,6 +41,7 @@ pub(super) const fn state(state: SettlementState) -> MoneyState {
     }
 }
 
+/// `number` is the merchant's own number for the refund.
 pub(super) fn refund(order: OrderId, number: &str, refund: &RefundView) -> wire::Refund {
     wire::Refund {
         order: wire_id(order.0),

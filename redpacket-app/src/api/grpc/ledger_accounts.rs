@@ -16,8 +16,8 @@ use proto::ledger::v1::{
 use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
-use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::{COMMAND_TIMEOUT, MAX_LEDGER_PAGE, MAX_STALE_MS};
+use crate::failure::{Failure, RequestError};
+use crate::limits::{MAX_LEDGER_PAGE, MAX_STALE_MS};
 
 pub(super) async fn open(
     app: &App,
@@ -26,17 +26,12 @@ pub(super) async fn open(
     let account = decode::account(&request.account)?;
     let currency = decode::currency(decode::u16_field(request.currency)?);
     let open = OpenAccount { account, kind: decode::customer_kind(request.kind())?, currency };
-    match app
-        .accounts
-        .ledger_writer
-        .execute(account, Operation::OpenAccount(open), COMMAND_TIMEOUT)
-        .await?
-    {
-        Effect::Opened => Ok(OpenAccountReply { group: app.shards.ledger_group(account).0 }),
-        other => Err(unexpected(&other)),
-    }
+    let operation = Operation::OpenAccount(open);
+    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Opened).await?;
+    Ok(OpenAccountReply { group: app.shards.ledger_group(account).0 })
 }
 
+/// Freezes or unfreezes an account, or changes its maximum balance.
 pub(super) async fn restrict(
     app: &App,
     request: &RestrictAccountRequest,
@@ -47,15 +42,9 @@ pub(super) async fn restrict(
         max_balance: request.ceiling_fen.map(ledger::Fen),
         is_frozen: request.frozen,
     };
-    match app
-        .accounts
-        .ledger_writer
-        .execute(account, Operation::RestrictAccount(restrict), COMMAND_TIMEOUT)
-        .await?
-    {
-        Effect::Updated => Ok(RestrictAccountReply {}),
-        other => Err(unexpected(&other)),
-    }
+    let operation = Operation::RestrictAccount(restrict);
+    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Updated).await?;
+    Ok(RestrictAccountReply {})
 }
 
 pub(super) async fn close(
@@ -63,15 +52,9 @@ pub(super) async fn close(
     request: &CloseAccountRequest,
 ) -> Result<CloseAccountReply, Failure> {
     let account = decode::account(&request.account)?;
-    match app
-        .accounts
-        .ledger_writer
-        .execute(account, Operation::CloseAccount(account), COMMAND_TIMEOUT)
-        .await?
-    {
-        Effect::Closed => Ok(CloseAccountReply {}),
-        other => Err(unexpected(&other)),
-    }
+    let operation = Operation::CloseAccount(account);
+    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Closed).await?;
+    Ok(CloseAccountReply {})
 }
 
 pub(super) async fn get(
@@ -124,15 +107,16 @@ pub(super) async fn statement(
     request: &StatementRequest,
 ) -> Result<StatementReply, Failure> {
     let account = decode::account(&request.account)?;
-    let time = |ms: u64| (ms > 0).then_some(TimestampMs(ms));
+    // Protobuf encodes an absent time as 0.
+    let optional_time = |ms: u64| (ms > 0).then_some(TimestampMs(ms));
     let query = StatementQuery {
         order: if request.oldest_first {
             StatementOrder::OldestFirst
         } else {
             StatementOrder::NewestFirst
         },
-        from: time(request.from_ms),
-        before: time(request.before_ms),
+        from: optional_time(request.from_ms),
+        before: optional_time(request.before_ms),
         kinds: request.kinds().map(decode::line_kind).collect::<Result<_, _>>()?,
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
         limit: decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?,

@@ -4,6 +4,8 @@
 //!  transfers ──> one batch for each payer's shard ──> answers, in the order of the request
 //!                             └─ balance too low, but credits are pending: book them, then try once more
 //! ```
+//!
+//! *Pending credits* are shares that a payer has opened and that are not in the balance yet.
 
 use std::collections::BTreeMap;
 
@@ -26,11 +28,11 @@ use crate::tenpay::batcher::LedgerReply;
 type LinkedTransfer = (bool, Transfer);
 
 pub(super) async fn batch(app: &App, request: &BatchRequest) -> Result<BatchReply, Failure> {
-    let mut answers = execute(app, transfers(request)?, true).await?;
+    let mut answers = execute(app, decode_transfers(request)?, BatchAttempt::First).await?;
     if answers.iter().any(is_underfunded) {
         // Few batches need a retry, so the request is decoded again instead of copying the
         // transfers of every batch.
-        retry_underfunded(app, &transfers(request)?, &mut answers).await?;
+        retry_underfunded(app, &decode_transfers(request)?, &mut answers).await?;
     }
     Ok(if request.packed.is_empty() {
         BatchReply {
@@ -45,13 +47,22 @@ pub(super) async fn batch(app: &App, request: &BatchRequest) -> Result<BatchRepl
     })
 }
 
-/// The transfers of either format. Refuses: `BadId`, `BadField`.
-fn transfers(request: &BatchRequest) -> Result<Vec<LinkedTransfer>, RequestError> {
+/// Decodes the transfers, which must be either protobuf messages or in the packed format. Refuses:
+/// `BadId`, `BadField`.
+fn decode_transfers(request: &BatchRequest) -> Result<Vec<LinkedTransfer>, RequestError> {
     match (request.transfers.is_empty(), request.packed.is_empty()) {
         (true, false) => packed_batch::read(&request.packed),
         (false, true) => decode::batch_transfers(request),
         _ => Err(RequestError::BadField),
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchAttempt {
+    /// A transfer that pending credits could cover is answered with `InsufficientUntilCredited`.
+    First,
+    /// The pending credits have been booked, and every answer is final.
+    Final,
 }
 
 /// The part of a batch for one shard.
@@ -66,24 +77,27 @@ struct ShardBatch {
 async fn execute(
     app: &App,
     transfers: Vec<LinkedTransfer>,
-    is_first_attempt: bool,
+    attempt: BatchAttempt,
 ) -> Result<Vec<TimedResult>, Failure> {
+    let is_first_attempt = attempt == BatchAttempt::First;
     let count = transfers.len();
     if count == 0 || count > ledger::limits::MAX_BATCH_ITEMS {
         return Err(RequestError::BadField.into());
     }
     let mut batches: BTreeMap<GroupId, ShardBatch> = BTreeMap::new();
-    let mut chain = None;
+    let mut open_chain_group = None;
     for (index, (is_linked, transfer)) in transfers.into_iter().enumerate() {
         let group = app.shards.ledger_group(transfer.debit);
-        if chain.is_some_and(|chain| chain != group) {
+        if open_chain_group.is_some_and(|chain_group| chain_group != group) {
             return Err(RequestError::BadField.into());
         }
-        chain = is_linked.then_some(group);
-        let left = count - index;
-        let new =
-            || ShardBatch { indexes: Vec::with_capacity(left), items: Vec::with_capacity(left) };
-        let batch = batches.entry(group).or_insert_with(new);
+        open_chain_group = is_linked.then_some(group);
+        let remaining = count - index;
+        let new_batch = || ShardBatch {
+            indexes: Vec::with_capacity(remaining),
+            items: Vec::with_capacity(remaining),
+        };
+        let batch = batches.entry(group).or_insert_with(new_batch);
         batch.indexes.push(index);
         let operation = encode::transfer_operation(&app.shards, group, transfer);
         batch.items.push(BatchItem { is_linked, is_first_attempt, operation });
@@ -105,8 +119,8 @@ async fn execute(
         // Other shards may have booked their transfers, so the outcome of the batch is unknown.
         let reply = reply.map_err(|failure| Failure::Unknown(failure.to_string()))?;
         for (index, answer) in indexes.into_iter().zip(&reply.answers) {
-            if let Some(cell) = answers.get_mut(index) {
-                *cell = Some(with_booking_time(&reply, *answer));
+            if let Some(slot) = answers.get_mut(index) {
+                *slot = Some(with_booking_time(&reply, *answer));
             }
         }
     }
@@ -143,10 +157,10 @@ async fn retry_underfunded(
         *owed = owed.saturating_add(money.amount.0);
     }
     book_pending(app, owed).await.map_err(after_commit)?;
-    let new_answers = execute(app, transfers, false).await.map_err(after_commit)?;
+    let new_answers = execute(app, transfers, BatchAttempt::Final).await.map_err(after_commit)?;
     for (index, answer) in indexes.into_iter().zip(new_answers) {
-        if let Some(cell) = answers.get_mut(index) {
-            *cell = answer;
+        if let Some(slot) = answers.get_mut(index) {
+            *slot = answer;
         }
     }
     Ok(())
@@ -155,20 +169,21 @@ async fn retry_underfunded(
 /// The indexes of all chains in which a payer has insufficient funds. An unlinked transfer is a
 /// chain of one.
 fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> Vec<usize> {
-    let (mut indexes, mut begin, mut has_underfunded) = (Vec::new(), 0, false);
+    let (mut indexes, mut chain_start, mut has_underfunded) = (Vec::new(), 0, false);
     for (index, ((is_linked, _), answer)) in transfers.iter().zip(answers).enumerate() {
         has_underfunded |= is_underfunded(answer);
         if !is_linked {
             if has_underfunded {
-                indexes.extend(begin..=index);
+                indexes.extend(chain_start..=index);
             }
-            (begin, has_underfunded) = (index + 1, false);
+            (chain_start, has_underfunded) = (index + 1, false);
         }
     }
     indexes
 }
 
-/// Books pending credits of payers, up to these amounts, until `PENDING_CREDITS_TIMEOUT`.
+/// Books pending credits until each payer's balance covers the amount in `owed`. Gives up without
+/// an error after `PENDING_CREDITS_TIMEOUT`.
 async fn book_pending(app: &App, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
     let (pending, since) = (&app.packet_opener.pending, Instant::now());
     let payers = owed.into_iter().map(|(payer, fen)| pending.settle_for_payment(payer, fen, since));

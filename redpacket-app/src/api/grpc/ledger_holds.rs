@@ -15,17 +15,16 @@ use proto::ledger::v1::{
 };
 
 use super::decode;
-use super::ledger_queries::find;
+use super::ledger_queries::find_in_any_shard;
 use super::ledger_transfers::book;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::COMMAND_TIMEOUT;
 
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
     let transfer =
         decode::transfer_request(request.transfer.as_ref().ok_or(RequestError::BadField)?)?;
     let ledger::Transfer { id, debit, credit, money, code, memo } = transfer;
-    // Every hold expires, so 0 means the maximum duration.
+    // Every hold must expire, so a timeout of 0 means the maximum duration.
     let hold_ms =
         if request.timeout_ms == 0 { ledger::limits::MAX_HOLD_MS } else { request.timeout_ms };
     let to_group = app.shards.ledger_group(credit);
@@ -42,8 +41,8 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
         .wait_applied(reply.index)
         .await
         .map_err(|failure| Failure::Unknown(failure.to_string()))?;
-    let held = shard.read_local(|state| LedgerView::over(state.rows).hold(id))??;
-    Ok(HoldReply { ends_ms: held.map_or(0, |held| held.deadline.0) })
+    let stored_hold = shard.read_local(|state| LedgerView::over(state.rows).hold(id))??;
+    Ok(HoldReply { ends_ms: stored_hold.map_or(0, |stored_hold| stored_hold.deadline.0) })
 }
 
 pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferReply, Failure> {
@@ -70,10 +69,8 @@ pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, 
         FoundHold::Ended { .. } => return Err(RequestError::HoldEnded.into()),
     };
     let operation = Operation::VoidHold(VoidHold { id, hold, debit, credit });
-    match app.accounts.ledger_writer.execute(debit, operation, COMMAND_TIMEOUT).await? {
-        Effect::Voided => Ok(VoidReply {}),
-        other => Err(unexpected(&other)),
-    }
+    app.accounts.ledger_writer.execute_expecting(debit, operation, Effect::Voided).await?;
+    Ok(VoidReply {})
 }
 
 /// The debit and credit accounts of a hold.
@@ -90,33 +87,36 @@ enum FoundHold {
     },
 }
 
-/// Finds `hold`, and the result of the operation `id` on it. Refuses: `HoldUnknown`.
+/// Finds `hold` in any shard. `id` is the caller's id for posting or voiding it; if the hold has
+/// ended, the result shows whether an earlier call with this id ended it. Refuses: `HoldUnknown`.
 async fn find_hold(app: &App, hold: TransferId, id: TransferId) -> Result<FoundHold, Failure> {
     for shard in app.shards.ledger_shards() {
-        // Errors are ignored here: if no local read finds the hold, `find` below reads the shards
-        // again and reports them.
-        if let Ok(Ok(Some(held))) =
+        // Errors are ignored here: if no local read finds the hold, `find_in_any_shard` reads the
+        // shards again and reports them.
+        if let Ok(Ok(Some(stored_hold))) =
             shard.read_local(|state| LedgerView::over(state.rows).hold(hold))
         {
-            return Ok(FoundHold::Live((held.debit, held.credit_key())));
+            return Ok(FoundHold::Live((stored_hold.debit, stored_hold.credit_key())));
         }
     }
-    find(app, |view| hold_in_shard(view, hold, id))
+    find_in_any_shard(app, |view| hold_in_shard(view, hold, id))
         .await?
         .ok_or_else(|| RequestError::HoldUnknown.into())
 }
 
-/// `None`: the hold belongs to another shard.
+/// As [`find_hold`], in one shard. Returns `None` if this shard does not have the hold.
 fn hold_in_shard(
     view: &LedgerView<'_>,
     hold: TransferId,
     id: TransferId,
 ) -> Result<Option<FoundHold>, LoadError> {
-    if let Some(held) = view.hold(hold)? {
-        return Ok(Some(FoundHold::Live((held.debit, held.credit_key()))));
+    if let Some(stored_hold) = view.hold(hold)? {
+        return Ok(Some(FoundHold::Live((stored_hold.debit, stored_hold.credit_key()))));
     }
-    let created = view.transfer(IdempotencyKey::Client(hold))?.map(|stored| stored.effect);
-    let Some(created @ (Effect::Held | Effect::Posted(_))) = created else { return Ok(None) };
+    let hold_effect = view.transfer(IdempotencyKey::Client(hold))?.map(|stored| stored.effect);
+    let Some(hold_effect @ (Effect::Held | Effect::Posted(_))) = hold_effect else {
+        return Ok(None);
+    };
     let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
     let entry = effect
         .and_then(Effect::journal_number)
@@ -129,6 +129,6 @@ fn hold_in_shard(
     });
     Ok(Some(FoundHold::Ended {
         posting,
-        is_voided: created == Effect::Held && effect == Some(Effect::Voided),
+        is_voided: hold_effect == Effect::Held && effect == Some(Effect::Voided),
     }))
 }

@@ -1,5 +1,5 @@
-//! Calls of the ledger service for payment limits. The payer's shard checks them when it books a
-//! payment.
+//! Calls of the ledger service that set and read an account's spending limits: the largest payment,
+//! and the maximum sum of a day. The payer's shard enforces the limits when it books a payment.
 
 use ledger::{Effect, Fen, LedgerView, Operation, SetSpendingLimit};
 use proto::ledger::v1::{
@@ -8,8 +8,7 @@ use proto::ledger::v1::{
 
 use super::decode;
 use crate::app::App;
-use crate::failure::{Failure, unexpected};
-use crate::limits::COMMAND_TIMEOUT;
+use crate::failure::Failure;
 
 pub(super) async fn set(
     app: &App,
@@ -22,15 +21,9 @@ pub(super) async fn set(
         max_day: request.max_day_fen.map(Fen),
         is_initial: false,
     };
-    match app
-        .accounts
-        .ledger_writer
-        .execute(account, Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT)
-        .await?
-    {
-        Effect::Updated => Ok(LimitPaymentsReply {}),
-        other => Err(unexpected(&other)),
-    }
+    let operation = Operation::SetSpendingLimit(limit);
+    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Updated).await?;
+    Ok(LimitPaymentsReply {})
 }
 
 pub(super) async fn get(

@@ -1,4 +1,5 @@
-//! Read-only calls of the ledger service: transfers, the journal, credits in suspense, and streams.
+//! Read-only calls of the ledger service: transfers, the journal, credits that wait in the suspense
+//! account for an operator, and streams of new journal entries.
 //!
 //! Each stream reads independently, so a slow client does not delay others.
 
@@ -23,23 +24,23 @@ use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
-use crate::limits::MAX_LEDGER_PAGE;
+use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_LEDGER_PAGE};
 use crate::shard_map::LedgerShard;
 use crate::tenpay::journal_cursor::{JournalCursor, next_statement_lines};
 
-/// Retry-after time if there are too many streams.
-const STREAM_RETRY_AFTER_MS: u64 = 1000;
+/// Entries in a page of the journal if the request gives no limit.
+const DEFAULT_JOURNAL_PAGE: u32 = 100;
 
-/// Searches all shards of the ledger, with linearizable reads.
-pub(super) async fn find<T>(
+/// Searches all shards of the ledger, with linearizable reads, and returns the first match.
+pub(super) async fn find_in_any_shard<T>(
     app: &App,
     search: impl Fn(&LedgerView<'_>) -> Result<Option<T>, machine::LoadError>,
 ) -> Result<Option<T>, Failure> {
     for shard in app.shards.ledger_shards() {
-        if let Some(found) =
+        if let Some(result) =
             shard.read_linearizable(|state| search(&LedgerView::over(state.rows))).await??
         {
-            return Ok(Some(found));
+            return Ok(Some(result));
         }
     }
     Ok(None)
@@ -50,7 +51,7 @@ fn shard(app: &App, group: u32) -> Result<&Arc<LedgerShard>, Failure> {
 }
 
 pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<JournalReply, Failure> {
-    let limit = if request.limit == 0 { 100 } else { request.limit };
+    let limit = if request.limit == 0 { DEFAULT_JOURNAL_PAGE } else { request.limit };
     let limit = decode::limit(limit, MAX_LEDGER_PAGE as usize)?;
     let from = JournalNumber(request.from.max(1));
     let read = shard(app, request.group)?.read_linearizable(|state| {
@@ -75,11 +76,11 @@ fn journal_reply(page: &JournalPage, last: JournalNumber) -> JournalReply {
     JournalReply { postings: page.entries.iter().map(posting).collect(), last: last.0 }
 }
 
-/// Errors: `Busy`, there are too many streams.
+/// Reserves one of the node's streams. Errors: `Busy` if there are too many.
 fn stream_permit(app: &App) -> Result<OwnedSemaphorePermit, Failure> {
     Arc::clone(&app.streams)
         .try_acquire_owned()
-        .map_err(|_| Failure::Busy { after_ms: STREAM_RETRY_AFTER_MS })
+        .map_err(|_| Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS })
 }
 
 pub(super) fn follow_journal(
@@ -163,38 +164,40 @@ pub(super) async fn get_transfer(
             effect => effect.journal_number(),
         });
         let entry = number.map(|number| view.journal_entry(number)).transpose()?.flatten();
-        let returned = match entry.map(|entry| entry.credit) {
+        // A transfer to another shard may have come back. Its reversal has the error number as its
+        // code.
+        let reversal = match entry.map(|entry| entry.credit) {
             Some(AccountKey::Clearing(target, _)) => {
                 view.transfer(IdempotencyKey::IncomingReversal(target, id))?
             }
             _ => None,
         };
-        let returned = returned.and_then(|returned| returned.effect.journal_number());
-        let returned = returned.map(|number| view.journal_entry(number)).transpose()?.flatten();
+        let reversal = reversal.and_then(|reversal| reversal.effect.journal_number());
+        let reversal = reversal.map(|number| view.journal_entry(number)).transpose()?.flatten();
         let payer = view.account(AccountKey::Customer(account))?;
-        Ok::<_, machine::LoadError>((stored, entry, view.hold(id)?, returned, payer))
+        Ok::<_, machine::LoadError>((stored, entry, view.hold(id)?, reversal, payer))
     });
-    let (stored, entry, held, returned, payer) = read.await??;
+    let (stored, entry, active_hold, reversal, payer) = read.await??;
     payer.ok_or(ledger::Refusal::AccountUnknown)?;
     let state = match stored.map(|stored| stored.effect) {
         None => TransferState::Absent,
         // The payer was debited even if the money went to the suspense account.
         Some(Effect::Booked(_) | Effect::InSuspense(_)) => TransferState::Booked,
-        Some(Effect::Sent(_)) if returned.is_some() => TransferState::Returned,
+        Some(Effect::Sent(_)) if reversal.is_some() => TransferState::Returned,
         Some(Effect::Sent(_)) => TransferState::Sent,
-        Some(Effect::Held) if held.is_some() => TransferState::Held,
+        Some(Effect::Held) if active_hold.is_some() => TransferState::Held,
         Some(Effect::Posted(_)) => TransferState::Posted,
         Some(Effect::Cancelled) => TransferState::Cancelled,
         Some(Effect::Refused(_)) => TransferState::Refused,
         Some(_) => TransferState::Voided,
     };
     let transfer = entry.as_ref().map(encode::transfer_request).or_else(|| {
-        held.map(|held| TransferRequest {
+        active_hold.map(|active_hold| TransferRequest {
             id: wire_id(id.0),
-            debit: wire_id(held.debit.0),
-            credit: wire_id(held.credit.0),
-            amount_fen: held.money.amount.0,
-            currency: encode::wire_currency(held.money.currency),
+            debit: wire_id(active_hold.debit.0),
+            credit: wire_id(active_hold.credit.0),
+            amount_fen: active_hold.money.amount.0,
+            currency: encode::wire_currency(active_hold.money.currency),
             ..TransferRequest::default()
         })
     });
@@ -202,7 +205,7 @@ pub(super) async fn get_transfer(
         stored.and_then(|stored| stored.effect.journal_number()).map_or(0, |number| number.0);
     let refusal = match stored.map(|stored| stored.effect) {
         Some(Effect::Refused(refusal)) => refusal.number(),
-        _ => returned.map_or(0, |entry| entry.code),
+        _ => reversal.map_or(0, |entry| entry.code),
     };
     Ok(GetTransferReply {
         state: state.into(),

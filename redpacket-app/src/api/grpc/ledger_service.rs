@@ -1,4 +1,5 @@
-//! The ledger service, for trusted programs.
+//! The gRPC service `Ledger`, for *programs*: trusted backend clients with a credential from
+//! `--program-key`. Each method checks the caller and delegates to one of the `ledger_*` modules.
 
 use std::sync::Arc;
 
@@ -31,14 +32,16 @@ fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
     result.map(Response::new).map_err(ledger_status)
 }
 
-/// Writes an administrative call to the audit log: target `audit`, one line a call, with the name
-/// of the program.
-fn audited<T>(caller: &str, operation: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
+/// Logs an administrative call with the calling program's name, under the log target `audit`.
+/// Returns `reply` unchanged.
+fn log_call<T>(caller: &str, operation: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
     let subject: String =
         id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
-    let failed = reply.as_ref().err();
-    let (outcome, error) =
-        (failed.map_or("done", |status| outcome_of(status).name()), failed.map(Status::message));
+    let error_status = reply.as_ref().err();
+    let (outcome, error) = (
+        error_status.map_or("done", |status| outcome_of(status).name()),
+        error_status.map(Status::message),
+    );
     tracing::info!(target: "audit", caller, operation, subject, outcome, error);
     reply
 }
@@ -59,7 +62,7 @@ impl Ledger for ApiService {
         let reply = self::reply(
             accounts::restrict(self.app_for_program(&request)?, request.get_ref()).await,
         );
-        audited(self.program(&request), "RestrictAccount", &request.get_ref().account, reply)
+        log_call(self.program_name(&request), "RestrictAccount", &request.get_ref().account, reply)
     }
 
     async fn limit_payments(
@@ -68,7 +71,7 @@ impl Ledger for ApiService {
     ) -> Reply<LimitPaymentsReply> {
         let reply =
             self::reply(limits::set(self.app_for_program(&request)?, request.get_ref()).await);
-        audited(self.program(&request), "LimitPayments", &request.get_ref().account, reply)
+        log_call(self.program_name(&request), "LimitPayments", &request.get_ref().account, reply)
     }
 
     async fn get_payment_limits(
@@ -84,7 +87,7 @@ impl Ledger for ApiService {
     ) -> Reply<CloseAccountReply> {
         let reply =
             self::reply(accounts::close(self.app_for_program(&request)?, request.get_ref()).await);
-        audited(self.program(&request), "CloseAccount", &request.get_ref().account, reply)
+        log_call(self.program_name(&request), "CloseAccount", &request.get_ref().account, reply)
     }
 
     async fn fund(&self, request: Request<FundRequest>) -> Reply<TransferReply> {
@@ -186,13 +189,14 @@ impl Ledger for ApiService {
             transfers::retry_suspense_item(self.app_for_program(&request)?, request.get_ref())
                 .await,
         );
-        audited(self.program(&request), "RetrySuspenseItem", &request.get_ref().id, reply)
+        log_call(self.program_name(&request), "RetrySuspenseItem", &request.get_ref().id, reply)
     }
 }
 
 impl ApiService {
-    /// The name of the calling program; empty with open registration.
-    fn program<T>(&self, request: &Request<T>) -> &str {
+    /// The name of the calling program. It is empty for a caller without a credential, which open
+    /// registration permits.
+    fn program_name<T>(&self, request: &Request<T>) -> &str {
         let app = self.app().ok();
         app.and_then(|app| app.sessions.check_program(convert::token(request)).ok())
             .unwrap_or_default()

@@ -16,7 +16,7 @@ use crate::failure::{Failure, RequestError, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::tenpay::batcher::LedgerReply;
 
-/// Funds a wallet, or withdraws from it.
+/// Funds a wallet, or withdraws from it. `operation` is `Operation::Fund` or `Operation::Withdraw`.
 pub(super) async fn fund_or_withdraw(
     app: &App,
     (id, account): (&Bytes, &Bytes),
@@ -47,7 +47,9 @@ pub(super) async fn transfer(
     transfer_reply(app, group, &reply).await
 }
 
-/// Moves a credit out of the suspense account, to its original payee or to another account.
+/// Moves a credit out of the suspense account, where it went because its account could not take it.
+/// The money goes to the account in the request, or to the original payee if the request names
+/// none.
 pub(super) async fn retry_suspense_item(
     app: &App,
     request: &RetrySuspenseItemRequest,
@@ -58,23 +60,24 @@ pub(super) async fn retry_suspense_item(
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
         let before = ledger::JournalNumber(item_number.0.saturating_sub(1));
-        let row =
+        let item =
             view.suspense_items(before, 1)?.into_iter().find(|(number, _)| *number == item_number);
-        Ok::<_, machine::LoadError>((row.map(|(_, credit)| credit), find_booked(&view, id)?))
+        Ok::<_, machine::LoadError>((item.map(|(_, credit)| credit), find_booked(&view, id)?))
     });
-    let (row, booked) = read.await??;
+    let (item, booked) = read.await??;
     // On a retry the suspense item is already gone, so the account comes from the journal entry.
-    let known = row.map(|credit| (Some(credit.account), credit.money.currency)).or(booked);
-    let account = match (request.account.is_empty(), known) {
+    let original_target =
+        item.map(|credit| (Some(credit.account), credit.money.currency)).or(booked);
+    let account = match (request.account.is_empty(), original_target) {
         (false, _) => decode::account(&request.account)?,
         (true, Some((Some(account), _))) => account,
         (true, _) => return Err(ledger::Refusal::SuspenseItemUnknown.into()),
     };
-    let currency = known.map_or(Currency::CNY, |(_, currency)| currency);
+    let currency = original_target.map_or(Currency::CNY, |(_, currency)| currency);
     let to_group = app.shards.ledger_group(account);
     let retry = RetrySuspenseItem { id, item: item_number, account, to_group, currency };
     let reply = book(app, group, Operation::RetrySuspenseItem(retry)).await?;
-    if let Some(PaymentId::Share(share)) = row.map(|credit| credit.payment_id)
+    if let Some(PaymentId::Share(share)) = item.map(|credit| credit.payment_id)
         && let Ok(number) = u16::try_from(share.share)
     {
         // Update the status now, or the phone would show "waiting" until the sweep queues the
@@ -84,8 +87,8 @@ pub(super) async fn retry_suspense_item(
     Ok(reply)
 }
 
-/// The credited account and the currency of a booked transfer; no account if it belongs to another
-/// shard.
+/// The credited account and the currency of the transfer `id`, or `None` if it is not booked. The
+/// account is `None` if it belongs to another shard.
 fn find_booked(
     view: &LedgerView<'_>,
     id: ledger::TransferId,

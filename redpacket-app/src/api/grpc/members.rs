@@ -1,5 +1,6 @@
-//! The membership service for operators: each call is one change of one group, on the group's
-//! leader.
+//! The membership service for operators: it adds, promotes and removes the members of Raft groups.
+//! Each such call changes one group and must reach that group's leader. The service can also skip a
+//! log entry at which a group has halted, and *drain* a node so that it leads no groups.
 
 use machine::GroupId;
 use proto::admin::v1::members_server::Members;
@@ -21,11 +22,11 @@ impl ApiService {
         let group = GroupId(group);
         let replica = &self.app()?.replica;
         let changed = replica.change_member(group, change).await;
-        changed.map_err(|error| failed(replica, group, &error))
+        changed.map_err(|error| to_status(replica, group, &error))
     }
 }
 
-fn failed(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status {
+fn to_status(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status {
     match error {
         MemberError::NotLeader => {
             let status = replica.status().into_iter().find(|status| status.group == group);
@@ -64,9 +65,9 @@ fn node_id(text: &str) -> Result<u64, Status> {
 #[tonic::async_trait]
 impl Members for ApiService {
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberReply> {
-        let call = request.into_inner();
-        let change = MemberChange::Add { node: node_id(&call.node)?, address: call.grpc };
-        self.change_member(call.group, change).await?;
+        let request = request.into_inner();
+        let change = MemberChange::Add { node: node_id(&request.node)?, address: request.grpc };
+        self.change_member(request.group, change).await?;
         Ok(Response::new(AddMemberReply {}))
     }
 
@@ -74,8 +75,8 @@ impl Members for ApiService {
         &self,
         request: Request<PromoteMemberRequest>,
     ) -> Reply<PromoteMemberReply> {
-        let call = request.into_inner();
-        self.change_member(call.group, MemberChange::Promote { node: node_id(&call.node)? })
+        let request = request.into_inner();
+        self.change_member(request.group, MemberChange::Promote { node: node_id(&request.node)? })
             .await?;
         Ok(Response::new(PromoteMemberReply {}))
     }
@@ -84,18 +85,19 @@ impl Members for ApiService {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> Reply<RemoveMemberReply> {
-        let call = request.into_inner();
-        self.change_member(call.group, MemberChange::Remove { node: node_id(&call.node)? }).await?;
+        let request = request.into_inner();
+        self.change_member(request.group, MemberChange::Remove { node: node_id(&request.node)? })
+            .await?;
         Ok(Response::new(RemoveMemberReply {}))
     }
 
     async fn skip_entry(&self, request: Request<SkipEntryRequest>) -> Reply<SkipEntryReply> {
-        let call = request.into_inner();
-        let (group, replica) = (GroupId(call.group), &self.app()?.replica);
-        let skipped = replica.skip_entry(group, call.index).await;
+        let request = request.into_inner();
+        let (group, replica) = (GroupId(request.group), &self.app()?.replica);
+        let skipped = replica.skip_entry(group, request.index).await;
         let error = skipped.as_ref().err().map(ToString::to_string);
-        tracing::info!(target: "audit", operation = "SkipEntry", group = group.0, index = call.index, error);
-        skipped.map_err(|error| failed(replica, group, &error))?;
+        tracing::info!(target: "audit", operation = "SkipEntry", group = group.0, index = request.index, error);
+        skipped.map_err(|error| to_status(replica, group, &error))?;
         Ok(Response::new(SkipEntryReply {}))
     }
 

@@ -1,4 +1,6 @@
-//! The merchants' service: registration, orders and refunds.
+//! The gRPC service `Merchants`: registration, orders and refunds. A trusted program registers a
+//! merchant, and the merchant authenticates all other calls with the key that the registration
+//! returns.
 
 use std::sync::Arc;
 
@@ -53,18 +55,19 @@ impl Merchants for ApiService {
         let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let RefundOrderRequest { order, number, refund, amount_fen, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(packet_status)?;
-        let number = decode::merchant_number(refund).map_err(packet_status)?;
-        let refund = app.orders.refund(merchant, order, (number, Money::cny(*amount_fen))).await;
-        reply(refund.map(|refund| encode::refund(order, number, &refund)))
+        let refund_number = decode::merchant_number(refund).map_err(packet_status)?;
+        let refund =
+            app.orders.refund(merchant, order, (refund_number, Money::cny(*amount_fen))).await;
+        reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 
     async fn get_refund(&self, request: Request<GetRefundRequest>) -> Reply<Refund> {
         let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let GetRefundRequest { order, number, refund, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(packet_status)?;
-        let number = decode::merchant_number(refund).map_err(packet_status)?;
-        let refund = app.orders.get_refund(merchant, order, number).await;
-        reply(refund.map(|refund| encode::refund(order, number, &refund)))
+        let refund_number = decode::merchant_number(refund).map_err(packet_status)?;
+        let refund = app.orders.get_refund(merchant, order, refund_number).await;
+        reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 }
 
@@ -104,15 +107,15 @@ async fn register(
 
 impl ApiService {
     /// Checks the merchant's key, and returns the merchant. Refuses: `BadId`, `BadToken`. Errors:
-    /// `Busy`, the address has reached its rate limit.
+    /// `Busy` if the address has reached its rate limit.
     async fn authorize<T: Sync>(
         &self,
         request: &Request<T>,
-        merchant: impl Fn(&T) -> &Bytes + Send,
+        merchant_field: impl Fn(&T) -> &Bytes + Send,
     ) -> Result<(&Arc<App>, AccountId), Status> {
         let app = self.app()?;
         convert::check_address(app, request).map_err(packet_status)?;
-        let merchant = decode::account(merchant(request.get_ref())).map_err(packet_status)?;
+        let merchant = decode::account(merchant_field(request.get_ref())).map_err(packet_status)?;
         let key = convert::token(request);
         app.merchant_keys.check(key, merchant).await.map_err(packet_status)?;
         Ok((app, merchant))

@@ -60,16 +60,17 @@ use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
-    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_KEEPALIVE_INTERVAL,
-    GRPC_KEEPALIVE_TIMEOUT, GRPC_WINDOWS, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES,
-    MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
+    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS,
+    GRPC_CONNECTION_WINDOW_BYTES, GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT,
+    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS,
+    MAX_REQUEST_BYTES,
 };
 
-/// Serves until it fails.
+/// Runs the gRPC server. Returns only if it fails.
 pub(crate) async fn serve(
     (listener, acceptor): (TcpListener, tls::Acceptor),
     replication: ReplicationService,
-    cell: AppCell,
+    app_cell: AppCell,
 ) -> Result<(), String> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -78,7 +79,7 @@ pub(crate) async fn serve(
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<RedPacketServer<ApiService>>().await;
     health.set_serving::<LedgerServer<ApiService>>().await;
-    let api = ApiService::new(cell);
+    let api = ApiService::new(app_cell);
     let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
     let incoming = Incoming::new(
         listener,
@@ -93,13 +94,13 @@ pub(crate) async fn serve(
     let phones = RedPacketServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
     let merchants = MerchantsServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
     let wallet = WalletServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
-    let calls = Routes::new(phones)
+    let routes = Routes::new(phones)
         .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(merchants)
         .add_service(wallet);
-    let calls = calls.into_axum_router().layer(from_fn(with_timeout));
-    let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
-    let calls = Routes::from(calls)
+    let routes = routes.into_axum_router().layer(from_fn(with_timeout));
+    let routes = if telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
+    let routes = Routes::from(routes)
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
         .add_service(RecoveryServer::new(api.clone()))
@@ -109,15 +110,15 @@ pub(crate) async fn serve(
         .into_axum_router()
         .layer(from_fn_with_state(authentication, authenticate));
     Server::builder()
-        .initial_stream_window_size(GRPC_WINDOWS.0)
-        .initial_connection_window_size(GRPC_WINDOWS.1)
+        .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
         .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(GRPC_KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
         .max_concurrent_streams(MAX_GRPC_STREAMS)
         .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_STREAMS as usize))
-        .add_routes(Routes::from(calls).add_service(replication))
+        .add_routes(Routes::from(routes).add_service(replication))
         .serve_with_incoming(connections)
         .await
         .map_err(|error| error.to_string())
@@ -130,7 +131,7 @@ async fn with_timeout(request: Request, next: Next) -> Response {
     response.unwrap_or_else(|_| unknown("the call has timed out", Hint::default()).into_http())
 }
 
-/// Continues the trace of the request, or begins one.
+/// Middleware that continues the trace of the request, or begins a new trace.
 async fn traced(request: Request, next: Next) -> Response {
     let name = request.uri().path().trim_start_matches('/');
     let span = proto::request_span!(

@@ -20,8 +20,11 @@ use crate::limits::PACKED_TRANSFER_BYTES;
 const LINKED: u16 = 1;
 /// Flag of a result: the money is on its way to another shard.
 const IN_TRANSIT: u16 = 1;
+/// Size of one encoded result.
+const RESULT_BYTES: usize = 16;
 
-/// Decodes transfers, as (linked to the next, transfer) pairs. Refuses: `BadField`.
+/// Decodes transfers, each with a flag that is true if it is linked to the next transfer. Refuses:
+/// `BadField`.
 pub(crate) fn read(packed: &Bytes) -> Result<Vec<(bool, Transfer)>, RequestError> {
     if !packed.len().is_multiple_of(PACKED_TRANSFER_BYTES) {
         return Err(RequestError::BadField);
@@ -51,7 +54,7 @@ fn read_transfer(input: &mut Reader) -> Result<(bool, Transfer), DecodeError> {
 
 /// Encodes the results.
 pub(crate) fn write(answers: impl ExactSizeIterator<Item = OperationResult>) -> Bytes {
-    let mut packed = BytesMut::with_capacity(answers.len() * 16);
+    let mut packed = BytesMut::with_capacity(answers.len() * RESULT_BYTES);
     for answer in answers {
         let number = answer.ok().and_then(Effect::journal_number).map_or(0, |number| number.0);
         packed.put_u64(number);
@@ -92,6 +95,7 @@ mod tests {
             code: 6,
         };
         assert_eq!(packed(0, 0, 0).len(), PACKED_TRANSFER_BYTES);
+        // 156 and 840 are the ISO 4217 numbers of the yuan and the US dollar.
         let three = Bytes::from([packed(1, 0, 0), packed(0, 156, 0), packed(0, 840, 0)].concat());
         let dollars =
             Transfer { money: Money { currency: Currency(840), ..transfer.money }, ..transfer };

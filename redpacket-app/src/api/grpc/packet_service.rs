@@ -1,4 +1,8 @@
-//! The red-packet service for phones.
+//! The gRPC service `RedPacket`, for phones. A *grab* checks whether a packet has a share left, and
+//! an *open* claims it.
+//!
+//! Each method first passes admission control. The `_admitted` guard holds the request's permit
+//! until the method returns.
 
 use std::time::Duration;
 
@@ -116,8 +120,8 @@ impl RedPacket for ApiService {
         let span = proto::child_span!("packet.open");
         let opened =
             traces::run(span, app.packet_opener.open(attempt, decode::password(&password))).await;
-        let wrong = packets::Refusal::WrongPassword.into();
-        let is_wrong = opened.as_ref().is_err_and(|failure| *failure == wrong);
+        let wrong_password = packets::Refusal::WrongPassword.into();
+        let is_wrong = opened.as_ref().is_err_and(|failure| *failure == wrong_password);
         if !password.is_empty() && !is_wrong {
             app.guesses.uncount(&user);
         }
@@ -143,9 +147,10 @@ impl RedPacket for ApiService {
         let page = convert::page(&cursor, limit).map_err(packet_status)?;
         let page = lists::sent(&app.shards, user, page).map_err(packet_status)?;
         let years = if cursor.is_empty() { lists::years(&app.shards, user) } else { Ok(vec![]) };
-        let years = encode::years(&years.map_err(packet_status)?, true);
+        let years = encode::sent_years(&years.map_err(packet_status)?);
         let packets = page.items.iter();
-        let packets = packets.map(|(at, (item, name))| encode::item(at.packet, item, name));
+        let packets =
+            packets.map(|(position, (item, name))| encode::item(position.packet, item, name));
         let (packets, next) = (packets.collect(), wire_cursor(page.next));
         Ok(Response::new(ListSentReply { packets, next, years }))
     }
@@ -161,9 +166,10 @@ impl RedPacket for ApiService {
         let page = convert::page(&cursor, limit).map_err(packet_status)?;
         let page = lists::received(&app.shards, user, page).map_err(packet_status)?;
         let years = if cursor.is_empty() { lists::years(&app.shards, user) } else { Ok(vec![]) };
-        let years = encode::years(&years.map_err(packet_status)?, false);
+        let years = encode::received_years(&years.map_err(packet_status)?);
         let received = page.items.iter();
-        let received = received.map(|(at, (item, name))| encode::received(at.packet, item, name));
+        let received =
+            received.map(|(position, (item, name))| encode::received(position.packet, item, name));
         let (received, next) = (received.collect(), wire_cursor(page.next));
         Ok(Response::new(ListReceivedReply { received, next, years }))
     }
@@ -178,7 +184,8 @@ impl RedPacket for ApiService {
         lists::check_member(&app.shards, chat, user).await.map_err(packet_status)?;
         let page = lists::of_chat(&app.shards, chat, page).map_err(packet_status)?;
         let packets = page.items.iter();
-        let packets = packets.map(|(at, (item, name))| encode::item(at.packet, item, name));
+        let packets =
+            packets.map(|(position, (item, name))| encode::item(position.packet, item, name));
         let (packets, next) = (packets.collect(), wire_cursor(page.next));
         Ok(Response::new(ListChatReply { packets, next }))
     }
@@ -218,14 +225,15 @@ impl RedPacket for ApiService {
 }
 
 impl ApiService {
-    /// Admits a phone's request, and returns its user.
+    /// Admits a phone's request, and returns its permit and its user. `user_field` selects the
+    /// field that names the user.
     pub(super) async fn admit<T: Sync>(
         &self,
         request: &Request<T>,
-        user: impl Fn(&T) -> &bytes::Bytes + Send,
+        user_field: impl Fn(&T) -> &bytes::Bytes + Send,
         class: RequestClass,
     ) -> Result<(AdmittedRequest, UserId), Status> {
-        let user = decode::user(user(request.get_ref())).map_err(packet_status)?;
+        let user = decode::user(user_field(request.get_ref())).map_err(packet_status)?;
         let admitted = convert::admit(self.app()?, request, class, user).await;
         Ok((admitted.map_err(packet_status)?, user))
     }

@@ -1,5 +1,6 @@
-//! The recovery service for operators: audits recovered groups, and makes them writable again if
-//! the audit passes.
+//! The gRPC service `Recovery`, for operators. After `redpacket-app recover` has rebuilt a cluster
+//! from one node, all groups are read-only. `Unlock` runs a full audit, and makes them writable
+//! again if it passes.
 
 use proto::admin::v1::recovery_server::Recovery;
 use proto::admin::v1::{UnlockReply, UnlockRequest};

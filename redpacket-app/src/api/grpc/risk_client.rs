@@ -1,4 +1,5 @@
-//! gRPC client of the risk system.
+//! The gRPC client of the external risk system (`--risk`), which approves or rejects each new
+//! payment. [`crate::pay::risk`] decides what happens if it does not answer.
 
 use std::sync::Arc;
 
@@ -17,8 +18,8 @@ use crate::pay::risk::{PaymentAttempt, RiskClient};
 
 struct GrpcRiskClient(GrpcClient<Channel>);
 
-/// A client for the risk system at `address`, with TLS if this node has certificates. It connects
-/// with the first call. Errors: the address is invalid.
+/// A client for the risk system at `address`, with TLS if this node has certificates. The
+/// connection is made on the first call. Fails if the address is invalid.
 pub(crate) fn risk_client(
     address: &str,
     connector: &Connector,

@@ -1,4 +1,5 @@
-//! The object that implements all gRPC services.
+//! [`ApiService`] implements all gRPC services, each in its own module. The server listens before
+//! the node's services have started, so every call gets the [`App`] through [`ApiService::app`].
 
 use std::sync::Arc;
 
@@ -9,16 +10,16 @@ use crate::app::{App, AppCell};
 
 #[derive(Clone)]
 pub(crate) struct ApiService {
-    cell: AppCell,
+    app_cell: AppCell,
 }
 
 impl ApiService {
-    pub(crate) const fn new(cell: AppCell) -> Self {
-        Self { cell }
+    pub(crate) const fn new(app_cell: AppCell) -> Self {
+        Self { app_cell }
     }
 
-    /// Errors: not applied, the node is starting.
+    /// The node's services. Errors: "not applied" while the node is starting.
     pub(in crate::api) fn app(&self) -> Result<&Arc<App>, Status> {
-        self.cell.get().ok_or_else(|| not_applied("the node is starting", Hint::default()))
+        self.app_cell.get().ok_or_else(|| not_applied("the node is starting", Hint::default()))
     }
 }

@@ -1,4 +1,5 @@
-//! The wallet service: order payments, top-ups and withdrawals, and payment passwords.
+//! The gRPC service `Wallet`, for phones: paying merchants' orders, top-ups, withdrawals, and the
+//! six-digit payment password.
 
 use bytes::Bytes;
 use ledger::{Effect, Money, Operation, OrderId, OrderState, TransferId};
@@ -68,7 +69,8 @@ impl Wallet for ApiService {
 
 async fn show_order(app: &App, user: UserId, order: &Bytes) -> Result<ShowOrderReply, Failure> {
     let order = app.orders.find(OrderId(decode::id(order)?)).await?;
-    // A paid order is visible to its payer only.
+    // An open order is visible to every user, a paid one only to its payer, and a closed one to
+    // nobody.
     let is_visible = match order.state() {
         OrderState::Open => true,
         OrderState::Paid(payment) => payment.payer == wallet_of(user),
@@ -126,11 +128,11 @@ async fn withdraw(
 /// key, so the keys of different users cannot collide.
 fn wallet_transfer(
     user: UserId,
-    key: &Bytes,
+    idempotency_key: &Bytes,
     fen: i64,
 ) -> Result<ledger::ExternalTransfer, Failure> {
-    let key = decode::id(key)?;
-    let id = derive_id(&[b"wallet", &user.0.to_be_bytes(), &key.to_be_bytes()]);
+    let idempotency_key = decode::id(idempotency_key)?;
+    let id = derive_id(&[b"wallet", &user.0.to_be_bytes(), &idempotency_key.to_be_bytes()]);
     let (id, account) = (TransferId(id), wallet_of(user));
     Ok(ledger::ExternalTransfer { id, account, money: Money::cny(fen), memo: 0 })
 }

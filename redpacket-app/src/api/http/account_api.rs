@@ -35,12 +35,14 @@ pub(super) struct AccountCommand {
     new_recovery_code: String,
     session: String,
     passkey: String,
+    /// The signed state from the first request of a passkey registration or sign-in.
     ceremony: String,
+    /// The browser's WebAuthn response.
     credential: Value,
     device: String,
 }
 
-fn ip(address: ClientAddress) -> Option<IpAddr> {
+fn client_ip(address: ClientAddress) -> Option<IpAddr> {
     address.map(|Extension(CheckedAddress(address))| address)
 }
 
@@ -54,7 +56,7 @@ async fn session_reply(app: &App, session: UserSession) -> JsonReply {
     Ok(Json(json!({ "user": user, "name": name, "token": token })))
 }
 
-/// The id of the caller's session; `None`: the caller is a program.
+/// The id of the caller's session, or `None` if the caller has no session, like a trusted program.
 fn current_session(app: &App, headers: &HeaderMap, user: UserId) -> Result<Option<u128>, Failure> {
     let session = app.sessions.check(bearer_token(headers), user, app.recent_time()?)?;
     Ok(session.map(|session| session.id))
@@ -81,7 +83,7 @@ impl FormAction {
             move |State(api): State<ApiService>,
                   address: ClientAddress,
                   JsonBody(form): JsonBody<SignInForm>| {
-                self.submit(api, form, ip(address))
+                self.submit(api, form, client_ip(address))
             },
         )
     }
@@ -107,7 +109,7 @@ pub(super) async fn sign_in_with_passkey(
     JsonBody(command): JsonBody<AccountCommand>,
 ) -> JsonReply {
     let app = api.app()?;
-    app.admission.check_sign_in(ip(address))?;
+    app.admission.check_sign_in(client_ip(address))?;
     let response = (command.ceremony.as_str(), &command.credential);
     session_reply(app, app.passkeys.finish_sign_in(&app.logins, response, &command.device).await?)
         .await
@@ -122,12 +124,12 @@ pub(super) async fn account(
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::Money).await?;
     let (login, has_pay_password) =
         (app.logins.get(user).await?, app.passwords.is_set(user).await?);
-    let (current, now) = (current_session(app, &headers, user)?, app.recent_time()?);
+    let (current_session_id, now) = (current_session(app, &headers, user)?, app.recent_time()?);
     let sessions = login.sessions.iter().filter(|session| now < session.ends).map(|session| {
         json!({
             "session": id_to_hex(session.id), "device": session.device,
             "began_ms": session.began.0, "ends_ms": session.ends.0,
-            "is_current": Some(session.id) == current,
+            "is_current": Some(session.id) == current_session_id,
         })
     });
     let passkeys = login.passkeys.iter().map(|passkey| {
@@ -151,14 +153,17 @@ pub(super) async fn sign_out(
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
-    let current = current_session(app, &headers, user)?;
-    let (session, ends_others) = match command.session.as_str() {
-        "" => (current, false),
-        "others" => (current, true),
+    let current_session_id = current_session(app, &headers, user)?;
+    let (selected, keeps_only_selected) = match command.session.as_str() {
+        "" => (current_session_id, false),
+        "others" => (current_session_id, true),
         session => (Some(decode::id(&id(session))?), false),
     };
     let update = app.logins.update(user, |login, _| {
-        login.sessions.retain(|stored| (Some(stored.id) == session) == ends_others);
+        login.sessions.retain(|stored| {
+            let is_selected = Some(stored.id) == selected;
+            if keeps_only_selected { is_selected } else { !is_selected }
+        });
         Ok(())
     });
     update.await?;

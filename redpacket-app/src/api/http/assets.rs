@@ -61,13 +61,13 @@ fn media_type(path: &str) -> &'static str {
 }
 
 /// The page can only load its own files and call its own server.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
                       img-src 'self' data:; connect-src 'self'; manifest-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const fn headers() -> [(HeaderName, HeaderValue); 4] {
+const fn common_headers() -> [(HeaderName, HeaderValue); 4] {
     [
-        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY)),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
@@ -76,22 +76,32 @@ const fn headers() -> [(HeaderName, HeaderValue); 4] {
 
 pub(super) fn router() -> Router {
     ASSETS.iter().fold(Router::new(), |router, &(path, content)| {
-        let kind = media_type(path);
-        let tag = format!("\"{}\"", to_hex(&Sha256::digest(content)));
-        router
-            .route(path, get(async move |headers: HeaderMap| serve(&headers, kind, content, &tag)))
+        let content_type = media_type(path);
+        let etag = format!("\"{}\"", to_hex(&Sha256::digest(content)));
+        router.route(
+            path,
+            get(async move |headers: HeaderMap| serve(&headers, content_type, content, &etag)),
+        )
     })
 }
 
-fn serve(request: &HeaderMap, kind: &'static str, content: &'static [u8], tag: &str) -> Response {
-    let is_known =
-        request.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
+fn serve(
+    request: &HeaderMap,
+    content_type: &'static str,
+    content: &'static [u8],
+    etag: &str,
+) -> Response {
+    let is_cached = request
+        .get(header::IF_NONE_MATCH)
+        .is_some_and(|if_none_match| if_none_match.as_bytes() == etag.as_bytes());
     let mut response =
-        if is_known { StatusCode::NOT_MODIFIED.into_response() } else { content.into_response() };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    response.headers_mut().extend(headers());
+        if is_cached { StatusCode::NOT_MODIFIED.into_response() } else { content.into_response() };
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().extend(common_headers());
     // The tag is a quoted hexadecimal digest, so it is always a valid header value.
-    response.headers_mut().extend(HeaderValue::from_str(tag).ok().map(|tag| (header::ETAG, tag)));
+    response
+        .headers_mut()
+        .extend(HeaderValue::from_str(etag).ok().map(|etag| (header::ETAG, etag)));
     response
 }
 
@@ -106,8 +116,8 @@ mod tests {
     fn files(folder: &Path, prefix: &str) -> BTreeSet<String> {
         let entries = std::fs::read_dir(folder).expect("the folder is there");
         let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
-        let named = entries.map(|entry| name(entry.expect("an entry is read")));
-        named.filter(|name| name.contains('.')).map(|name| format!("{prefix}{name}")).collect()
+        let names = entries.map(|entry| name(entry.expect("an entry is read")));
+        names.filter(|name| name.contains('.')).map(|name| format!("{prefix}{name}")).collect()
     }
 
     #[test]
@@ -155,15 +165,19 @@ mod tests {
 
     #[test]
     fn unchanged_file_is_not_sent_again() {
-        let known = |tag: &'static str| {
-            HeaderMap::from_iter([(header::IF_NONE_MATCH, HeaderValue::from_static(tag))])
+        let if_none_match = |etag: &'static str| {
+            HeaderMap::from_iter([(header::IF_NONE_MATCH, HeaderValue::from_static(etag))])
         };
-        let table = [(HeaderMap::new(), 200), (known("\"a\""), 304), (known("\"b\""), 200)];
+        let table =
+            [(HeaderMap::new(), 200), (if_none_match("\"a\""), 304), (if_none_match("\"b\""), 200)];
         for (headers, status) in table {
             let response = serve(&headers, "text/css", b"x", "\"a\"");
             assert_eq!(response.status(), status, "{headers:?}");
             assert_eq!(response.headers()[header::CONTENT_TYPE], "text/css");
-            assert_eq!(response.headers()[header::CONTENT_SECURITY_POLICY], POLICY);
+            assert_eq!(
+                response.headers()[header::CONTENT_SECURITY_POLICY],
+                CONTENT_SECURITY_POLICY
+            );
         }
     }
 }

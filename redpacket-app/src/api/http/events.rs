@@ -1,10 +1,12 @@
-//! The event stream of a phone: sends the user's state whenever it has changed.
+//! The event stream of a phone (server-sent events). Whenever anything changes that the phone
+//! shows, the stream sends the user's whole state: balance, newest packets and chats.
 //!
 //! ```text
 //!  id: 5be1…   event: state   data: {"balance": …, "received": […], "chats": […], …}
 //! ```
 //!
-//! With the parameter `chat`, the state includes the newest page of that timeline.
+//! With the parameter `chat`, the state includes the newest page of that chat's packets, its
+//! *timeline*.
 //!
 //! The id of an event is a digest of the state. A phone that reconnects sends the last one as
 //! `Last-Event-ID`, and gets the state only if it has changed. No events are queued: the next state
@@ -45,9 +47,11 @@ struct EventStream {
     app: Arc<App>,
     subscriber: Subscriber,
     user: UserId,
-    /// The stream ends when this session ends. `None`: a program has subscribed.
+    /// The stream ends when this session ends. It is `None` for a caller without a session, like a
+    /// trusted program.
     session: Option<UserSession>,
-    /// The timeline that the phone shows. `None`: no timeline. `Some(None)`: the direct packets.
+    /// The timeline that the phone shows. It is `None` if the phone shows none, and `Some(None)`
+    /// for the user's direct (one-to-one) packets.
     timeline: Option<Option<ChatId>>,
     ends: Instant,
     /// Time of the next check for changes.
@@ -76,7 +80,8 @@ pub(super) async fn subscribe(
     };
     drop(admitted);
     let subscriber = app.subscribers.add(user)?;
-    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+    let last_event_id =
+        headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
     let stream = EventStream {
         app: Arc::clone(app),
         subscriber,
@@ -85,7 +90,7 @@ pub(super) async fn subscribe(
         timeline,
         ends: Instant::now() + EVENT_STREAM_LIFETIME,
         next_check: Instant::now(),
-        digest: last.to_owned(),
+        digest: last_event_id.to_owned(),
         ids: Vec::new(),
         changes: None,
     };
@@ -97,8 +102,8 @@ pub(super) async fn subscribe(
 }
 
 impl EventStream {
-    /// The next state that differs from the last one; `None`: the stream ends, and the phone opens
-    /// another one.
+    /// Waits for the next state that differs from the last one. Returns `None` when the stream
+    /// ends; then the phone opens another one.
     async fn next(&mut self) -> Option<Event> {
         while Instant::now() < self.ends && !self.subscriber.is_replaced() {
             sleep_until(self.next_check).await;
@@ -121,7 +126,8 @@ impl EventStream {
         None
     }
 
-    /// Refuses: `BadToken`, the session has ended.
+    /// Reads the state as JSON, and records which ids to watch for changes. Refuses: `BadToken` if
+    /// the session has ended.
     fn read(&mut self) -> Result<Value, Failure> {
         let changes = self.app.changes.sum(&self.ids);
         if let Some(session) = &self.session
@@ -152,13 +158,12 @@ fn digest(state: &str) -> String {
 }
 
 fn encode(state: &UserState) -> Value {
-    let packet = |(at, (item, name)): &ListedItem<PacketItem>| {
-        json::packet(&encode_packet::item(at.packet, item, name))
+    let packet = |(cursor, (item, name)): &ListedItem<PacketItem>| {
+        json::packet(&encode_packet::item(cursor.packet, item, name))
     };
-    let received = state
-        .received
-        .iter()
-        .map(|(at, (item, name))| json::received(&encode_packet::received(at.packet, item, name)));
+    let received = state.received.iter().map(|(cursor, (item, name))| {
+        json::received(&encode_packet::received(cursor.packet, item, name))
+    });
     let chats = state.chats.iter().map(|(id, chat, newest)| {
         json!({
             "chat": to_hex(&id.0.to_be_bytes()), "name": chat.name, "members": chat.members,
@@ -174,7 +179,7 @@ fn encode(state: &UserState) -> Value {
         "sent": state.sent.iter().map(packet).collect::<Vec<_>>(),
         "direct": state.direct.iter().map(packet).collect::<Vec<_>>(),
         "chats": chats.collect::<Vec<_>>(),
-        "chats_next": json::next(&state.chats, |(id, ..)| id.0),
+        "chats_next": json::next_id_cursor(&state.chats, |(id, ..)| id.0),
     })
 }
 
@@ -184,10 +189,10 @@ mod tests {
 
     #[test]
     fn equal_states_have_equal_digests() {
-        let one = digest(r#"{"balance":1}"#);
-        assert_eq!(one.len(), 2 * DIGEST_BYTES);
-        assert_eq!(one, digest(r#"{"balance":1}"#));
-        assert_ne!(one, digest(r#"{"balance":2}"#));
+        let first_digest = digest(r#"{"balance":1}"#);
+        assert_eq!(first_digest.len(), 2 * DIGEST_BYTES);
+        assert_eq!(first_digest, digest(r#"{"balance":1}"#));
+        assert_ne!(first_digest, digest(r#"{"balance":2}"#));
     }
 
     #[test]

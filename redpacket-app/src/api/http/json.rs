@@ -1,5 +1,5 @@
-//! JSON of the phone API. Ids are 32 hexadecimal digits, amounts are in fen, times in milliseconds
-//! since 1970.
+//! Converts between the JSON of the HTTP API and the messages of the gRPC services. Ids are 32
+//! hexadecimal digits, amounts are in fen, times in milliseconds since 1970.
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -25,7 +25,8 @@ use crate::failure::{Failure, RequestError};
 use crate::limits::MAX_QR_TEXT_BYTES;
 use crate::packet::timeline::{TimelineClaim, TimelineItem};
 
-/// The response of a failed call: it shows whether the call may have happened.
+/// The response of a failed call. Its field `outcome` states whether the call was refused, was not
+/// applied, or may have been applied.
 pub(super) struct ErrorResponse(pub(super) Status);
 
 impl From<Status> for ErrorResponse {
@@ -103,12 +104,12 @@ pub(super) fn id_to_hex(id: u128) -> String {
 }
 
 /// The next page's cursor for a list ordered by id. Empty unless the page is full.
-pub(super) fn next<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
+pub(super) fn next_id_cursor<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
     let last = page.last().filter(|_| page.len() == MAX_PAGE_ITEMS);
     last.map_or_else(String::new, |last| id_to_hex(id(last)))
 }
 
-/// The last id of the previous page; `None`: the first page. Refuses: `BadId`.
+/// The last id of the previous page, or `None` for the first page. Refuses: `BadId`.
 pub(super) fn id_cursor(cursor: &str) -> Result<Option<u128>, RequestError> {
     (!cursor.is_empty()).then(|| decode::id(&id(cursor))).transpose()
 }

@@ -1,5 +1,5 @@
 //! The HTTP API for merchants: the calls of the gRPC service as JSON, plus the list of orders and
-//! the reconciliation file.
+//! the daily reconciliation file, a CSV of the merchant's journal entries.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use super::request::{JsonBody, QueryParams, bearer_token};
 use crate::api::grpc::{ApiService, decode, encode_pay};
 use crate::app::App;
 use crate::failure::Failure;
-use crate::limits::RECONCILIATION_FILE_BYTES;
+use crate::limits::{BUSY_RETRY_AFTER_MS, RECONCILIATION_FILE_BYTES};
 use crate::pay::reconciliation::reconciliation_file;
 
 /// The query or body of a call. Each call uses some of the fields.
@@ -37,10 +37,12 @@ pub(super) struct MerchantFields {
     merchant: String,
     webhook_url: String,
     renew_keys: bool,
+    /// The merchant's own number for an order.
     number: String,
     amount_fen: i64,
     subject: String,
     lifetime_ms: u64,
+    /// The merchant's own number for a refund.
     refund: String,
     cursor: String,
     limit: u32,

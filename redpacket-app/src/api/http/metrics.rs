@@ -10,12 +10,12 @@ use telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label, s
 
 use crate::app::{App, AppCell};
 
-/// The page in Prometheus' text format.
+/// Serves `/metrics` in the Prometheus text format.
 pub(super) async fn show(
     State((cell, access)): State<(AppCell, MetricsAccess)>,
     headers: HeaderMap,
 ) -> Response {
-    let authorization = headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
+    let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     if let Err(text) = access.check(authorization) {
         let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
         return (StatusCode::UNAUTHORIZED, challenge, text).into_response();
@@ -37,6 +37,7 @@ fn render(app: &App) -> String {
     page.encode()
 }
 
+/// One sample for each group, labelled with the group's id.
 fn by_group<S, V>(groups: &[(GroupId, S)], value: impl Fn(&S) -> V) -> Vec<(Labels, V)> {
     groups.iter().map(|(group, state)| (group_label(*group), value(state))).collect()
 }
@@ -49,8 +50,10 @@ fn add_admission(page: &mut MetricsPage, app: &App) {
     let classes = ["money", "open", "grab", "list"].map(|class| vec![("class", class.to_owned())]);
     let help = "Requests of phones rejected by admission control";
     page.counters("requests_shed", help, classes.into_iter().zip(app.admission.shed()));
-    let ledgers = app.shards.ledger_shards().map(|it| (it.group.id(), it.downstream.shed()));
-    let packets = app.shards.packet_shards().map(|it| (it.group.id(), it.downstream.shed()));
+    let ledgers =
+        app.shards.ledger_shards().map(|shard| (shard.group.id(), shard.downstream.shed()));
+    let packets =
+        app.shards.packet_shards().map(|shard| (shard.group.id(), shard.downstream.shed()));
     page.counters(
         "downstream_requests_shed",
         "Requests rejected here because the leader of their group is overloaded",
@@ -64,10 +67,14 @@ fn add_packets(page: &mut MetricsPage, app: &App) {
         Some((shard.group.id(), shard.read_local(|state| *state.machine.counts()).ok()?))
     });
     let groups: Vec<_> = groups.collect();
-    page.counters("packets_created", "Packets created", by_group(&groups, |it| it.packets));
-    page.gauges("packets_live", "Packets that can be opened", by_group(&groups, |it| it.live));
-    page.counters("claims", "Shares claimed", by_group(&groups, |it| it.claims));
-    let uncredited = by_group(&groups, |it| it.uncredited);
+    page.counters("packets_created", "Packets created", by_group(&groups, |counts| counts.packets));
+    page.gauges(
+        "packets_live",
+        "Packets that can be opened",
+        by_group(&groups, |counts| counts.live),
+    );
+    page.counters("claims", "Shares claimed", by_group(&groups, |counts| counts.claims));
+    let uncredited = by_group(&groups, |counts| counts.uncredited);
     page.gauges("claims_uncredited", "Claimed shares that are not credited yet", uncredited);
 }
 
@@ -95,11 +102,11 @@ fn add_ledger(page: &mut MetricsPage, app: &App) {
 
 fn add_audits(page: &mut MetricsPage, app: &App) {
     let groups: Vec<_> = app.background_audit.read().into_iter().collect();
-    let rounds = by_group(&groups, |it| it.rounds);
+    let rounds = by_group(&groups, |status| status.rounds);
     page.counters("background_audits", "Completed audits of this node's replica", rounds);
-    let entries = by_group(&groups, |it| it.entries);
+    let entries = by_group(&groups, |status| status.entries);
     page.gauges("background_audit_entries", "Journal entries read by the last audit", entries);
-    let durations = by_group(&groups, |it| seconds(it.round_ms));
+    let durations = by_group(&groups, |status| seconds(status.round_ms));
     page.gauges("background_audit_duration_seconds", "Duration of the last audit", durations);
     let invariant = |number: u32| vec![("invariant", number.to_string())];
     let discrepancies = groups.iter().flat_map(|(group, status)| {

@@ -30,32 +30,33 @@ use crate::api::grpc::ApiService;
 use crate::api::grpc::authentication::Authentication;
 use crate::app::AppCell;
 
-/// Serves until it fails. If `is_local` is set, requests from web pages of other sites are refused.
+/// Runs the HTTP server. If `is_local` is set, requests from web pages of other sites are refused.
 pub(crate) async fn serve(
     (listener, is_local): (TcpListener, bool),
     acceptor: tls::Acceptor,
-    cell: AppCell,
+    app_cell: AppCell,
     metrics_access: MetricsAccess,
 ) -> Result<(), String> {
-    let calls =
-        calls().into_iter().fold(Router::new(), |router, (_, path, call)| router.route(path, call));
-    let api = ApiService::new(cell.clone());
+    let calls = api_routes()
+        .into_iter()
+        .fold(Router::new(), |router, (_, path, call)| router.route(path, call));
+    let api = ApiService::new(app_cell.clone());
     let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
     let calls = calls.route_layer(from_fn_with_state(authentication, request::authenticate));
     // Add tracing before the fallback, so that unknown paths do not become names of spans.
     let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
-    let phone = calls
+    let api_router = calls
         .fallback(request::unknown_call)
         .method_not_allowed_fallback(request::unknown_call)
-        .layer(from_fn_with_state(cell.clone(), request::check_address))
+        .layer(from_fn_with_state(app_cell.clone(), request::check_address))
         .with_state(api);
     let mut router = Router::new()
         .route("/healthz", get(async || "alive\n"))
         .route("/readyz", get(ready))
-        .route("/metrics", get(metrics::show).with_state((cell.clone(), metrics_access)))
-        .with_state(cell)
+        .route("/metrics", get(metrics::show).with_state((app_cell.clone(), metrics_access)))
+        .with_state(app_cell)
         .merge(assets::router())
-        .merge(phone);
+        .merge(api_router);
     if is_local {
         router = router.layer(from_fn(refuse_cross_site));
     }
@@ -70,8 +71,9 @@ async fn refuse_cross_site(request: Request, next: Next) -> Response {
     }
 }
 
-/// All calls of the API: method, path and handler.
-fn calls() -> Vec<(&'static str, &'static str, MethodRouter<ApiService>)> {
+/// All calls of the API as method, path and handler. Only the tests use the method, to compare this
+/// list with `openapi.json`.
+fn api_routes() -> Vec<(&'static str, &'static str, MethodRouter<ApiService>)> {
     vec![
         ("post", "/api/register", post(phone_api::register)),
         ("get", "/api/events", get(events::subscribe)),
@@ -138,8 +140,8 @@ async fn traced(request: Request, next: Next) -> Response {
     next.run(request).instrument(span).await
 }
 
-async fn ready(State(cell): State<AppCell>) -> (StatusCode, &'static str) {
-    match cell.get() {
+async fn ready(State(app_cell): State<AppCell>) -> (StatusCode, &'static str) {
+    match app_cell.get() {
         Some(app) if app.is_ready() => (StatusCode::OK, "ready\n"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
     }
@@ -174,7 +176,7 @@ mod tests {
             })
             .collect();
         assert_eq!(
-            calls().iter().map(|(method, path, _)| (*method, *path)).collect::<BTreeSet<_>>(),
+            api_routes().iter().map(|(method, path, _)| (*method, *path)).collect::<BTreeSet<_>>(),
             documented
         );
     }
@@ -182,7 +184,7 @@ mod tests {
     #[test]
     fn only_calls_that_the_contract_declares_public_need_no_credentials() {
         let contract = contract();
-        for (method, path, _) in calls() {
+        for (method, path, _) in api_routes() {
             let is_public = contract["paths"][path][method]["security"] == Value::Array(Vec::new());
             assert_eq!(request::access_of(path) == Access::Open, is_public, "{method} {path}");
         }
@@ -194,16 +196,17 @@ mod tests {
         let contract = contract();
         for (path, calls) in contract["paths"].as_object().expect("the contract has paths") {
             for (method, call) in calls.as_object().expect("a path has calls") {
-                let answer = &call["responses"]["200"]["content"];
-                let schema = answer
+                let content = &call["responses"]["200"]["content"];
+                let schema = content
                     .as_object()
                     .and_then(|kinds| kinds.values().next())
                     .map(|kind| &kind["schema"]);
-                let named = schema.and_then(|schema| schema["$ref"].as_str()).unwrap_or_default();
-                let pointer = named.trim_start_matches('#');
+                let reference =
+                    schema.and_then(|schema| schema["$ref"].as_str()).unwrap_or_default();
+                let pointer = reference.trim_start_matches('#');
                 assert!(
                     contract.pointer(pointer).is_some_and(Value::is_object),
-                    "{method} {path}: {named}"
+                    "{method} {path}: {reference}"
                 );
                 assert!(call["responses"]["default"]["$ref"].is_string(), "{method} {path}");
                 assert!(call["summary"].is_string(), "{method} {path}");

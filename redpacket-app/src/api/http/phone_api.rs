@@ -27,12 +27,13 @@ use crate::packet::timeline::read_timeline;
 
 pub(super) type JsonReply = Result<Json<Value>, ErrorResponse>;
 
-/// The query of a `GET`.
+/// The query of a `GET`. Each call uses some of the fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct PhoneQuery {
     pub(super) user: String,
     pub(super) chat: String,
+    /// The content of a QR code.
     text: String,
     packet: String,
     order: String,
@@ -40,7 +41,7 @@ pub(super) struct PhoneQuery {
     limit: u32,
 }
 
-/// The body of a `POST`.
+/// The body of a `POST`. Each call uses some of the fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct PhoneCommand {
@@ -69,7 +70,7 @@ pub(super) struct NewPacket {
     pay_password: String,
 }
 
-/// A gRPC request with the token of the HTTP request.
+/// Wraps `body` in a gRPC request that carries the authorization header of the HTTP request.
 pub(super) fn with_token<T>(headers: &HeaderMap, body: T) -> Request<T> {
     let mut request = Request::new(body);
     let token = headers.get("authorization").and_then(|token| token.to_str().ok());
@@ -131,21 +132,21 @@ pub(super) async fn join_chat(
 pub(super) async fn send(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    JsonBody(new): JsonBody<NewPacket>,
+    JsonBody(packet): JsonBody<NewPacket>,
 ) -> JsonReply {
     let request = SendPacketRequest {
-        order: id(&new.order),
-        sender: id(&new.user),
-        kind: json::packet_kind(&new.kind).into(),
-        chat: id(&new.chat),
-        recipients: new.recipients.iter().map(|user| id(user)).collect(),
-        total_fen: new.total_fen,
-        shares: new.shares,
-        greeting: new.greeting,
-        cover: new.cover,
-        password: new.password,
-        lifetime_ms: new.lifetime_ms,
-        pay_password: new.pay_password,
+        order: id(&packet.order),
+        sender: id(&packet.user),
+        kind: json::packet_kind(&packet.kind).into(),
+        chat: id(&packet.chat),
+        recipients: packet.recipients.iter().map(|user| id(user)).collect(),
+        total_fen: packet.total_fen,
+        shares: packet.shares,
+        greeting: packet.greeting,
+        cover: packet.cover,
+        password: packet.password,
+        lifetime_ms: packet.lifetime_ms,
+        pay_password: packet.pay_password,
     };
     let reply = api.send_packet(with_token(&headers, request)).await?.into_inner();
     let is_sent = reply.state() == OrderState::Sent;
@@ -289,7 +290,7 @@ pub(super) async fn chats(
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
     let chats = lists::chats(&app.shards, user, json::id_cursor(&query.cursor)?.map(ChatId))?;
-    let next = json::next(&chats, |(chat, _)| chat.0);
+    let next = json::next_id_cursor(&chats, |(chat, _)| chat.0);
     Ok(Json(json!({ "chats": chats.iter().map(json::chat).collect::<Vec<_>>(), "next": next })))
 }
 
@@ -303,7 +304,7 @@ pub(super) async fn members(
     let (chat, after) = (decode::chat(&id(&query.chat))?, json::id_cursor(&query.cursor)?);
     lists::check_member(&app.shards, chat, user).await?;
     let members = lists::members(&app.shards, chat, after.map(UserId))?;
-    let next = json::next(&members, |(user, _)| user.0);
+    let next = json::next_id_cursor(&members, |(user, _)| user.0);
     let members: Vec<Value> = members
         .iter()
         .map(|(user, name)| json!({ "user": json::id_to_hex(user.0), "name": name }))

@@ -1,4 +1,5 @@
-//! Authentication and extractors of the HTTP API, which return the API's errors instead of axum's.
+//! Middleware and extractors of the HTTP API: the address rate limit, authentication, and parsing
+//! of bodies and queries. Unlike axum's own extractors, these fail with the API's JSON errors.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::decode;
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
-use crate::limits::{HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
+use crate::limits::{BUSY_RETRY_AFTER_MS, HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
 
 /// The credentials that a path requires. An unlisted one requires a session token.
 pub(super) fn access_of(path: &str) -> Access {
@@ -44,7 +45,7 @@ pub(super) fn access_of(path: &str) -> Access {
 }
 
 /// Authenticates a request, and only then reads its body. Refuses: `BadToken`; as [`read_body`].
-/// Errors: not applied, the body did not arrive in time.
+/// Errors: "not applied" if the body did not arrive in time.
 pub(super) async fn authenticate(
     State(authentication): State<Arc<Authentication>>,
     request: Request,
@@ -54,7 +55,8 @@ pub(super) async fn authenticate(
     let access = access_of(parts.uri.path());
     let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
     authentication.check(access, &parts.headers, &peer)?;
-    // The budget is keyed by the client's address: a certificate here is usually a proxy's.
+    // The memory budget is keyed by the client's address and not by its certificate, because on
+    // this port a certificate usually belongs to a proxy.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
     let mut permit = BudgetPermit::empty(&authentication.budget(access, None, client));
     let Ok(body) = timeout(HTTP_BODY_TIMEOUT, read_body(body, &mut permit)).await else {
@@ -64,8 +66,8 @@ pub(super) async fn authenticate(
     Ok(next.run(Request::from_parts(parts, body)).await)
 }
 
-/// Reads a body and adds its bytes to `permit`. Refuses: `BodyTooLarge`, `BadForm`. Errors: `Busy`,
-/// the budget is exhausted.
+/// Reads a body and adds its bytes to `permit`. Refuses: `BodyTooLarge`, `BadForm`. Errors: `Busy`
+/// if the memory budget is exhausted.
 async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Failure> {
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     while let Some(chunk) = chunks.next().await {
@@ -74,7 +76,7 @@ async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Fai
             return Err(RequestError::BodyTooLarge.into());
         }
         if !permit.grow(chunk.len()) {
-            return Err(Failure::Busy { after_ms: 1000 });
+            return Err(Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS });
         }
         bytes.extend_from_slice(&chunk);
     }

@@ -1,6 +1,6 @@
-//! Accepts HTTP connections. `axum::serve` is not used because it limits neither the number of
-//! connections, nor the time for the headers, nor how long a response waits for a client that does
-//! not read.
+//! Accepts HTTP connections. `axum::serve` is not used because it lacks three limits: on the number
+//! of connections, on the time for sending the headers, and on the time that a client may leave a
+//! response unread.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -48,8 +48,8 @@ async fn serve_with_limits(
 
 async fn serve_connection(connection: ServerConnection, router: Router) {
     // A connection that is already closed has no address, and sends no request.
-    let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let peer = PeerAddress(connection.peer().address.unwrap_or(unknown));
+    let placeholder_address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let peer = PeerAddress(connection.peer().address.unwrap_or(placeholder_address));
     let info = connection.connect_info();
     let service = TowerToHyperService::new(router);
     let with_peer = service_fn(move |mut request: Request<Body>| {

@@ -1,4 +1,5 @@
-//! The wallet part of the phone API: orders, money in and out, the statement, payment passwords.
+//! The wallet part of the phone API: paying merchants' orders, top-ups and withdrawals, the account
+//! statement, and payment passwords.
 
 use std::time::Duration;
 
@@ -32,12 +33,13 @@ pub(super) struct OrderQuery {
     order: String,
 }
 
-/// The body of a `POST`.
+/// The body of a `POST`. Each call uses some of the fields.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct WalletCommand {
     user: String,
     order: String,
+    /// The client's idempotency key for a top-up or withdrawal.
     id: String,
     amount_fen: i64,
     current_password: String,
@@ -55,7 +57,8 @@ pub(super) struct StatementFilter {
     limit: u32,
 }
 
-/// The kinds of entries in a category; empty: all. Refuses: `BadField`.
+/// The kinds of entries in a category of the statement. The empty category gives an empty list,
+/// which selects all kinds. Refuses: `BadField`.
 fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
     Ok(match category {
         "" => Vec::new(),
@@ -137,7 +140,8 @@ pub(super) async fn set_password(
     Ok(Json(json!({})))
 }
 
-/// Tops up a wallet. If a password is given, as for a payment by card, it must be correct.
+/// Tops up a wallet. The payment password is optional here, but if one is given, it must be
+/// correct.
 pub(super) async fn top_up(
     State(api): State<ApiService>,
     headers: HeaderMap,

@@ -23,6 +23,9 @@ const ANN: u128 = 0xa22a_0001;
 const BEN: u128 = 0xbe17_0002;
 const PAYMENT: u128 = 0x7a7a_0009;
 const DEADLINE: Duration = Duration::from_secs(30);
+/// The first byte of the key of an account's row, and of a row of transfer ids.
+const ACCOUNT_ROW_TAG: u8 = 0x10;
+const TRANSFER_ROW_TAG: u8 = 0x11;
 
 /// A shard in memory.
 struct MemoryShard {
@@ -51,7 +54,7 @@ impl AuditedShard for MemoryShard {
     }
 }
 
-/// Ann has paid Ben 30 of 100 fen; then `damage` is done to the rows.
+/// A shard in which Ann has paid 30 of her 100 fen to Ben. `damage` then changes its rows.
 fn shard(damage: impl FnOnce(&mut BTreeMap<Key, Bytes>)) -> MemoryShard {
     let mut store = MemoryStore::default();
     let mut host = store.host(GROUP).expect("an empty store loads");
@@ -81,7 +84,7 @@ fn shard(damage: impl FnOnce(&mut BTreeMap<Key, Bytes>)) -> MemoryShard {
     {
         store
             .run(&mut host, LogIndex(index), TimestampMs(1_000), &Command::Single(operation))
-            .expect("the layout holds");
+            .expect("the command is applied");
     }
     let mut rows: BTreeMap<Key, Bytes> =
         store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -105,7 +108,7 @@ impl Write for Log {
 }
 
 /// Runs one complete audit of `shard`. Returns its status and the logged errors.
-async fn audited(shard: MemoryShard) -> (BackgroundAuditStatus, Vec<String>) {
+async fn run_audit(shard: MemoryShard) -> (BackgroundAuditStatus, Vec<String>) {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()
@@ -131,12 +134,12 @@ async fn audited(shard: MemoryShard) -> (BackgroundAuditStatus, Vec<String>) {
 
 fn account_row(account: u128) -> Key {
     let name = AccountKey::Customer(AccountId(account)).to_bytes();
-    Key::from([&[0x10], name.as_ref()].concat())
+    Key::from([&[ACCOUNT_ROW_TAG], name.as_ref()].concat())
 }
 
 #[tokio::test]
 async fn consistent_shard_has_no_discrepancy() {
-    let (status, errors) = audited(shard(|_| ())).await;
+    let (status, errors) = run_audit(shard(|_| ())).await;
     assert_eq!(errors, Vec::<String>::new());
     assert!(status.read()[&GROUP].violations.values().all(|count| *count == 0));
 }
@@ -144,6 +147,7 @@ async fn consistent_shard_has_no_discrepancy() {
 #[tokio::test]
 async fn discrepancy_is_logged_with_the_affected_ids() {
     type Damage = fn(&mut BTreeMap<Key, Bytes>);
+    // The name of the case, the damage, the violated invariant, and the id that must be logged.
     let table: [(&str, Damage, u32, u128); 2] = [
         (
             "a fen too many on Ben's account",
@@ -162,7 +166,8 @@ async fn discrepancy_is_logged_with_the_affected_ids() {
                 // Ids that differ in their last six bits share a row.
                 let id = (PAYMENT & !0x3f).to_be_bytes();
                 let is_payment_row = |key: &Key| {
-                    key.first() == Some(&0x11) && key.windows(id.len()).any(|part| part == id)
+                    key.first() == Some(&TRANSFER_ROW_TAG)
+                        && key.windows(id.len()).any(|part| part == id)
                 };
                 let key = rows
                     .keys()
@@ -176,10 +181,10 @@ async fn discrepancy_is_logged_with_the_affected_ids() {
         ),
     ];
     for (name, damage, invariant, id) in table {
-        let (status, errors) = audited(shard(damage)).await;
+        let (status, errors) = run_audit(shard(damage)).await;
         assert!(status.read()[&GROUP].violations[&invariant] > 0, "{name}: {:?}", status.read());
-        let is_named =
+        let names_the_id =
             |line: &String| line.contains(&format!("{id:x}")) && line.contains("group=3");
-        assert!(errors.iter().any(is_named), "{name}: {id:x} is not named in {errors:#?}");
+        assert!(errors.iter().any(names_the_id), "{name}: {id:x} is not named in {errors:#?}");
     }
 }

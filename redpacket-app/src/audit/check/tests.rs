@@ -1,4 +1,5 @@
-//! Money in transit is not reported, and each violation is reported with its invariant.
+//! Tests of the full audit's checks on hand-made snapshots: money in transit is not reported, and
+//! each violation is reported with its invariant.
 
 use ledger::{Currency, Discrepancy, Fen as LedgerFen, PaymentSummary};
 use machine::TimestampMs;
@@ -35,7 +36,8 @@ fn group(phase: PacketPhase, refund: i64, shares: Vec<Share>) -> PacketGroupSnap
     }
 }
 
-/// A shard with `escrow` fen for the packet, the credit of share 1, and a refund.
+/// A ledger shard that holds `escrow` fen for the packet. `credited` is the amount booked for share
+/// 1, and `refunded` the amount refunded to the payer.
 fn shard(escrow: i64, credited: Option<i64>, refunded: Option<i64>) -> ShardAudit {
     let packet = LedgerPacket(PACKET);
     let mut summary = ShardSummary::default();
@@ -61,11 +63,11 @@ fn snapshots(
 }
 
 /// Checks which invariants are reported as broken.
-fn expect(what: &str, snapshots: &Snapshots, broken: &[u32]) {
+fn assert_broken(what: &str, snapshots: &Snapshots, broken: &[u32]) {
     let report = check(snapshots);
-    let found: Vec<u32> =
+    let reported: Vec<u32> =
         report.items.iter().filter(|item| item.violations > 0).map(|item| item.number).collect();
-    assert_eq!(found, broken, "{what}: {:?}", report.items);
+    assert_eq!(reported, broken, "{what}: {:?}", report.items);
     assert_eq!(report.is_ok(), broken.is_empty(), "{what}");
 }
 
@@ -74,48 +76,49 @@ fn money_in_transit_is_not_reported() {
     use CreditState::{Credited, Queued, Waiting};
     let live = |shares: Vec<Share>| group(PacketPhase::Live, 0, shares);
     let claim = |state| vec![share(40, state, 4500, 4600)];
-    let nothing = PacketGroupSnapshot { now: TimestampMs(5000), ..PacketGroupSnapshot::default() };
-    expect("untouched", &snapshots(live(vec![]), shard(100, None, None), live(vec![])), &[]);
-    expect(
+    let empty_group =
+        PacketGroupSnapshot { now: TimestampMs(5000), ..PacketGroupSnapshot::default() };
+    assert_broken("untouched", &snapshots(live(vec![]), shard(100, None, None), live(vec![])), &[]);
+    assert_broken(
         "paid, not created",
-        &snapshots(nothing.clone(), shard(100, None, None), nothing.clone()),
+        &snapshots(empty_group.clone(), shard(100, None, None), empty_group.clone()),
         &[],
     );
-    expect(
+    assert_broken(
         "created after the ledger was read",
-        &snapshots(nothing.clone(), shard(0, None, None), live(vec![])),
+        &snapshots(empty_group.clone(), shard(0, None, None), live(vec![])),
         &[],
     );
-    expect(
+    assert_broken(
         "claimed, not booked",
         &snapshots(live(claim(Waiting)), shard(100, None, None), live(claim(Waiting))),
         &[],
     );
-    expect(
+    assert_broken(
         "booked, not marked",
         &snapshots(live(vec![]), shard(60, Some(40), None), live(claim(Queued))),
         &[],
     );
-    expect(
+    assert_broken(
         "marked later",
         &snapshots(live(claim(Waiting)), shard(100, None, None), live(claim(Credited))),
         &[],
     );
     let closed = group(PacketPhase::RefundPending, 100, vec![]);
     let refunded = group(PacketPhase::Refunded, 100, vec![]);
-    expect(
+    assert_broken(
         "refunded, not marked",
         &snapshots(live(vec![]), shard(0, None, Some(100)), closed),
         &[],
     );
-    expect(
+    assert_broken(
         "marked refunded",
         &snapshots(refunded.clone(), shard(0, None, Some(100)), refunded),
         &[],
     );
-    expect(
+    assert_broken(
         "refunded, never created",
-        &snapshots(nothing.clone(), shard(0, None, Some(100)), nothing),
+        &snapshots(empty_group.clone(), shard(0, None, Some(100)), empty_group),
         &[],
     );
 }
@@ -126,22 +129,26 @@ fn violation_is_reported_with_its_invariant() {
     let live = |shares: Vec<Share>| group(PacketPhase::Live, 0, shares);
     let claim = |state, since| vec![share(40, state, since, since)];
     let marked = || live(claim(Credited, 4500));
-    expect("marked, not booked", &snapshots(marked(), shard(100, None, None), marked()), &[4]);
-    expect(
+    assert_broken(
+        "marked, not booked",
+        &snapshots(marked(), shard(100, None, None), marked()),
+        &[4],
+    );
+    assert_broken(
         "booked with another amount",
         &snapshots(marked(), shard(59, Some(41), None), marked()),
         &[4],
     );
-    expect(
+    assert_broken(
         "booked, not claimed",
         &snapshots(live(vec![]), shard(60, Some(40), None), live(vec![])),
         &[4],
     );
-    for (arrived, payee, broken) in
+    for (is_from_other_shard, payee, broken) in
         [(false, 7, &[][..]), (false, 8, &[4]), (true, 7, &[]), (true, 8, &[4])]
     {
         let key = ShareId { packet: LedgerPacket(PACKET), share: 1 };
-        let key = if arrived {
+        let key = if is_from_other_shard {
             IdempotencyKey::IncomingShare(GroupId(1), key)
         } else {
             IdempotencyKey::Credit(key)
@@ -149,28 +156,32 @@ fn violation_is_reported_with_its_invariant() {
         let mut shard = shard(60, Some(40), None);
         shard.summary.payees.insert(key, AccountId(payee));
         let what = format!("credited to account {payee}, claimed by user 7");
-        expect(&what, &snapshots(marked(), shard, marked()), broken);
+        assert_broken(&what, &snapshots(marked(), shard, marked()), broken);
     }
-    expect("a fen lost", &snapshots(marked(), shard(59, Some(40), None), marked()), &[8]);
-    expect("a fen too many", &snapshots(marked(), shard(61, Some(40), None), marked()), &[8]);
-    expect(
+    assert_broken("a fen lost", &snapshots(marked(), shard(59, Some(40), None), marked()), &[8]);
+    assert_broken(
+        "a fen too many",
+        &snapshots(marked(), shard(61, Some(40), None), marked()),
+        &[8],
+    );
+    assert_broken(
         "refunded while live",
         &snapshots(live(vec![]), shard(0, None, Some(100)), live(vec![])),
         &[7],
     );
     let refunded = || group(PacketPhase::Refunded, 100, vec![]);
-    expect(
+    assert_broken(
         "marked refunded, not booked",
         &snapshots(refunded(), shard(100, None, None), refunded()),
         &[6],
     );
     let waiting = |state| live(claim(state, 3000));
-    expect(
+    assert_broken(
         "late and not queued",
         &snapshots(waiting(Waiting), shard(100, None, None), waiting(Waiting)),
         &[9],
     );
-    expect(
+    assert_broken(
         "late and queued",
         &snapshots(waiting(Queued), shard(100, None, None), waiting(Queued)),
         &[],
@@ -185,14 +196,14 @@ fn violation_is_reported_with_its_invariant() {
             invariant: violated,
             what: "a violation",
         });
-        expect(
+        assert_broken(
             "invariant of a packet group",
             &snapshots(live(vec![]), shard(100, None, None), broken),
             &[invariant],
         );
     }
     let key = ledger::IdempotencyKey::Client(ledger::TransferId(1));
-    for (difference, invariant) in [
+    for (discrepancy, invariant) in [
         (Discrepancy::SumNotZero { currency: Currency::CNY, sum: 1 }, 1),
         (Discrepancy::ChecksumDiffers { what: "balances" }, 2),
         (Discrepancy::ChecksumDiffers { what: "statements" }, 10),
@@ -200,8 +211,8 @@ fn violation_is_reported_with_its_invariant() {
         (Discrepancy::TransferEntryDiffers { key }, 12),
     ] {
         let mut inconsistent = shard(100, None, None);
-        inconsistent.discrepancies.push(difference);
-        expect(
+        inconsistent.discrepancies.push(discrepancy);
+        assert_broken(
             "invariant of a shard",
             &snapshots(live(vec![]), inconsistent, live(vec![])),
             &[invariant],
@@ -212,20 +223,21 @@ fn violation_is_reported_with_its_invariant() {
 #[test]
 fn equal_packet_ids_of_two_payers_are_distinguished() {
     let groups = [GroupId(1), GroupId(2)];
-    let first = shard_for(AccountId(PAYER), &groups);
-    let later = groups.into_iter().find(|group| *group != first).expect("there are two");
+    let payer_shard = shard_for(AccountId(PAYER), &groups);
+    let other_shard =
+        groups.into_iter().find(|group| *group != payer_shard).expect("there are two");
     let live = group(PacketPhase::Live, 0, vec![]);
-    for (what, theirs) in
+    for (what, other_audit) in
         [("not yet returned", shard(70, None, None)), ("returned", shard(0, None, Some(70)))]
     {
-        let shards = [(first, shard(100, None, None)), (later, theirs)].into();
+        let shards = [(payer_shard, shard(100, None, None)), (other_shard, other_audit)].into();
         let snapshots = Snapshots {
             before: vec![live.clone()],
             ledger: shards,
             after: vec![live.clone()],
             ..Snapshots::default()
         };
-        expect(what, &snapshots, &[]);
+        assert_broken(what, &snapshots, &[]);
     }
 }
 
@@ -249,7 +261,8 @@ fn payments_between_read_only_shards_are_checked_exactly() {
     let (sender, receiver) = (GroupId(1), GroupId(2));
     let payments =
         |count| PaymentSummary { count, sum: i128::from(count) * 5, ..PaymentSummary::default() };
-    let side = |peer, is_sender: bool, count| {
+    // The audit of a shard that has sent `count` payments to `peer`, or received them from it.
+    let shard_audit = |peer, is_sender: bool, count| {
         let mut audit = shard(0, None, None);
         let (pair, sum) = ((peer, Currency::CNY), i64::try_from(count).expect("small") * 5);
         let by_peer = if is_sender { &mut audit.summary.sent } else { &mut audit.summary.received };
@@ -258,23 +271,26 @@ fn payments_between_read_only_shards_are_checked_exactly() {
         audit
     };
     let table = [
+        // Payments sent, received and in the outbox; read-only shards; broken invariants.
         (3, 3, 0, true, &[][..]),
-        // One is in the outbox.
+        // The missing payment is in the outbox.
         (3, 2, 1, true, &[]),
-        // The receiver has lost it.
+        // The missing payment is lost.
         (3, 2, 0, true, &[1]),
         (3, 2, 0, false, &[]),
         (2, 3, 0, false, &[]),
         (2, 3, 0, true, &[1]),
     ];
     for (sent, received, in_outbox, is_read_only, broken) in table {
-        let shards =
-            [(sender, side(receiver, true, sent)), (receiver, side(sender, false, received))]
-                .into();
+        let shards = [
+            (sender, shard_audit(receiver, true, sent)),
+            (receiver, shard_audit(sender, false, received)),
+        ]
+        .into();
         let in_outbox = [((sender, receiver), in_outbox)].into();
         let snapshots =
             Snapshots { ledger: shards, is_read_only, in_outbox, ..Snapshots::default() };
-        expect(
+        assert_broken(
             &format!("{sent} sent, {received} received, read-only: {is_read_only}"),
             &snapshots,
             broken,

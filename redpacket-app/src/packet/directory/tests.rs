@@ -51,13 +51,15 @@ async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies()
     let mut commands = [owner, sender, opener, reader, stranger].map(register).to_vec();
     commands.push(Command::CreateChat { chat: CHAT, owner, name: "chat".into() });
     commands.extend([sender, opener, reader].map(|user| Command::JoinChat { chat: CHAT, user }));
+    // Write to the directory only, so that the other group has no copies.
     for command in &commands {
         propose(shards.directory(), command).await.expect("the directory accepts it");
     }
 
     let mut ids = (1..).map(|number| PacketId::new(number << 8));
-    let packet =
-        ids.find(|id| shards.packet_for(*id).group.id() == OTHER_GROUP).expect("an id maps to it");
+    let packet = ids
+        .find(|id| shards.packet_for(*id).group.id() == OTHER_GROUP)
+        .expect("some packet id maps to the other group");
     let terms = Box::new(PacketTerms {
         order: OrderId(packet.bits()),
         sender,
@@ -72,8 +74,8 @@ async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies()
     });
     let (shard, create) = (shards.packet_for(packet), Command::CreatePacket { packet, terms });
     assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));
-    repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("repaired");
-    let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("it is answered").reply;
+    repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("the copies are repaired");
+    let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("the group replies").reply;
     assert!(matches!(created, Reply::Created { .. }), "{created:?}");
 
     let grabbed = read_grab_linearizable(&shards, packet, opener).await;
