@@ -1,5 +1,9 @@
 //! Addresses of queues within and across replication groups, and why a message cannot enter a
 //! queue.
+//!
+//! A message that moves to another queue (a dead letter, a forwarded or a redriven message) finds
+//! that queue by its address. The queue may be in another replication group, that is, in a state
+//! machine with another log.
 
 use machine::{GroupId, Layout};
 
@@ -11,7 +15,7 @@ use crate::refusal::Refusal;
 /// A queue in this or another replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct QueueAddress {
-    /// The replication group of the queue. `None`: the group in which the address is used.
+    /// The replication group of the queue. `None` means the group in which the address is stored.
     pub group: Option<GroupId>,
     /// The queue's name.
     pub queue: String,
@@ -20,9 +24,10 @@ pub struct QueueAddress {
 /// The queue that a message is to be transferred to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TransferTarget<'a> {
-    /// `None`: this group.
+    /// The replication group of the queue, or `None` if the queue is in this group.
     pub(crate) group: Option<GroupId>,
-    /// The id of the queue; 0: unknown. The name is used only if no live queue has this id.
+    /// The id of the queue, or 0 if it is not known. The name is used only if no live queue has
+    /// this id.
     pub(crate) id: QueueId,
     pub(crate) name: &'a str,
 }
@@ -37,7 +42,7 @@ pub enum BlockedReason {
 }
 
 impl QueueAddress {
-    /// Omits the group from the address if it is `home`.
+    /// Omits the group from the address if it is `home`, the group that stores the address.
     pub(crate) fn relative_to(self, home: GroupId) -> Self {
         Self { group: self.group.filter(|group| *group != home), ..self }
     }
@@ -52,8 +57,8 @@ impl QueueAddress {
     }
 }
 
-/// Whether `group` may hold queues: it is not the directory's group, and its number fits a message
-/// id.
+/// Checks that `group` may hold queues: it must not be the group of the directory, and its number
+/// must fit into a message id. `None`, which means this group, always passes.
 pub(crate) fn check_group(group: Option<GroupId>) -> Result<(), Refusal> {
     let fits = |group: GroupId| group != GroupId::DIRECTORY && group.0 >> GROUP_BITS == 0;
     Refusal::GroupOutOfRange.unless(group.is_none_or(fits))

@@ -1,9 +1,10 @@
 //! Advances the id counters of a replica that has lost the latest log entries, because a majority
 //! was lost or a backup was restored.
 //!
-//! Clients may still hold ids and receipts from the lost entries. Each counter skips a fixed
-//! fraction of its remaining numbers, far more than the lost entries can have assigned. Repeated
-//! restores therefore never exhaust it.
+//! Clients may still hold ids and receipts from the lost entries. To avoid assigning these again,
+//! each counter skips a fixed fraction of its remaining numbers, far more than the lost entries can
+//! have assigned. Because it skips only a fraction of what is left, repeated restores never exhaust
+//! a counter.
 
 use machine::{Layout, LoadError, RowSource, Rows};
 
@@ -16,7 +17,7 @@ use crate::rows::{CountersRow, MachineRow};
 use crate::topic::TopicCounters;
 
 /// The largest value of the counter from which a queue or topic builds its message ids.
-const LAST_MESSAGE: u64 = (1 << MESSAGE_BITS) - 1;
+const MAX_MESSAGE_COUNT: u64 = (1 << MESSAGE_BITS) - 1;
 
 /// Writes the advanced counters to `changes`. Errors: the store failed, or a row is damaged or was
 /// written by a newer release.
@@ -29,11 +30,11 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
     changes.put(keys::machine(), MachineRow { last_queue }.to_bytes());
     scan(rows, keys::TOPIC_COUNTERS, &mut |mut key, value| {
         let topic = TopicId::decode(&mut key)?;
-        let former = TopicCounters::from_bytes(value)?;
-        let next_message = advance(former.next_message, LAST_MESSAGE);
+        let previous = TopicCounters::from_bytes(value)?;
+        let next_message = advance(previous.next_message, MAX_MESSAGE_COUNT);
         let skipped =
-            former.skipped.saturating_add(next_message.saturating_sub(former.next_message));
-        let counters = TopicCounters { next_message, skipped, ..former };
+            previous.skipped.saturating_add(next_message.saturating_sub(previous.next_message));
+        let counters = TopicCounters { next_message, skipped, ..previous };
         changes.put(keys::topic_counters(topic), counters.to_bytes());
         key.end()
     })?;
@@ -41,7 +42,7 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
         let queue = QueueId::decode(&mut key)?;
         let mut row = CountersRow::from_bytes(value)?;
         let counters = &mut row.counters;
-        counters.next_message = advance(counters.next_message, LAST_MESSAGE);
+        counters.next_message = advance(counters.next_message, MAX_MESSAGE_COUNT);
         counters.next_delivery = advance_deliveries(counters.next_delivery);
         changes.put(keys::counters(queue), row.to_bytes());
         key.end()
@@ -53,6 +54,7 @@ pub(crate) const fn advance_deliveries(count: u64) -> u64 {
     advance(count, last_delivery(count))
 }
 
-const fn advance(count: u64, last: u64) -> u64 {
-    count.saturating_add(last.saturating_sub(count).wrapping_div(ID_SKIP_DIVISOR))
+/// Skips a fixed fraction of the numbers between `count` and `max`.
+const fn advance(count: u64, max: u64) -> u64 {
+    count.saturating_add(max.saturating_sub(count).wrapping_div(ID_SKIP_DIVISOR))
 }

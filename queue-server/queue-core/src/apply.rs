@@ -1,4 +1,5 @@
-//! Applies commands to the state machine.
+//! The entry point of the state machine: implements [`Machine`], and dispatches each command to the
+//! module that handles it (in the right column).
 //!
 //! ```text
 //!  command ──> QueueMachine ── by name ──> create, set attributes, delete    queue_admin
@@ -31,14 +32,14 @@ use crate::topic_command::TopicCommand;
 use crate::{advance_ids, dedup, keys, load, work_finder};
 
 impl QueueMachine {
-    /// Applies a command to one queue.
+    /// Applies a command to one queue. Refuses it if the queue is missing, deleted or migrated.
     fn apply_to(
         &mut self,
         id: QueueId,
         apply: impl FnOnce(&mut Queue) -> Result<Reply, Refusal>,
     ) -> Result<Reply, Refusal> {
-        self.live(id).ok_or_else(|| self.missing(id))?;
-        self.change(id, apply).unwrap_or(Err(Refusal::QueueMissing))
+        self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
+        self.change_queue(id, apply).unwrap_or(Err(Refusal::QueueMissing))
     }
 
     fn send(
@@ -49,24 +50,30 @@ impl QueueMachine {
         messages: Vec<NewMessage>,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        check_count(messages.len())?;
+        check_batch_size(messages.len())?;
         // Only a publish adds messages to the queue of a subscription.
         Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
         let capacity = SendCapacity {
             unsettled: MAX_UNSETTLED.saturating_sub(self.unsettled),
-            lanes: self.lane_room(),
+            lanes: self.free_lanes(),
         };
         self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))
     }
 
+    /// Checks the batch size of a receive, and adds how many more messages may be received and not
+    /// acked in this replication group.
     fn receive_options(
         &self,
         count: u32,
         lease_ms: Option<u64>,
     ) -> Result<ReceiveOptions, Refusal> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        check_count(count)?;
-        Ok(ReceiveOptions { count, lease_ms, room: MAX_UNSETTLED.saturating_sub(self.unsettled) })
+        check_batch_size(count)?;
+        Ok(ReceiveOptions {
+            count,
+            lease_ms,
+            unsettled_capacity: MAX_UNSETTLED.saturating_sub(self.unsettled),
+        })
     }
 
     fn apply_command(
@@ -97,24 +104,24 @@ impl QueueMachine {
                 self.apply_to(queue, |queue| queue.receive_with_key(context, key, options, rows))
             }
             Command::Settle { queue, settlements } => {
-                check_count(settlements.len())?;
+                check_batch_size(settlements.len())?;
                 self.apply_to(queue, |queue| Ok(queue.settle(context, &settlements, rows)))
             }
             Command::Ack { queue, receipts } => {
-                check_count(receipts.len())?;
+                check_batch_size(receipts.len())?;
                 self.apply_to(queue, |queue| Ok(queue.ack(context, &receipts, rows)))
             }
             Command::Extend { queue, receipts, lease_ms } => {
-                check_count(receipts.len())?;
+                check_batch_size(receipts.len())?;
                 self.apply_to(queue, |queue| queue.extend(context, &receipts, lease_ms, rows))
             }
             Command::Release { queue, receipts, delay_ms, failed } => {
-                check_count(receipts.len())?;
+                check_batch_size(receipts.len())?;
                 let options = ReleaseOptions { delay_ms, failed };
                 self.apply_to(queue, |queue| queue.release(context, &receipts, options, rows))
             }
             Command::ReturnUndelivered { queue, receipts } => {
-                check_count(receipts.len())?;
+                check_batch_size(receipts.len())?;
                 let apply =
                     |queue: &mut Queue| Ok(queue.return_undelivered(context, &receipts, rows));
                 self.apply_to(queue, apply)
@@ -123,9 +130,9 @@ impl QueueMachine {
                 let purge = |queue: &mut Queue| {
                     Ok(Reply::Purged { messages: queue.purge(context.now, rows) })
                 };
-                let purged = self.apply_to(queue, purge)?;
-                self.note_purge(queue, rows);
-                Ok(purged)
+                let reply = self.apply_to(queue, purge)?;
+                self.record_purge(queue, rows);
+                Ok(reply)
             }
             Command::Tick { items } => self.tick(context, items, rows),
             Command::Rewind { queue, to, positions } => {
@@ -133,12 +140,12 @@ impl QueueMachine {
                 self.apply_to(queue, |queue| queue.rewind(context.now, to, &positions, rows))
             }
             Command::Confirm { queue, ids, is_commit } => {
-                check_count(ids.len())?;
+                check_batch_size(ids.len())?;
                 self.apply_to(queue, |queue| Ok(queue.confirm(context, &ids, is_commit, rows)))
             }
             Command::TakeTransactionChecks { queue, count } => {
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
-                check_count(count)?;
+                check_batch_size(count)?;
                 let apply =
                     |queue: &mut Queue| queue.take_transaction_checks(context.now, count, rows);
                 self.apply_to(queue, apply)
@@ -150,7 +157,7 @@ impl QueueMachine {
     }
 }
 
-fn check_count(count: usize) -> Result<(), Refusal> {
+fn check_batch_size(count: usize) -> Result<(), Refusal> {
     Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&count))
 }
 
@@ -199,7 +206,7 @@ impl Machine for QueueMachine {
         for id in std::mem::take(&mut self.dirty) {
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.write(rows);
-                queue.index_due(&mut self.due_queues);
+                queue.update_due_index(&mut self.due_queues);
             }
         }
     }
@@ -228,7 +235,7 @@ impl Machine for QueueMachine {
                 }
             }
             OutboxRecord::Rejected { source, reason, body } => {
-                self.undo_transfer(context, source, (reason, body), rows);
+                self.undo_transfer(context, source, reason, body, rows);
             }
             OutboxRecord::Migration(message) => {
                 return self.handle_migration_message(context, source, message, rows);

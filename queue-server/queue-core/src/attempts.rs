@@ -2,7 +2,8 @@
 
 use machine::{Layout, TimestampMs};
 
-/// The delivery attempts of one message in one queue. They start again at 0 in a dead-letter queue.
+/// The delivery attempts of one message in one queue. The counts start again at 0 in a dead-letter
+/// queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct DeliveryAttempts {
     /// How often the message was received. Deliveries that never reached the client do not count.
@@ -20,7 +21,7 @@ impl DeliveryAttempts {
         Self { received: self.received.saturating_add(1), first_received, ..self }
     }
 
-    /// These attempts without the last receive.
+    /// These attempts without the last receive, for a delivery that never reached the client.
     pub(crate) fn undo_receive(self) -> Self {
         match self.received.saturating_sub(1) {
             0 => Self::default(),

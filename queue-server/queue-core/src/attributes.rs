@@ -2,6 +2,9 @@
 //!
 //! Source: CMQ documentation 406/5832 (CreateQueue); dead-letter policy and transactions: API 3.0
 //! (`MaxReceiveCount`, `MaxTimeToLive`, `FirstQueryInterval`, `MaxQueryCount`).
+//!
+//! A *half message* is a transactional message that its producer has neither committed nor rolled
+//! back yet. A *check* is a request to the producer to decide.
 
 use std::collections::BTreeMap;
 
@@ -33,16 +36,16 @@ pub struct Attributes {
     pub max_message_bytes: u32,
     /// How long a message stays after it became visible in this queue. Units: seconds.
     pub retention_s: u32,
-    /// How long an acked message is kept for a rewind; 0: not at all. Units: seconds, at most the
-    /// retention.
+    /// How long an acked message is kept, so that a rewind can deliver it again. 0 disables
+    /// rewinds. Must not exceed the retention. Units: seconds.
     pub rewind_s: u32,
     /// How long a deduplication id is remembered, even if its message was consumed or rolled back
-    /// meanwhile; a purge forgets it. 0: not at all. Units: seconds.
+    /// meanwhile. A purge forgets the id. A window of 0 disables deduplication. Units: seconds.
     pub dedup_window_s: u32,
-    /// Where messages go that cannot be consumed. `None`: they stay.
+    /// Where messages go that cannot be consumed. Without a policy, they stay in the queue.
     pub dead_letter: Option<DeadLetterPolicy>,
-    /// How undecided half messages are checked with their producers. `None`: the queue refuses half
-    /// messages.
+    /// How undecided half messages are checked with their producers. Without a policy, the queue
+    /// refuses half messages.
     pub transaction: Option<TransactionPolicy>,
     /// Whether every event of a message is recorded.
     pub trace: bool,
@@ -75,8 +78,9 @@ pub struct DeadLetterPolicy {
     pub queue: String,
     /// What is counted.
     pub count: DeadLetterCount,
-    /// The number of receives or failures at which a message becomes a dead letter; it moves when
-    /// its delivery ends. For `Age` it is the age in seconds, and must be less than the retention.
+    /// The number of receives or failures at which a message becomes a dead letter. The message
+    /// moves when that delivery ends. For `Age`, the limit is the age in seconds, and must be less
+    /// than the retention.
     pub limit: u32,
 }
 
@@ -92,7 +96,7 @@ pub enum DeadLetterCount {
     Age = 2,
 }
 
-/// Changes of attributes; `None` leaves one as it is.
+/// Changes to the attributes of a queue. A field that is `None` leaves its attribute unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
 pub struct AttributeChanges {
     /// See [`Attributes::max_messages`].
@@ -158,14 +162,17 @@ impl DeadLetterPolicy {
 }
 
 impl Attributes {
-    /// Checks the ranges of most attributes.
+    /// Checks the sizes, most durations and the dead-letter limit. `check_policies` checks the
+    /// other attributes.
     ///
     /// Refuses: `MaxMessagesOutOfRange` through `DeadLetterLimitOutOfRange`, in that order.
     pub fn check(&self) -> Result<(), Refusal> {
-        let message_bytes = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
-        let age = MIN_DEAD_LETTER_AGE_S..=MAX_DEAD_LETTER_AGE_S;
+        let message_bytes_range = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
+        let age_range = MIN_DEAD_LETTER_AGE_S..=MAX_DEAD_LETTER_AGE_S;
         let limit_fits = |policy: &DeadLetterPolicy| match policy.count {
-            DeadLetterCount::Age => age.contains(&policy.limit) && policy.limit < self.retention_s,
+            DeadLetterCount::Age => {
+                age_range.contains(&policy.limit) && policy.limit < self.retention_s
+            }
             DeadLetterCount::Received | DeadLetterCount::Failed => {
                 (1..=MAX_DEAD_LETTER_LIMIT).contains(&policy.limit)
             }
@@ -177,7 +184,7 @@ impl Attributes {
         Refusal::VisibilityTimeoutOutOfRange
             .unless(self.visibility_timeout_s <= MAX_VISIBILITY_TIMEOUT_S)?;
         Refusal::MaxMessageBytesOutOfRange
-            .unless(message_bytes.contains(&self.max_message_bytes))?;
+            .unless(message_bytes_range.contains(&self.max_message_bytes))?;
         Refusal::RetentionOutOfRange
             .unless((MIN_RETENTION_S..=MAX_RETENTION_S).contains(&self.retention_s))?;
         Refusal::RewindOutOfRange.unless(self.rewind_s <= self.retention_s)?;
@@ -191,19 +198,19 @@ impl Attributes {
     /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
     pub(crate) fn check_policies(&self) -> Result<(), Refusal> {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
-        let fits = |policy: &TransactionPolicy| {
-            let first_fits =
+        let is_valid = |policy: &TransactionPolicy| {
+            let is_first_check_valid =
                 (MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&policy.first_check_s);
-            first_fits && (1..=MAX_TRANSACTION_CHECKS).contains(&policy.max_checks)
+            is_first_check_valid && (1..=MAX_TRANSACTION_CHECKS).contains(&policy.max_checks)
         };
-        Refusal::TransactionOutOfRange.unless(self.transaction.as_ref().is_none_or(fits))?;
+        Refusal::TransactionOutOfRange.unless(self.transaction.as_ref().is_none_or(is_valid))?;
         Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;
         Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= MAX_DELAY_S)?;
         Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
         check_group(self.dead_letter.as_ref().and_then(|policy| policy.group))
     }
 
-    /// The same attributes, with addresses relative to the group `home`.
+    /// The same attributes, without the group of the dead-letter queue if that group is `home`.
     pub(crate) fn relative_to(mut self, home: GroupId) -> Self {
         if let Some(policy) = &mut self.dead_letter {
             policy.group = policy.group.filter(|group| *group != home);
@@ -249,8 +256,8 @@ impl Attributes {
         })
     }
 
-    /// Age at which a message becomes a dead letter. `None`: the policy does not count the age.
-    /// Units: milliseconds.
+    /// Age at which a message becomes a dead letter. Returns `None` unless the policy counts the
+    /// age. Units: milliseconds.
     pub(crate) fn dead_letter_age_ms(&self) -> Option<u64> {
         let policy =
             self.dead_letter.as_ref().filter(|policy| policy.count == DeadLetterCount::Age);

@@ -1,4 +1,6 @@
-//! Messages that another queue does not accept, for alerts and metrics. Reads no rows.
+//! Lists blocked messages, for alerts and metrics. A message is *blocked* if it has to move to
+//! another queue that is missing or full. It is either a dead letter, or a published message that a
+//! subscription forwards to a queue. The list is built from memory, without reading rows.
 
 use machine::TimestampMs;
 
@@ -16,11 +18,11 @@ pub struct BlockedMessages {
     pub name: String,
     /// The queue that does not accept them.
     pub target: String,
-    /// Why it does not.
+    /// Why the target does not accept them.
     pub reason: BlockedReason,
-    /// Since when.
+    /// When the target first rejected a message.
     pub since: TimestampMs,
-    /// Their number.
+    /// The number of messages that wait.
     pub waiting: u64,
 }
 
@@ -28,8 +30,8 @@ impl QueueMachine {
     /// All blocked messages, longest blocked first.
     #[must_use]
     pub fn blocked(&self) -> Vec<BlockedMessages> {
-        let live = self.queues.keys().filter_map(|id| self.live(*id));
-        let mut blocked: Vec<BlockedMessages> = live
+        let live_queues = self.queues.keys().filter_map(|id| self.live_queue(*id));
+        let mut blocked: Vec<BlockedMessages> = live_queues
             .flat_map(|queue| [self.blocked_dead_letters(queue), self.blocked_copies(queue)])
             .flatten()
             .collect();
@@ -46,9 +48,9 @@ impl QueueMachine {
         Some(BlockedMessages { topic, name, target, reason, since, waiting })
     }
 
-    /// Copies that a subscription cannot forward.
+    /// The published messages that a subscription cannot forward to its target queue.
     fn blocked_copies(&self, queue: &Queue) -> Option<BlockedMessages> {
-        let failing = queue.counters.failing?;
+        let failure = queue.counters.failing?;
         let endpoint = &self.topics.subscriptions.get(&queue.id)?.attributes.endpoint;
         let SubscriptionEndpoint::Queue(address) = endpoint else { return None };
         let (topic, name) = self.topic_and_name(queue);
@@ -56,13 +58,14 @@ impl QueueMachine {
             topic,
             name,
             target: address.queue.clone(),
-            reason: failing.blocked?,
-            since: failing.since,
+            reason: failure.blocked?,
+            since: failure.since,
             waiting: queue.count(),
         })
     }
 
-    /// The topic of a subscription's queue, and the name of the queue or subscription.
+    /// Returns the name of the topic and of the subscription if `queue` belongs to a subscription.
+    /// Otherwise returns no topic, and the name of the queue.
     fn topic_and_name(&self, queue: &Queue) -> (Option<String>, String) {
         let Some(subscription) = self.topics.subscriptions.get(&queue.id) else {
             return (None, queue.definition.name.clone());

@@ -1,5 +1,10 @@
 //! The commands of the queue state machine. Queues are managed by name, and used by id: a name can
 //! be reused by a later queue, but an id cannot.
+//!
+//! A receive gives the consumer a *lease* on each message, which keeps the message invisible until
+//! a deadline, and a *receipt*, which identifies the lease in later commands. A *half message* is a
+//! transactional message that is neither committed nor rolled back yet. "Refuses" lists the
+//! variants of [`crate::Refusal`] that a command can return.
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, TimestampMs};
@@ -78,12 +83,12 @@ pub enum Command {
         queue: QueueId,
         /// Maximum number of messages to return.
         count: u32,
-        /// Duration of the leases. `None`: the queue's visibility timeout. 0: the messages count as
-        /// received, but stay visible. Units: milliseconds.
+        /// Duration of the leases. The default is the queue's visibility timeout. With 0, the
+        /// messages count as received, but stay visible. Units: milliseconds.
         lease_ms: Option<u64>,
     },
-    /// Removes messages that were consumed. Reply: `Settled`, with `StaleReceipt` or none for each
-    /// receipt.
+    /// Removes messages that were consumed. Reply: `Settled`, with success or `StaleReceipt` for
+    /// each receipt.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
     #[layout(tag = 6)]
@@ -93,7 +98,8 @@ pub enum Command {
         /// The receipts.
         receipts: Vec<DeliveryNumber>,
     },
-    /// Extends or shortens leases. Reply: `Extended`, with `StaleReceipt` or none for each receipt.
+    /// Extends or shortens leases. Reply: `Extended`, with success or `StaleReceipt` for each
+    /// receipt.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`.
     #[layout(tag = 7)]
@@ -105,7 +111,7 @@ pub enum Command {
         /// Duration of the leases from now on. Units: milliseconds.
         lease_ms: u64,
     },
-    /// Ends leases early. Reply: `Settled`, with `StaleReceipt` or none for each receipt.
+    /// Ends leases early. Reply: `Settled`, with success or `StaleReceipt` for each receipt.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `DelayOutOfRange`.
     #[layout(tag = 8)]
@@ -119,8 +125,9 @@ pub enum Command {
         /// Whether the deliveries count as failures.
         failed: bool,
     },
-    /// Drops all visible, delayed and half messages, and those retained for a rewind, and forgets
-    /// the deduplication ids. Reply: `Purged`. A leased message is dropped when its lease ends.
+    /// Drops all visible, delayed and half messages, and the acked messages that are kept for a
+    /// rewind, and forgets the deduplication ids. Reply: `Purged`. A leased message is dropped when
+    /// its lease ends.
     ///
     /// Refuses: `QueueMissing`.
     #[layout(tag = 9)]
@@ -128,8 +135,8 @@ pub enum Command {
         /// The queue.
         queue: QueueId,
     },
-    /// Does what is due. Proposed by the leader. Items that are not due by the timestamp of the
-    /// entry do nothing. Reply: `Ticked`.
+    /// Does the work that depends on time, such as ending expired leases. The leader proposes it.
+    /// Items that are not due by the timestamp of the entry do nothing. Reply: `Ticked`.
     ///
     /// Refuses: `CountOutOfRange`.
     #[layout(tag = 10)]
@@ -147,12 +154,13 @@ pub enum Command {
         queue: QueueId,
         /// Messages that were enqueued at this time or later are restored.
         to: TimestampMs,
-        /// Where they start, from [`crate::QueueMachine::rewind_positions`]. Empty: there are none.
+        /// The position of the first message to restore in each lane (an ordered list of messages
+        /// within the queue), from [`crate::QueueMachine::rewind_positions`]. Empty if there is
+        /// nothing to restore.
         positions: Vec<u64>,
     },
-    /// Commits half messages, or rolls them back. Reply: `Settled`, with `HalfUnknown`,
-    /// `HalfSettled` or none for each id. Repeating a decision succeeds as long as the queue
-    /// remembers it.
+    /// Commits half messages, or rolls them back. Reply: `Settled`, with success, `HalfUnknown` or
+    /// `HalfSettled` for each id. Repeating a decision succeeds as long as the queue remembers it.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
     #[layout(tag = 12)]
@@ -161,11 +169,11 @@ pub enum Command {
         queue: QueueId,
         /// The half messages.
         ids: Vec<MessageId>,
-        /// Whether to commit; else roll back.
+        /// True commits the messages, and false rolls them back.
         is_commit: bool,
     },
-    /// Takes the transaction checks that are due. Each is returned once in its interval. Reply:
-    /// `TransactionChecks`, or `Empty`.
+    /// Returns the undecided half messages that are due to be checked with their producers, and
+    /// schedules the next check of each. Reply: `TransactionChecks`, or `Empty`.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `NotTransactional`.
     #[layout(tag = 13)]
@@ -187,7 +195,8 @@ pub enum Command {
         /// The target replication group.
         to: GroupId,
     },
-    /// Cancels a migration before its cutover. Reply: `Done`.
+    /// Cancels a migration before its cutover, the point at which the target takes over the queue.
+    /// Reply: `Done`.
     ///
     /// Refuses: `MigrationMissing`, `MigrationCutOver`.
     #[layout(tag = 15)]
@@ -196,7 +205,7 @@ pub enum Command {
         name: String,
     },
     /// Returns messages that never reached a client. The deliveries do not count. Reply: `Settled`,
-    /// with `StaleReceipt` or none for each receipt.
+    /// with success or `StaleReceipt` for each receipt.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
     #[layout(tag = 16)]
@@ -235,8 +244,8 @@ pub enum Command {
         /// As for `Receive`.
         lease_ms: Option<u64>,
     },
-    /// Acks messages and changes leases. Reply: `Settled`, with `LeaseOutOfRange`, `LeaseExpired`,
-    /// `ReceivedAgain`, `MessageMissing`, `LeaseTooLong` or none for each settlement.
+    /// Acks messages and changes leases. Reply: `Settled`, with success, `LeaseOutOfRange`,
+    /// `LeaseExpired`, `ReceivedAgain`, `MessageMissing` or `LeaseTooLong` for each settlement.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
     #[layout(tag = 19)]
@@ -283,19 +292,20 @@ pub struct NewMessage {
     pub body: Bytes,
     /// Size of the attributes at the end of the body.
     pub attribute_bytes: u32,
-    /// How long it stays invisible. `None`: the queue's delay. Units: milliseconds.
+    /// How long it stays invisible. The default is the queue's delay. Units: milliseconds.
     pub delay_ms: Option<u64>,
     /// The headers.
     pub headers: Vec<Header>,
     /// 0 to 9; higher priorities are delivered first.
     pub priority: u8,
-    /// At most 128 bytes; empty: none. Tenants with the same priority are served in turn.
+    /// Its tenant, at most 128 bytes, or empty if it has none. Tenants with the same priority are
+    /// served in turn.
     pub tenant: String,
-    /// Its message group, at most 128 bytes; empty: none. A message is not delivered while an
-    /// earlier one of its message group is leased.
+    /// Its message group, at most 128 bytes, or empty if it has none. A message is not delivered
+    /// while an earlier one of its message group is leased.
     pub group: String,
-    /// Identifies repeated sends, at most 128 bytes; empty: none. See
-    /// [`crate::Attributes::dedup_window_s`].
+    /// Its deduplication id, which identifies repeated sends: at most 128 bytes, or empty if it has
+    /// none. See [`crate::Attributes::dedup_window_s`].
     pub dedup_id: String,
     /// Whether it stays invisible until it is committed.
     pub is_half: bool,
@@ -317,6 +327,7 @@ impl Default for NewMessage {
     }
 }
 
+/// Estimates the encoded size of a command, to preallocate its buffer.
 fn command_bytes(command: &Command) -> usize {
     // Estimated size of a message without its headers and body.
     const MESSAGE_BYTES: usize = 64;

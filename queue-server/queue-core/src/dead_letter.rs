@@ -1,9 +1,10 @@
 //! Dead letters: a message that could not be consumed, or that is too old, moves to the queue of
 //! its dead-letter policy.
 //!
-//! If that queue does not accept it, the message stays in its source queue: a leased message is
-//! parked (see `leases`), and a visible one stays visible. The move is retried later, and the
-//! status of the source queue shows the reason.
+//! If that queue does not accept it, the message stays in its source queue: a visible message stays
+//! visible, and a leased message is *parked*, which means that it stays invisible under a lease
+//! that no consumer holds (see `leases`). The move is retried later, and the status of the source
+//! queue shows the reason.
 
 use bytes::Bytes;
 use machine::{Context, GroupId, Rows, TimestampMs};
@@ -34,8 +35,8 @@ pub(crate) struct EndedLease {
 }
 
 impl QueueMachine {
-    /// Moves a message that was leased to the dead-letter queue. A subscription without one drops
-    /// it.
+    /// Moves the message of an ended lease to the dead-letter queue. If the queue belongs to a
+    /// subscription that has no dead-letter queue, the message is dropped.
     pub(crate) fn dead_letter(
         &mut self,
         context: &Context,
@@ -44,16 +45,16 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let EndedLease { delivery, lease, mut row, body } = ended;
-        let Some(queue) = self.live(id) else { return WorkOutcome::NotDue };
+        let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
         let Some(policy) = queue.definition.attributes.dead_letter.clone() else {
-            return self.give_up(id, (delivery, lease.seq), rows);
+            return self.give_up(id, delivery, lease.seq, rows);
         };
         let address = policy.address();
         if self.is_remote(address.target()) && !self.can_transfer_from(queue) {
-            return self.park(context.now, id, (delivery, lease));
+            return self.park(context.now, id, delivery, lease);
         }
         let reason = queue.dead_letter_reason(&lease.attempts, policy.count);
-        row.origin = Some(queue.origin(context.group, &row, (lease.attempts, Some(reason))));
+        row.origin = Some(queue.origin(context.group, &row, lease.attempts, Some(reason)));
         match self.route(&address.target(), &row, body.as_ref()) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
@@ -62,14 +63,14 @@ impl QueueMachine {
                 let message = LeavingMessage { queue: id, seq, lease, row, cause };
                 self.transfer(context, message, route, rows)
             }
-            Err(blocked) => {
-                self.change(id, |queue| {
-                    queue.note_dead_letter_blocked(context.now, blocked);
-                    let retry = context.now.plus(DEAD_LETTER_RETRY_MS);
+            Err(blocked_reason) => {
+                self.change_queue(id, |queue| {
+                    queue.record_dead_letter_blocked(context.now, blocked_reason);
+                    let retry_at = context.now.plus(DEAD_LETTER_RETRY_MS);
                     let kind = EventKind::DeadLetterBlocked;
-                    queue.record(NewEvent::new(context.now, row.id, kind, retry.0), rows);
+                    queue.record_event(NewEvent::new(context.now, row.id, kind, retry_at.0), rows);
                 });
-                self.park(context.now, id, (delivery, lease))
+                self.park(context.now, id, delivery, lease)
             }
         }
     }
@@ -79,11 +80,12 @@ impl QueueMachine {
         &mut self,
         now: TimestampMs,
         id: QueueId,
-        (delivery, lease): (DeliveryNumber, Lease),
+        delivery: DeliveryNumber,
+        lease: Lease,
     ) -> WorkOutcome {
         let deadline = now.plus(DEAD_LETTER_RETRY_MS);
         let lease = Lease { deadline, is_parked: true, ..lease };
-        self.change(id, |queue| queue.leases.put(delivery, lease));
+        self.change_queue(id, |queue| queue.leases.put(delivery, lease));
         WorkOutcome::Done
     }
 
@@ -91,10 +93,11 @@ impl QueueMachine {
     fn give_up(
         &mut self,
         id: QueueId,
-        (delivery, seq): (DeliveryNumber, u64),
+        delivery: DeliveryNumber,
+        seq: u64,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        self.change(id, |queue| {
+        self.change_queue(id, |queue| {
             queue.end_lease(delivery);
             queue.erase(seq, rows);
             queue.counters.totals.given_up = queue.counters.totals.given_up.saturating_add(1);
@@ -111,7 +114,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let (now, WaitingMessage { seq, mut row, body }) = (context.now, message);
-        let Some(queue) = self.live(id) else { return WorkOutcome::NotDue };
+        let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
         let attributes = &queue.definition.attributes;
         let is_due = attributes.is_too_old(row.enqueued, now)
             && queue.counters.age_retry_at <= now
@@ -120,13 +123,13 @@ impl QueueMachine {
             return WorkOutcome::NotDue;
         };
         let address = policy.address();
-        let retry = now.plus(DEAD_LETTER_RETRY_MS);
+        let retry_at = now.plus(DEAD_LETTER_RETRY_MS);
         if self.is_remote(address.target()) && !self.can_transfer_from(queue) {
-            self.change(id, |queue| queue.counters.age_retry_at = retry);
+            self.change_queue(id, |queue| queue.counters.age_retry_at = retry_at);
             return WorkOutcome::Done;
         }
-        let attempts = (queue.attempts(seq), Some(policy.count));
-        row.origin = Some(queue.origin(context.group, &row, attempts));
+        row.origin =
+            Some(queue.origin(context.group, &row, queue.attempts(seq), Some(policy.count)));
         match self.route(&address.target(), &row, body.as_ref()) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
@@ -134,10 +137,10 @@ impl QueueMachine {
                 let message = LeavingMessage { queue: id, seq, lease: None, row, cause };
                 self.transfer(context, message, route, rows)
             }
-            Err(blocked) => {
-                self.change(id, |queue| {
-                    queue.note_dead_letter_blocked(now, blocked);
-                    queue.counters.age_retry_at = retry;
+            Err(blocked_reason) => {
+                self.change_queue(id, |queue| {
+                    queue.record_dead_letter_blocked(now, blocked_reason);
+                    queue.counters.age_retry_at = retry_at;
                 });
                 WorkOutcome::Done
             }
@@ -146,12 +149,14 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// The origin of a message that leaves this queue.
+    /// The record of where a message came from, for a message that leaves this queue. `reason` is
+    /// why it is a dead letter, or `None` if a redrive moves it.
     pub(crate) fn origin(
         &self,
         group: GroupId,
         row: &MessageRow,
-        (attempts, reason): (DeliveryAttempts, Option<DeadLetterCount>),
+        attempts: DeliveryAttempts,
+        reason: Option<DeadLetterCount>,
     ) -> Origin {
         Origin {
             group,
@@ -166,7 +171,7 @@ impl Queue {
     }
 
     /// Stores why a dead letter could not move, and since when.
-    pub(crate) fn note_dead_letter_blocked(&mut self, now: TimestampMs, reason: BlockedReason) {
+    pub(crate) fn record_dead_letter_blocked(&mut self, now: TimestampMs, reason: BlockedReason) {
         if self.counters.dead_letter_blocked.replace(reason).is_none() {
             self.counters.dead_letter_blocked_since = now;
         }
@@ -176,7 +181,8 @@ impl Queue {
     /// move is retried.
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.definition.attributes.dead_letter_age_ms()?;
-        let oldest = self.lanes.oldest().filter(|_| self.has_transit_capacity(false))?;
+        let is_rejecting = false;
+        let oldest = self.lanes.oldest().filter(|_| self.has_transit_capacity(is_rejecting))?;
         Some(oldest.plus(age_ms).max(self.counters.age_retry_at))
     }
 }

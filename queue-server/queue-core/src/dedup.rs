@@ -2,20 +2,21 @@
 //! and applies only one send or receive with the same idempotency key.
 //!
 //! ```text
-//!  row S queue key ──> window, first result           read by a send or receive
-//!  row U queue until number ──> key, first result     in the order of time, for ticks and migrations
+//!  lookup row   queue, key ──────────> window, first result   read by a send or receive
+//!  expiry row   queue, end, number ──> key, first result      scanned by ticks and migrations
 //! ```
 //!
 //! A *window* is the time for which one key is remembered. A queue can remember millions of keys,
-//! so they are stored in rows. Memory holds only their count, and when the next one may expire.
+//! so they are stored on disk. Each has two rows: one to look it up, and one that is sorted by the
+//! end of its window. Memory holds only their count, and when the next one may expire.
 //!
 //! Each window gets the next number of its queue. A purge stores the current number, and
 //! deduplication ids with lower numbers are ignored from then on. Idempotency keys survive a purge,
 //! because a repeated send must not bring back a purged message.
 //!
-//! For a publish, row S is stored under the topic's id, so its key can be computed from the command
-//! alone. Row U belongs to the queue of the topic's oldest subscription, and the ticks of that
-//! queue delete both rows.
+//! For a publish, the lookup row is stored under the topic's id, so its key can be computed from
+//! the command alone. The expiry row belongs to the queue of the topic's oldest subscription, and
+//! the ticks of that queue delete both rows.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +39,8 @@ use crate::reply::Reply;
 /// Identifies a repeated message or request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub(crate) enum DedupKey {
-    /// A deduplication id. `group`: the message group within which it is compared; empty: the whole
-    /// queue.
+    /// A deduplication id. It is compared within the message group `group`, or within the whole
+    /// queue if `group` is empty.
     #[layout(tag = 1)]
     Message { group: String, id: String },
     /// The idempotency key of a send.
@@ -58,7 +59,7 @@ pub(crate) enum DedupKey {
 pub(crate) enum FirstResult {
     #[layout(tag = 1)]
     Message { id: MessageId, sequence: u64 },
-    /// Of a send or a publish.
+    /// The reply to a send or a publish.
     #[layout(tag = 2)]
     Send(Reply),
     #[layout(tag = 3)]
@@ -72,13 +73,13 @@ pub(crate) type DedupWindow = (TimestampMs, u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duplicate {
     No,
-    /// Of a message that was sent before, with its FIFO sequence number.
+    /// It repeats a message of an earlier send, which has this id and FIFO sequence number.
     OfMessage(MessageId, u64),
-    /// Of the message at this index of the same send.
+    /// It repeats the message at this index of the same send.
     InBatch(usize),
 }
 
-/// Row S: looked up by deduplication key.
+/// The lookup row, which is stored under the deduplication key.
 #[derive(Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 struct DedupKeyRow {
@@ -86,7 +87,7 @@ struct DedupKeyRow {
     result: FirstResult,
 }
 
-/// Row U: sorted by the end of the window.
+/// The expiry row, which is stored under the end of the window.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct DedupEntry {
@@ -95,9 +96,12 @@ pub(crate) struct DedupEntry {
 }
 
 impl DedupKey {
-    fn of_message(message: &NewMessage, is_per_group: bool) -> Self {
-        let group = if is_per_group { message.group.clone() } else { String::new() };
-        Self::Message { group, id: message.dedup_id.clone() }
+    fn per_queue(message: &NewMessage) -> Self {
+        Self::Message { group: String::new(), id: message.dedup_id.clone() }
+    }
+
+    fn per_group(message: &NewMessage) -> Self {
+        Self::Message { group: message.group.clone(), id: message.dedup_id.clone() }
     }
 
     pub(crate) const fn is_valid(&self) -> bool {
@@ -111,7 +115,7 @@ impl DedupKey {
         }
     }
 
-    /// The key of its row. `None`: it is too long to have one.
+    /// The key of its lookup row, or `None` if it exceeds the length limit.
     pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
         let owner = if let Self::Publish { topic, .. } = self { QueueId(topic.0) } else { queue };
         self.is_valid().then(|| keys::dedup(owner, &self.to_bytes()))
@@ -126,10 +130,10 @@ pub(crate) fn publish_row_key(topic: TopicId, key: &str) -> Option<Key> {
 /// The reply to an earlier publish with this key. Invariant: its row was prefetched.
 ///
 /// The key stays valid until a tick deletes it, even after its window has ended. Otherwise the key
-/// could be stored again for another subscription while the first one still has its row U. The tick
-/// for that old row would then delete the new key.
+/// could be stored again for another subscription while the first one still has its expiry row. The
+/// tick for that old row would then delete the new key.
 pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Reply> {
-    match read(&publish_row_key(topic, key)?, rows)?.result {
+    match read_lookup_row(&publish_row_key(topic, key)?, rows)?.result {
         FirstResult::Send(reply) => Some(reply),
         FirstResult::Message { .. } | FirstResult::Receive { .. } => None,
     }
@@ -139,9 +143,9 @@ pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Re
 /// of the same batch may change `dedup_per_group`.
 pub(crate) fn prefetch_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
     for message in messages.iter().take(MAX_BATCH).filter(|message| !message.dedup_id.is_empty()) {
-        keys.extend(DedupKey::of_message(message, false).row_key(queue));
+        keys.extend(DedupKey::per_queue(message).row_key(queue));
         if !message.group.is_empty() {
-            keys.extend(DedupKey::of_message(message, true).row_key(queue));
+            keys.extend(DedupKey::per_group(message).row_key(queue));
         }
     }
 }
@@ -151,13 +155,16 @@ impl Queue {
         self.definition.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty()
     }
 
-    /// `None`: the message is not deduplicated.
+    /// The deduplication key of a message, or `None` if the message is not deduplicated.
     pub(crate) fn dedup_key(&self, message: &NewMessage) -> Option<DedupKey> {
         let is_per_group = self.definition.attributes.dedup_per_group;
-        self.is_deduplicated(message).then(|| DedupKey::of_message(message, is_per_group))
+        self.is_deduplicated(message).then(|| {
+            if is_per_group { DedupKey::per_group(message) } else { DedupKey::per_queue(message) }
+        })
     }
 
-    /// Which messages of a send are duplicates. Empty: none.
+    /// Returns for each message of a send whether it is a duplicate. The result is empty if none of
+    /// the messages is subject to deduplication.
     pub(crate) fn find_duplicates(
         &self,
         now: TimestampMs,
@@ -168,16 +175,16 @@ impl Queue {
             return Vec::new();
         }
         let mut first_index: BTreeMap<DedupKey, usize> = BTreeMap::new();
-        let find = |(index, message): (usize, &NewMessage)| {
+        let classify = |(index, message): (usize, &NewMessage)| {
             let Some(key) = self.dedup_key(message) else { return Duplicate::No };
             if let Some(FirstResult::Message { id, sequence }) = self.first_result(&key, now, rows)
             {
                 return Duplicate::OfMessage(id, sequence);
             }
-            let first = *first_index.entry(key).or_insert(index);
-            if first == index { Duplicate::No } else { Duplicate::InBatch(first) }
+            let original_index = *first_index.entry(key).or_insert(index);
+            if original_index == index { Duplicate::No } else { Duplicate::InBatch(original_index) }
         };
-        messages.iter().enumerate().map(find).collect()
+        messages.iter().enumerate().map(classify).collect()
     }
 
     /// The result that the queue remembers for a key. Invariant: its row was prefetched.
@@ -187,17 +194,18 @@ impl Queue {
         now: TimestampMs,
         rows: &Rows,
     ) -> Option<FirstResult> {
-        let DedupKeyRow { window: (until, number), result } = read(&key.row_key(self.id)?, rows)?;
+        let DedupKeyRow { window: (until, number), result } =
+            read_lookup_row(&key.row_key(self.id)?, rows)?;
         let is_purged = matches!(key, DedupKey::Message { .. })
             && number < self.counters.dedup_ids.purged_below;
         (now < until && !is_purged).then_some(result)
     }
 
-    /// Refuses: `TooManyDedupIds`.
-    pub(crate) fn check_dedup_room(&self, count: usize) -> Result<(), Refusal> {
+    /// Checks that the queue can remember `count` more keys. Refuses: `TooManyDedupIds`.
+    pub(crate) fn check_dedup_capacity(&self, count: usize) -> Result<(), Refusal> {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
-        let after = self.counters.dedup_ids.count.saturating_add(count);
-        Refusal::TooManyDedupIds.unless(count == 0 || after <= MAX_DEDUP_IDS_PER_QUEUE)
+        let total = self.counters.dedup_ids.count.saturating_add(count);
+        Refusal::TooManyDedupIds.unless(count == 0 || total <= MAX_DEDUP_IDS_PER_QUEUE)
     }
 
     /// The earliest end of a window that starts at `now`.
@@ -213,7 +221,7 @@ impl Queue {
     /// An idempotency key is kept at least as long as a deduplication id, so that new windows end
     /// after older ones. A migration relies on this: it copies windows in the order in which they
     /// end, and would miss a new window that ends before those already copied.
-    pub(crate) fn remember(&mut self, entry: DedupEntry, now: TimestampMs, rows: &mut Rows) {
+    pub(crate) fn remember_result(&mut self, entry: DedupEntry, now: TimestampMs, rows: &mut Rows) {
         let window_s = self.definition.attributes.dedup_window_s;
         let window_s = match entry.key {
             DedupKey::Message { .. } => window_s,
@@ -230,15 +238,16 @@ impl Queue {
     /// row of the key was prefetched.
     pub(crate) fn put_window(&mut self, window: DedupWindow, entry: DedupEntry, rows: &mut Rows) {
         let Some(key) = entry.key.row_key(self.id) else { return };
-        let ids = &mut self.counters.dedup_ids;
-        if let Some(former) = read(&key, rows) {
-            rows.delete(keys::dedup_window(self.id, former.window));
-            ids.count = ids.count.saturating_sub(1);
+        let summary = &mut self.counters.dedup_ids;
+        if let Some(previous) = read_lookup_row(&key, rows) {
+            rows.delete(keys::dedup_window(self.id, previous.window));
+            summary.count = summary.count.saturating_sub(1);
         }
         rows.put(keys::dedup_window(self.id, window), entry.to_bytes());
         rows.put(key, DedupKeyRow { window, result: entry.result }.to_bytes());
-        ids.next_expiry = if ids.count == 0 { window.0 } else { ids.next_expiry.min(window.0) };
-        ids.count = ids.count.saturating_add(1);
+        summary.next_expiry =
+            if summary.count == 0 { window.0 } else { summary.next_expiry.min(window.0) };
+        summary.count = summary.count.saturating_add(1);
     }
 
     /// When the next window may end.
@@ -259,13 +268,13 @@ impl Queue {
             return WorkOutcome::NotDue;
         };
         let has_ended = until <= now || self.definition.is_deleted;
-        let ids = &mut self.counters.dedup_ids;
-        if !has_ended && ids.next_expiry == until {
+        let summary = &mut self.counters.dedup_ids;
+        if !has_ended && summary.next_expiry == until {
             return WorkOutcome::NotDue;
         }
-        ids.next_expiry = until;
+        summary.next_expiry = until;
         if has_ended {
-            ids.count = ids.count.saturating_sub(1);
+            summary.count = summary.count.saturating_sub(1);
             rows.delete(key);
             if let Some(key) = entry.key.row_key(self.id) {
                 rows.delete(key);
@@ -279,7 +288,7 @@ fn seconds_after(now: TimestampMs, seconds: u32) -> TimestampMs {
     now.plus(u64::from(seconds).saturating_mul(1_000))
 }
 
-fn read(key: &[u8], rows: &Rows) -> Option<DedupKeyRow> {
+fn read_lookup_row(key: &[u8], rows: &Rows) -> Option<DedupKeyRow> {
     let row = rows.get(key).map(DedupKeyRow::from_bytes)?;
     assert!(row.is_ok(), "the row of a deduplication id can be decoded");
     row.ok()
@@ -297,7 +306,7 @@ impl QueueMachine {
         key: &str,
     ) -> Result<bool, StoreFailure> {
         let key = DedupKey::Receive(key.to_owned()).row_key(queue);
-        let (Some(queue), Some(key)) = (self.live(queue), key) else { return Ok(false) };
+        let (Some(queue), Some(key)) = (self.live_queue(queue), key) else { return Ok(false) };
         let Some(value) = rows.get(&key)? else { return Ok(false) };
         let row = DedupKeyRow::from_bytes(&value).map_err(|error| row_error(&key, error))?;
         Ok(queue.unchanged_leases(&row.result).is_some())
@@ -310,7 +319,7 @@ impl QueueMachine {
         window: DedupWindow,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let outcome = self.change(queue, |queue| queue.end_window(window, now, rows));
+        let outcome = self.change_queue(queue, |queue| queue.end_window(window, now, rows));
         self.forget_if_erased(queue, rows);
         outcome.unwrap_or(WorkOutcome::NotDue)
     }

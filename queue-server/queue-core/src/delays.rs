@@ -18,8 +18,10 @@ use crate::limits::DELAY_SPAN_BITS;
 /// The delayed messages of one queue, counted by spans of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DelayedCounts {
+    /// The number of messages that are due in each span.
     spans: BTreeMap<u64, u32>,
     count: u64,
+    /// The spans for which the row has to be written or deleted.
     dirty: BTreeSet<u64>,
 }
 
@@ -29,13 +31,13 @@ impl DelayedCounts {
         self.count
     }
 
-    /// Spans in memory.
+    /// The number of spans in memory.
     pub(crate) fn spans(&self) -> usize {
         self.spans.len()
     }
 
     /// Lower bound of when the next message is due. It is early by less than a span.
-    pub(crate) fn first(&self) -> Option<TimestampMs> {
+    pub(crate) fn next_due(&self) -> Option<TimestampMs> {
         self.spans.first_key_value().map(|(span, _)| TimestampMs(*span << DELAY_SPAN_BITS))
     }
 
@@ -63,8 +65,9 @@ impl DelayedCounts {
         std::mem::take(&mut self.count)
     }
 
-    /// A message of an old epoch was erased: the row of its span has to be rewritten.
-    pub(crate) fn note_erased(&mut self, due: TimestampMs) {
+    /// Marks the span of `due` as changed after a purged message was erased, so that the outdated
+    /// row of that span is deleted or replaced.
+    pub(crate) fn mark_span_changed(&mut self, due: TimestampMs) {
         self.dirty.insert(due.0 >> DELAY_SPAN_BITS);
     }
 

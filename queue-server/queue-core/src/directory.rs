@@ -1,10 +1,10 @@
 //! The directory: which replication group holds a queue or topic, and which key pairs may use it.
 //! It runs in a replication group of its own.
 //!
-//! The directory does not know whether a queue exists; only the queue's replication group does. So
-//! a name keeps its location for ever, even if its queue is deleted or was never created. This way,
-//! an interrupted create, or a delete during a create, cannot put one name into two replication
-//! groups.
+//! Only the replication group of a queue records whether the queue exists; the directory does not.
+//! So a name keeps its location for ever, even if its queue is deleted or was never created. This
+//! way, an interrupted create, or a delete during a create, cannot put one name into two
+//! replication groups. The rows, by the first byte of their keys:
 //!
 //! ```text
 //!  0x20 name of a queue -> group u32 | epoch u64      0x22 key pairs, see `key_pairs`
@@ -36,7 +36,8 @@ const MAX_NAMES: usize = 100_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
     locations: BTreeMap<(NameKind, String), QueueLocation>,
-    /// The names that contain upper-case letters: kind, lower-case form, name.
+    /// An index for lookups that ignore the case. For each name with upper-case letters it holds
+    /// the kind, the name in lower case, and the name itself.
     mixed_case: BTreeSet<(NameKind, String, String)>,
     partitions: PartitionCounts,
     keys: KeyPairs,
@@ -59,9 +60,11 @@ impl DirectoryMachine {
     #[must_use]
     pub fn spellings(&self, kind: NameKind, name: &str) -> Vec<String> {
         let lower = name.to_ascii_lowercase();
-        let mixed = self.mixed_case.range((kind, lower.clone(), String::new())..);
-        let mixed = mixed.take_while(|it| it.0 == kind && it.1 == lower).map(|it| it.2.clone());
-        mixed.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
+        let entries = self.mixed_case.range((kind, lower.clone(), String::new())..);
+        let mixed_case_names = entries
+            .take_while(|(entry_kind, entry_lower, _)| *entry_kind == kind && *entry_lower == lower)
+            .map(|(_, _, spelling)| spelling.clone());
+        mixed_case_names.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
     }
 
     /// The number of partitions of the queue `name`: 1, unless it is partitioned. The result is
@@ -93,12 +96,14 @@ impl DirectoryMachine {
         if let Some(location) = self.location_of(command.kind, &command.name) {
             return Ok(location);
         }
-        let names =
-            |group: &GroupId| self.locations.values().filter(|it| it.group == *group).count();
-        let emptiest = || command.groups.iter().min_by_key(|group| (names(group), group.0));
+        let count_names = |group: &GroupId| {
+            self.locations.values().filter(|assigned| assigned.group == *group).count()
+        };
+        let emptiest_group =
+            || command.groups.iter().min_by_key(|group| (count_names(group), group.0));
         let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
         let group =
-            colocate_with.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
+            colocate_with.or_else(|| emptiest_group().copied()).ok_or(DirectoryRefusal::NoGroup)?;
         if self.locations.len() >= MAX_NAMES {
             return Err(DirectoryRefusal::DirectoryFull);
         }
@@ -115,11 +120,11 @@ impl DirectoryMachine {
         rows: &mut Rows,
     ) {
         let name = stored_name(name).to_owned();
-        let row = match kind {
+        let key_prefix = match kind {
             NameKind::Queue => QUEUE_ROW,
             NameKind::Topic => TOPIC_ROW,
         };
-        rows.put([&[row], name.as_bytes()].concat().into(), location.to_bytes());
+        rows.put([&[key_prefix], name.as_bytes()].concat().into(), location.to_bytes());
         self.insert(kind, name, location);
     }
 
@@ -153,8 +158,8 @@ impl Machine for DirectoryMachine {
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let (partitions, keys) = (PartitionCounts::load(rows)?, KeyPairs::load(rows)?);
         let mut directory = Self { partitions, keys, ..Self::default() };
-        for (kind, row) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
-            scan(rows, row, &mut |key, value| {
+        for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
+            scan(rows, key_prefix, &mut |key, value| {
                 directory.insert(kind, read_name(key)?, QueueLocation::from_bytes(value)?);
                 Ok(())
             })?;
@@ -188,7 +193,8 @@ impl Machine for DirectoryMachine {
 
     fn save(&mut self, _rows: &mut Rows) {}
 
-    /// Stores the location of a migrated queue, unless a newer one is known.
+    /// Stores the location of a migrated queue, unless the directory has one from a later
+    /// migration.
     fn deliver(
         &mut self,
         _context: &Context,
@@ -197,8 +203,8 @@ impl Machine for DirectoryMachine {
         rows: &mut Rows,
     ) -> Result<(), String> {
         let update = LocationUpdate::from_bytes(record).map_err(|error| error.to_string())?;
-        let known = self.location(&update.name);
-        if known.is_some_and(|known| known.epoch < update.location.epoch) {
+        let current = self.location(&update.name);
+        if current.is_some_and(|current| current.epoch < update.location.epoch) {
             self.put_location(NameKind::Queue, &update.name, update.location, rows);
         }
         Ok(())
@@ -317,6 +323,7 @@ mod tests {
             let reloaded =
                 store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
+            // Entry 10 is the rotation. The old secret stays valid for 10 ms after it.
             if index == 10 {
                 let pair = host.machine().key_pair("AKIDa").expect("key exists");
                 let valid =

@@ -1,4 +1,5 @@
-//! The commands and replies of the directory.
+//! The commands and replies of the directory: the state machine that records which replication
+//! group holds each queue and topic, and which key pairs exist (see `directory`).
 
 use machine::{GroupId, Layout};
 
@@ -22,7 +23,8 @@ pub enum NameKind {
 pub struct QueueLocation {
     /// The group that holds the queue or topic, or will hold it once it is created.
     pub group: GroupId,
-    /// Grows with each migration.
+    /// The version of this location. It grows with each migration of the queue, so that the
+    /// directory can ignore an outdated update.
     pub epoch: u64,
 }
 
@@ -36,7 +38,8 @@ pub struct AssignLocation {
     /// The replication groups to choose from. The one with the fewest names is chosen.
     #[layout(max = MAX_GROUPS)]
     pub groups: Vec<GroupId>,
-    /// Name of a related queue, such as the dead-letter queue, to use the same group; may be empty.
+    /// The name of a related queue, such as the dead-letter queue. If that queue has a location,
+    /// its group is chosen. May be empty.
     pub colocate_with: String,
 }
 
@@ -59,7 +62,8 @@ pub enum DirectoryCommand {
     /// Reply: `Location`.
     #[layout(tag = 1)]
     AssignLocation(AssignLocation),
-    /// Reply: `Partitions`, or `Location` with the refusal.
+    /// Sets the number of partitions of a queue. Reply: `Partitions`. A refusal is returned in a
+    /// `Location` reply.
     #[layout(tag = 6)]
     SetPartitions(SetPartitions),
     /// Manages key pairs. Reply: `KeyDone`.

@@ -1,8 +1,12 @@
-//! Due work: what a tick contains. The leader finds it (see `work_finder`), and `apply` checks
-//! every item against its state and the timestamp of the log entry.
+//! The items of a tick. A *tick* is the command that does all work that depends on time. The leader
+//! finds the work that is due (see `work_finder`). Each replica then checks every item again,
+//! against its state and the timestamp of the log entry.
 //!
 //! An item identifies the rows that `apply` may read, since a replica reads the rows of a batch in
 //! advance. An item does nothing if its message was acked, extended or purged meanwhile.
+//!
+//! A *position* (`seq`) locates a message in its queue, and a *lane* is an ordered list of messages
+//! within a queue (see `lanes`).
 
 use bytes::Bytes;
 use machine::{Key, Layout, TimestampMs};
@@ -32,8 +36,8 @@ pub enum DueWork {
     Delay {
         /// The queue.
         queue: QueueId,
-        /// The delay epoch in which the message was sent. A purge of delayed messages starts a new
-        /// one.
+        /// The queue's delay epoch when the message was sent. A purge starts a new epoch, so a
+        /// message of an older epoch was purged.
         epoch: u32,
         /// When the delay ends.
         due: TimestampMs,
@@ -50,14 +54,15 @@ pub enum DueWork {
         /// The message's position.
         seq: u64,
     },
-    /// Dropped messages can be erased.
+    /// The rows and bodies of purged or expired messages can be deleted.
     #[layout(tag = 4)]
     Erase {
         /// The queue.
         queue: QueueId,
     },
-    /// The window of a deduplication id has ended. The leader also lists the first window that has
-    /// not ended. That item deletes nothing, and only sets when a tick looks at the windows next.
+    /// The window of a deduplication id, the time for which the id is remembered, has ended. The
+    /// leader also lists the first window that has not ended. That item deletes nothing, and only
+    /// sets when a tick looks at the windows next.
     #[layout(tag = 5)]
     DedupWindow {
         /// The queue.
@@ -91,7 +96,7 @@ pub enum DueWork {
         queue: QueueId,
         /// The first event that is not erased yet.
         from: u64,
-        /// The end of the range.
+        /// The end of the range, exclusive.
         to: u64,
     },
     /// The visible message at `seq` is a dead letter because of its age.
@@ -135,9 +140,11 @@ pub enum DueWork {
 /// The part of a queue that one step of a redrive has scanned.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct RedriveBatch {
-    /// The cursor of the job.
+    /// The position at which the scan started. It must equal the cursor of the job, or the step is
+    /// ignored.
     pub from: u64,
-    /// The end of the range; `u64::MAX` if there are no more messages.
+    /// The position at which the scan ended, exclusive. It is `u64::MAX` if the scan reached the
+    /// end of the queue.
     pub to: u64,
     /// The messages that match, in the order of positions.
     #[layout(max = MAX_REDRIVE_CANDIDATES)]
@@ -158,6 +165,7 @@ pub struct RedriveCandidate {
 pub(crate) enum WorkOutcome {
     /// Nothing changed: the item is not due, or not any more.
     NotDue,
+    /// The item changed the state, but no message became ready.
     Done,
     /// A message became ready in this queue.
     Readied(QueueId),

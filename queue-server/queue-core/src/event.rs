@@ -1,13 +1,16 @@
-//! Events: what happened to a message, or to a queue as a whole, if the queue is traced.
+//! The events that a queue records if its `trace` attribute is set: what happened to a message, or
+//! to the queue as a whole.
 
 use machine::{Layout, TimestampMs};
 
 use crate::ids::{MessageId, QueueId};
 
-/// What happened.
+/// What happened. Each variant documents the meaning of [`QueueEvent::detail`] ("Detail") and
+/// [`QueueEvent::other`] ("Other queue"). A *position* locates a message in its queue, and a *lane*
+/// is an ordered list of messages within a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub enum EventKind {
-    /// Sent. Detail: its position; 0 while it is delayed.
+    /// Sent. Detail: its position, or 0 if it is delayed.
     Sent = 1,
     /// Sent with a delay. Detail: when the delay ends.
     Delayed = 2,
@@ -23,8 +26,8 @@ pub enum EventKind {
     Failed = 7,
     /// Its lease expired. Detail: the receipt.
     LeaseEnded = 8,
-    /// Moved to a dead-letter queue. Detail: 0 received, 1 failed, 2 age. Other queue: the
-    /// dead-letter queue.
+    /// Moved to a dead-letter queue. Detail: the limit that it reached, 0 for receives, 1 for
+    /// failures and 2 for age. Other queue: the dead-letter queue.
     DeadLettered = 9,
     /// Came from another queue. Detail: its position. Other queue: where it came from.
     Arrived = 10,
@@ -35,7 +38,8 @@ pub enum EventKind {
     /// Made visible again by a rewind. Recorded for the whole queue. Detail: a position; the
     /// retained messages of its lane were restored from there on.
     Rewound = 13,
-    /// Purged. For the whole queue: all visible, delayed and half messages.
+    /// Purged. If it is recorded for the whole queue, it applies to all visible, delayed and half
+    /// messages.
     Purged = 14,
     /// Outlived the retention. If it is recorded for the whole queue, the detail is a position, and
     /// the visible messages below it in its lane have expired.
@@ -65,13 +69,13 @@ pub struct QueueEvent {
     pub number: u64,
     /// When it happened.
     pub time: TimestampMs,
-    /// The message. `None`: the queue as a whole.
+    /// The message, or `None` for an event of the whole queue.
     pub message: Option<MessageId>,
     /// What happened.
     pub kind: EventKind,
-    /// See [`EventKind`].
+    /// A number that depends on the kind, see [`EventKind`].
     pub detail: u64,
-    /// See [`EventKind`].
+    /// The queue that the message came from or moved to, see [`EventKind`].
     pub other: Option<QueueId>,
 }
 
@@ -80,11 +84,11 @@ pub struct QueueEvent {
 #[layout(version = 1)]
 pub(crate) struct NewEvent {
     pub(crate) time: TimestampMs,
-    /// 0: the queue as a whole.
+    /// The message, or 0 for an event of the whole queue.
     pub(crate) id: MessageId,
     pub(crate) kind: EventKind,
     pub(crate) detail: u64,
-    /// 0: none.
+    /// The queue that the message came from or moved to, or 0 if there is none in this group.
     pub(crate) other: QueueId,
 }
 
@@ -107,7 +111,7 @@ impl NewEvent {
         Self { other, ..self }
     }
 
-    pub(crate) fn numbered(self, queue: QueueId, number: u64) -> QueueEvent {
+    pub(crate) fn into_event(self, queue: QueueId, number: u64) -> QueueEvent {
         let Self { time, id, kind, detail, other } = self;
         let (message, other) = ((id.0 != 0).then_some(id), (other.0 != 0).then_some(other));
         QueueEvent { queue, number, time, message, kind, detail, other }

@@ -18,10 +18,11 @@ use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_EVENTS_PER_QUEUE};
 
-/// The numbers of one queue's events.
+/// The range of event numbers that one queue has in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct EventLog {
+    /// The number of the next event.
     pub(crate) next: u64,
     /// Events below this number are dropped.
     pub(crate) floor: u64,
@@ -37,7 +38,7 @@ impl EventLog {
         self.erased >= self.next
     }
 
-    /// When the next event has to be erased.
+    /// When the next event has to be erased. Time 0 means at once.
     pub(crate) fn next_due(&self) -> Option<TimestampMs> {
         let has_dropped = self.erased < self.floor;
         (!self.is_erased()).then(|| {
@@ -66,8 +67,8 @@ impl EventLog {
         }
     }
 
-    /// Erases the first events if they are dropped or too old. The first event that stays updates
-    /// `oldest`. Invariant: the rows `from..to` were prefetched.
+    /// Erases the events `from..to`, up to the first one that is neither dropped nor too old. The
+    /// time of that event becomes `oldest`. Invariant: the rows `from..to` were prefetched.
     pub(crate) fn erase(
         &mut self,
         queue: QueueId,

@@ -1,11 +1,14 @@
-//! Decides which lane of a queue is served next.
+//! Decides which lane of a queue is served next, that is, from which lane a receive takes its next
+//! message. A *lane* is the ordered list of the messages that have the same priority, tenant and
+//! message group (see `lanes`). Lanes are identified by `u32` numbers.
 //!
 //! ```text
 //!  highest priority ──> tenant served longest ago ──> its lane served longest ago ──> first message
 //! ```
 //!
-//! Service times are logical: the clock is the queue's delivery counter. A lane or tenant that is
-//! new or was just served goes to the back, so each waits for at most one round.
+//! The *service time* of a lane or tenant is when it was last served. It is a logical time: the
+//! value of the queue's delivery counter. A lane or tenant that is new or was just served goes to
+//! the back, so each waits for at most one round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +28,8 @@ struct TenantLanes {
 /// The reverse of a priority: 0 is served first.
 type Rank = u8;
 
-/// The sort key of a lane in the order of service. The last element is the lane.
+/// The sort key of a lane in the order of service: its rank, the service time of its tenant, the
+/// tenant's name, the service time of the lane, and the lane's number.
 pub(crate) type ServiceKey = (Rank, u64, Arc<str>, u64, u32);
 
 /// The order in which the lanes of a queue are served.
@@ -36,6 +40,7 @@ pub(crate) struct FairScheduler {
     tenants: BTreeMap<(Rank, Arc<str>), Box<TenantLanes>>,
     /// Tenants with a lane that can be served now, in the order of service.
     ready: BTreeSet<(Rank, u64, Arc<str>)>,
+    /// The number of lanes that can be served now, over all tenants.
     ready_lanes: u64,
 }
 
@@ -77,7 +82,7 @@ impl FairScheduler {
     }
 
     /// The service time of a lane that is created at `now`.
-    pub(crate) fn new_lane(&self, name: &LaneName, now: u64) -> ServiceTime {
+    pub(crate) fn initial_service_time(&self, name: &LaneName, now: u64) -> ServiceTime {
         let has_tenant = self.tenants.contains_key(&(rank(name), Arc::clone(&name.tenant)));
         ServiceTime { lane: now, tenant: if has_tenant { 0 } else { now } }
     }
@@ -91,8 +96,8 @@ impl FairScheduler {
     }
 
     /// Removes a lane that is not ready. A tenant has no row, so its service time is stored in the
-    /// row of one of its lanes. If the removed lane held it, returns another lane of the tenant and
-    /// the time, which the caller stores there.
+    /// row of one of its lanes. If that was the removed lane, returns another lane of the tenant
+    /// together with the time, and the caller stores the time in that lane.
     pub(crate) fn remove(
         &mut self,
         lane: u32,
@@ -109,13 +114,14 @@ impl FairScheduler {
         successor.filter(|(_, tenant_served)| served.tenant == *tenant_served)
     }
 
-    /// Changes the service time of a ready lane from `before` to `after`. `None`: the lane is not
-    /// ready.
+    /// Moves a lane in the order of service. `before` and `after` are its old and new service time,
+    /// or `None` while it has nothing to deliver.
     pub(crate) fn update(
         &mut self,
         lane: u32,
         name: &LaneName,
-        (before, after): (Option<u64>, Option<u64>),
+        before: Option<u64>,
+        after: Option<u64>,
     ) {
         self.change(name, |tenant| {
             before.map(|served| tenant.ready.remove(&(served, lane)));
@@ -130,6 +136,7 @@ impl FairScheduler {
         self.change(name, |tenant| tenant.served = now);
     }
 
+    /// Changes the tenant of the lane `name`, and updates its place among the ready tenants.
     fn change(&mut self, name: &LaneName, change: impl FnOnce(&mut TenantLanes)) {
         let rank = rank(name);
         let tenant = self.tenants.entry((rank, Arc::clone(&name.tenant))).or_default();

@@ -8,6 +8,9 @@
 //! A subscription without tags or binding keys matches every message.
 //!
 //! Source: CMQ documentation 406/7405, 406/7411. As in RabbitMQ, `#` also matches zero words.
+//!
+//! A topic filters either by tags or by routing keys. A message has a *routing key*, and a
+//! subscription has *binding keys*, which are patterns for routing keys.
 
 use machine::Layout;
 
@@ -74,17 +77,17 @@ fn key_matches(binding: &str, routing: &str) -> bool {
         core::iter::once(true).chain(words.iter().map(|_| false)).collect();
     for pattern in binding.split('.') {
         if pattern == "#" {
-            let mut any = false;
-            for prefix in &mut matched {
-                any |= *prefix;
-                *prefix = any;
+            let mut has_earlier_match = false;
+            for is_match in &mut matched {
+                has_earlier_match |= *is_match;
+                *is_match = has_earlier_match;
             }
         } else {
-            let next = matched
+            let extended = matched
                 .iter()
                 .zip(&words)
-                .map(|(prefix, word)| *prefix && (pattern == "*" || pattern == *word));
-            matched = core::iter::once(false).chain(next).collect();
+                .map(|(is_match, word)| *is_match && (pattern == "*" || pattern == *word));
+            matched = core::iter::once(false).chain(extended).collect();
         }
     }
     matched.last() == Some(&true)

@@ -1,8 +1,9 @@
-//! Finds a message by its id, whether or not its queue is traced.
+//! Finds a message by its id, for operators. It works whether or not the queue records events.
 //!
-//! There is no index by id, so this scans the in-memory id runs (see `run_map`) of all queues,
-//! starting with the queue that assigned the id. For a leased message it looks at every lease of
-//! its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are read.
+//! There is no index by id, so this scans the ranges of ids that each queue has in memory (see
+//! `run_map`), starting with the queue that assigned the id. For a leased message it looks at every
+//! lease of its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are
+//! read.
 
 use machine::{GroupId, RowSource, StoreFailure};
 
@@ -19,7 +20,8 @@ use crate::search::MessageState;
 /// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageLookup {
-    /// The message. `None`: it was not found in this replication group; see `is_complete`.
+    /// The message, or `None` if it was not found in this replication group. See also
+    /// `is_complete`.
     pub found: Option<LocatedMessage>,
     /// Whether everything was searched. If not, the message may be a delayed one beyond the read
     /// limit.
@@ -33,11 +35,12 @@ pub struct LocatedMessage {
     pub queue: QueueId,
     /// Its state.
     pub state: PeekState,
-    /// Its position. `None`: it has none yet.
+    /// Its position in the queue. Messages that were sent with a delay or in a transaction have
+    /// none until they become visible.
     pub position: Option<u64>,
     /// The message. Its origin shows where it came from.
     pub message: MessageView,
-    /// Why dead letters of its queue cannot move, if they cannot.
+    /// Set if the dead-letter queue of its queue is missing or full.
     pub dead_letter_blocked: Option<BlockedReason>,
 }
 
@@ -73,19 +76,21 @@ impl QueueMachine {
     ) -> Result<MessageLookup, StoreFailure> {
         let origin = id.origin_queue();
         let others = self.queues.keys().copied().filter(|queue| *queue != origin);
-        for queue in std::iter::once(origin).chain(others).filter_map(|queue| self.live(queue)) {
+        for queue in
+            std::iter::once(origin).chain(others).filter_map(|queue| self.live_queue(queue))
+        {
             if let Some(found) = self.find_in_queue(rows, queue, id)? {
                 return Ok(MessageLookup { found: Some(found), is_complete: true });
             }
         }
-        let Some(queue) = self.live(origin) else {
+        let Some(queue) = self.live_queue(origin) else {
             return Ok(MessageLookup { found: None, is_complete: true });
         };
         let from = keys::delayed_epoch(queue.id, queue.counters.delay_epoch);
         let delayed = read_delayed_from(rows, queue, &from, MAX_SEARCH_ROWS)?;
         let has_read_all = delayed.len() < MAX_SEARCH_ROWS;
         let found = delayed.into_iter().find(|delayed| delayed.message.id == id);
-        let found = found.map(|message| located(queue, PeekState::Delayed, None, message));
+        let found = found.map(|message| locate(queue, PeekState::Delayed, None, message));
         Ok(MessageLookup { is_complete: has_read_all || found.is_some(), found })
     }
 
@@ -96,23 +101,23 @@ impl QueueMachine {
         id: MessageId,
     ) -> Result<Option<LocatedMessage>, StoreFailure> {
         if let Some(half) = queue.half_messages.get(id) {
-            let half = std::iter::once((id, half.next));
+            let half = std::iter::once((id, half.deadline));
             let message = self.read_half_messages(rows, queue.id, half)?.pop();
-            return Ok(message.map(|message| located(queue, PeekState::Half, None, message)));
+            return Ok(message.map(|message| locate(queue, PeekState::Half, None, message)));
         }
         for seq in queue.index.positions_of(id) {
-            let Some(found) = state_at(queue, seq) else { continue };
+            let Some(current_state) = state_at(queue, seq) else { continue };
             if let Some((state, Some(message))) =
-                self.read_views(rows, queue.id, vec![found])?.pop()
+                self.read_views(rows, queue.id, vec![current_state])?.pop()
             {
-                return Ok(Some(located(queue, state, Some(seq), message)));
+                return Ok(Some(locate(queue, state, Some(seq), message)));
             }
         }
         Ok(None)
     }
 }
 
-fn located(
+fn locate(
     queue: &Queue,
     state: PeekState,
     position: Option<u64>,
@@ -122,15 +127,15 @@ fn located(
     LocatedMessage { queue: queue.id, state, position, message, dead_letter_blocked }
 }
 
-/// The state of the message at `seq`. `None`: it was removed.
+/// The state of the message at the position `seq`, or `None` if it was removed.
 fn state_at(queue: &Queue, seq: u64) -> Option<(PeekState, MessageState)> {
     if queue.is_visible(seq) {
-        return Some((PeekState::Visible, (seq, queue.attempts(seq), None)));
+        return Some((PeekState::Visible, MessageState::without_lease(queue, seq)));
     }
     if queue.retained.contains(seq) {
-        return Some((PeekState::Rewindable, (seq, queue.attempts(seq), None)));
+        return Some((PeekState::Rewindable, MessageState::without_lease(queue, seq)));
     }
     let lease = queue.leases.iter().map(|(_, lease)| lease).find(|lease| lease.seq == seq)?;
     let state = if lease.is_parked { PeekState::Delayed } else { PeekState::Leased };
-    Some((state, (seq, lease.attempts, Some(lease.deadline))))
+    Some((state, MessageState::of_lease(lease)))
 }

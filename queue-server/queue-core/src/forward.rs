@@ -1,7 +1,8 @@
-//! Forwards messages from the queue of a subscription to the queue of its endpoint.
+//! Forwards published messages to the queue that a subscription has as its endpoint. Each
+//! subscription buffers its messages in a queue of its own, and ticks move them from there.
 //!
-//! While that queue is missing or full, one message is tried again after 1 s, 2 s, 4 s and so on.
-//! No message is given up; it expires with the topic's retention.
+//! While the endpoint queue is missing or full, one message is retried after 1 s, 2 s, 4 s and so
+//! on. The number of retries is not limited, but messages expire with the topic's retention.
 
 use bytes::Bytes;
 use machine::{Context, Rows, TimestampMs};
@@ -27,8 +28,8 @@ pub(crate) struct WaitingMessage {
 }
 
 impl QueueMachine {
-    /// The queue to which messages of `queue` are forwarded. `None`: they are pushed, or it is not
-    /// the queue of a subscription.
+    /// The queue to which messages of `queue` are forwarded. Returns `None` if they are pushed over
+    /// HTTP, or if `queue` does not belong to a subscription.
     pub(crate) fn endpoint_queue(&self, queue: QueueId) -> Option<&QueueAddress> {
         match &self.topics.subscriptions.get(&queue)?.attributes.endpoint {
             SubscriptionEndpoint::Queue(address) => Some(address),
@@ -36,6 +37,7 @@ impl QueueMachine {
         }
     }
 
+    /// Moves a message from the subscription's queue `id` to the endpoint queue, if that is due.
     pub(crate) fn forward(
         &mut self,
         context: &Context,
@@ -44,7 +46,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let WaitingMessage { seq, row, body } = message;
-        let (Some(address), Some(queue)) = (self.endpoint_queue(id), self.live(id)) else {
+        let (Some(address), Some(queue)) = (self.endpoint_queue(id), self.live_queue(id)) else {
             return WorkOutcome::NotDue;
         };
         let is_due = queue.next_forward().is_some_and(|due| due <= context.now);
@@ -61,7 +63,7 @@ impl QueueMachine {
                 self.transfer(context, message, route, rows)
             }
             Err(blocked) => {
-                self.change(id, |queue| queue.note_forward_failure(context.now, blocked));
+                self.change_queue(id, |queue| queue.record_forward_failure(context.now, blocked));
                 WorkOutcome::Done
             }
         }
@@ -69,11 +71,13 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// The endpoint did not accept a message. The time until the next attempt doubles.
-    pub(crate) fn note_forward_failure(&mut self, now: TimestampMs, blocked: BlockedReason) {
-        let former = self.counters.failing.map_or(0, |failing| failing.times);
-        let wait_ms =
-            1_000_u64.saturating_mul(2_u64.saturating_pow(former)).min(MAX_FORWARD_RETRY_MS);
-        self.note_failure(now, Some(blocked), now.plus(wait_ms));
+    /// Records that the endpoint did not accept a message, and doubles the time until the next
+    /// attempt.
+    pub(crate) fn record_forward_failure(&mut self, now: TimestampMs, blocked: BlockedReason) {
+        let earlier_failures = self.counters.failing.map_or(0, |failure| failure.times);
+        let wait_ms = 1_000_u64
+            .saturating_mul(2_u64.saturating_pow(earlier_failures))
+            .min(MAX_FORWARD_RETRY_MS);
+        self.record_failure(now, Some(blocked), now.plus(wait_ms));
     }
 }

@@ -1,14 +1,14 @@
-//! Group batches (batches of a message group): in a queue with this attribute, one receive takes
-//! several consecutive messages of a message group, as the FIFO queues of SQS do.
+//! The queue attribute `group_batches`: one receive takes several consecutive messages of a message
+//! group, as in the FIFO queues of SQS. Without it, a message group delivers one message at a time.
 //!
 //! ```text
 //!  one message group:   visible visible │ leased visible leased visible
 //!                       can be received │ wait for the first leased message
 //! ```
 //!
-//! A message is delivered if no earlier one of its message group is leased. Each lane stores how
-//! many of its messages can be delivered. That number is recomputed after each command for the
-//! lanes that have changed.
+//! A message is delivered if no earlier one of its message group is leased. Each message group has
+//! a *lane*, its ordered list of messages (see `lanes`). The lane stores how many of its messages
+//! can be delivered. That number is recomputed after each command for the lanes that have changed.
 
 use crate::lanes::lane_of;
 use crate::queue::Queue;
@@ -17,11 +17,11 @@ impl Queue {
     /// Updates the lanes after the attribute `group_batches` was set or loaded. If its value has
     /// changed, this scans every lane and lease.
     pub(crate) fn apply_group_batches(&mut self) {
-        let is_on = self.definition.attributes.group_batches;
-        if is_on == self.lanes.has_batches() {
+        let is_enabled = self.definition.attributes.group_batches;
+        if is_enabled == self.lanes.has_batches() {
             return;
         }
-        self.lanes.set_batches(is_on);
+        self.lanes.set_batches(is_enabled);
         let leases = self.leases.iter().map(|(delivery, lease)| (lease.seq, delivery));
         self.batch_leases = leases.filter(|(seq, _)| self.is_in_batch_lane(*seq)).collect();
         self.update_group_batches();
@@ -35,7 +35,8 @@ impl Queue {
     /// Computes how many messages each changed lane can deliver.
     pub(crate) fn update_group_batches(&mut self) {
         while let Some(lane) = self.lanes.next_outdated_batch() {
-            // A leased message below the floor was dropped, and blocks no other message.
+            // The range starts at the lane's floor. A leased message below it was purged or has
+            // expired, and blocks no other message.
             let (from, to) = self.visible_span(lane, 0);
             let first_leased = self.batch_leases.range(from.min(to)..to).next();
             let count =

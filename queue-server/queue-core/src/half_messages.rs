@@ -1,5 +1,7 @@
-//! The half messages of a queue in memory: when each is checked next, and whether recently decided
-//! ones were committed or rolled back. A check is a request to the producer to decide.
+//! The half messages of a queue in memory. A *half message* is a transactional message that its
+//! producer has neither committed nor rolled back yet, and a *check* is a request to the producer
+//! to decide. This module tracks when each message is checked next, and whether recently decided
+//! messages were committed or rolled back.
 //!
 //! ```text
 //!             open ──check──> open ... ──last check──> exhausted ──no answer──> rolled back
@@ -24,12 +26,12 @@ use crate::limits::MAX_TRANSACTION_OUTCOMES;
 pub(crate) struct HalfMessage {
     pub(crate) sent: TimestampMs,
     /// When the next check is due; after the last one, when the message is rolled back.
-    pub(crate) next: TimestampMs,
+    pub(crate) deadline: TimestampMs,
     /// Checks so far.
     pub(crate) checks: u32,
-    /// The last check was made.
+    /// Whether the maximum number of checks was made.
     pub(crate) has_exhausted_checks: bool,
-    /// The lane to which it will be appended.
+    /// The lane (see `lanes`) to which the message is appended if it is committed.
     pub(crate) lane: u32,
 }
 
@@ -45,12 +47,16 @@ pub(crate) struct TransactionOutcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HalfMessages {
     by_id: BTreeMap<MessageId, HalfMessage>,
-    /// Needed because the ids in a migrated queue come from several replication groups, and do not
-    /// sort by send time.
+    /// The messages by send time. This index is needed because the ids in a migrated queue come
+    /// from several replication groups, and do not sort by send time.
     by_sent: BTreeSet<(TimestampMs, MessageId)>,
+    /// The messages that have checks left, by the time of their next check.
     open: BTreeSet<(TimestampMs, MessageId)>,
+    /// The messages that have no check left, by the time at which they are rolled back.
     exhausted: BTreeSet<(TimestampMs, MessageId)>,
+    /// The most recent outcomes, by their number.
     outcomes: BTreeMap<u64, TransactionOutcome>,
+    /// For each message in `outcomes`, whether it was committed.
     outcome_by_id: BTreeMap<MessageId, bool>,
 }
 
@@ -63,7 +69,7 @@ impl HalfMessages {
         self.by_id.get(&id)
     }
 
-    /// From `id` on, in the order of ids.
+    /// The half messages from `id` on, in the order of their ids.
     pub(crate) fn iter_from(
         &self,
         id: MessageId,
@@ -75,7 +81,7 @@ impl HalfMessages {
     pub(crate) fn put(&mut self, id: MessageId, half: HalfMessage) {
         self.remove(id);
         let checks = if half.has_exhausted_checks { &mut self.exhausted } else { &mut self.open };
-        checks.insert((half.next, id));
+        checks.insert((half.deadline, id));
         self.by_sent.insert((half.sent, id));
         self.by_id.insert(id, half);
     }
@@ -83,25 +89,25 @@ impl HalfMessages {
     pub(crate) fn remove(&mut self, id: MessageId) -> Option<HalfMessage> {
         let half = self.by_id.remove(&id)?;
         self.by_sent.remove(&(half.sent, id));
-        self.open.remove(&(half.next, id));
-        self.exhausted.remove(&(half.next, id));
+        self.open.remove(&(half.deadline, id));
+        self.exhausted.remove(&(half.deadline, id));
         Some(half)
     }
 
     /// When the next check is due.
     pub(crate) fn next_check(&self) -> Option<TimestampMs> {
-        self.open.first().map(|(next, _)| *next)
+        self.open.first().map(|(deadline, _)| *deadline)
     }
 
     /// Messages with a check due at `now`, in the order in which they became due.
     pub(crate) fn due_checks(&self, now: TimestampMs) -> impl Iterator<Item = MessageId> {
-        self.open.iter().take_while(move |(next, _)| *next <= now).map(|(_, id)| *id)
+        self.open.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
     /// When the next half message is rolled back because it was not decided.
     pub(crate) fn next_expiry(&self, retention_ms: u64) -> Option<TimestampMs> {
         let oldest = self.by_sent.first().map(|(sent, _)| sent.plus(retention_ms));
-        oldest.into_iter().chain(self.exhausted.first().map(|(next, _)| *next)).min()
+        oldest.into_iter().chain(self.exhausted.first().map(|(deadline, _)| *deadline)).min()
     }
 
     /// Messages that are rolled back at `now`: first those without an answer to their last check,
@@ -111,12 +117,19 @@ impl HalfMessages {
         retention_ms: u64,
         now: TimestampMs,
     ) -> impl Iterator<Item = MessageId> {
-        let is_unanswered = move |half: &HalfMessage| half.has_exhausted_checks && half.next <= now;
-        let unanswered =
-            self.exhausted.iter().take_while(move |(next, _)| *next <= now).map(|(_, id)| *id);
-        let old = self.by_sent.iter().take_while(move |(sent, _)| sent.plus(retention_ms) <= now);
-        let is_listed = move |id: &MessageId| self.get(*id).is_some_and(is_unanswered);
-        unanswered.chain(old.map(|(_, id)| *id).filter(move |id| !is_listed(id)))
+        let is_unanswered =
+            move |half: &HalfMessage| half.has_exhausted_checks && half.deadline <= now;
+        let unanswered = self
+            .exhausted
+            .iter()
+            .take_while(move |(deadline, _)| *deadline <= now)
+            .map(|(_, id)| *id);
+        let past_retention =
+            self.by_sent.iter().take_while(move |(sent, _)| sent.plus(retention_ms) <= now);
+        let is_listed_as_unanswered =
+            move |id: &MessageId| self.get(*id).is_some_and(is_unanswered);
+        unanswered
+            .chain(past_retention.map(|(_, id)| *id).filter(move |id| !is_listed_as_unanswered(id)))
     }
 
     /// Whether a half message was committed, if its outcome is remembered.
@@ -129,15 +142,15 @@ impl HalfMessages {
     pub(crate) fn add_outcome(&mut self, outcome: TransactionOutcome) -> (u64, Option<u64>) {
         let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
         self.load_outcome(number, outcome);
-        let dropped = if self.outcomes.len() > MAX_TRANSACTION_OUTCOMES {
+        let evicted = if self.outcomes.len() > MAX_TRANSACTION_OUTCOMES {
             self.outcomes.pop_first()
         } else {
             None
         };
-        if let Some((_, old)) = dropped {
-            self.outcome_by_id.remove(&old.id);
+        if let Some((_, oldest)) = evicted {
+            self.outcome_by_id.remove(&oldest.id);
         }
-        (number, dropped.map(|(number, _)| number))
+        (number, evicted.map(|(number, _)| number))
     }
 
     /// Loads the row of an outcome.

@@ -1,4 +1,4 @@
-//! Ids of queues, topics, messages and deliveries.
+//! Ids of queues, topics, messages and deliveries. The numbers in the figure are widths in bits.
 //!
 //! ```text
 //!  message id       group 8 | origin queue 20 | the queue's own count 36
@@ -27,28 +27,30 @@ pub struct TopicId(pub u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct MessageId(pub u64);
 
-/// Number of one delivery of one message: the consumer's receipt, and a fencing token, since it
-/// only grows.
+/// The number of one delivery of one message. The consumer gets it as its receipt. The numbers of a
+/// queue only grow, so a receipt can also serve as a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct DeliveryNumber(pub u64);
 
 impl QueueId {
-    /// The id after this one. `None`: all are used up.
+    /// The id after this one. Returns `None` if all ids are used up.
     pub(crate) fn next(self) -> Option<Self> {
         self.0.checked_add(1).filter(|next| *next <= MAX_QUEUE_ID).map(Self)
     }
 }
 
 impl MessageId {
-    /// The id of the `count`-th message of `queue`. `None`: a component does not fit its bits.
+    /// The id of the `count`-th message of `queue`. Returns `None` if a component does not fit its
+    /// bits.
     pub(crate) fn new(group: GroupId, queue: QueueId, count: u64) -> Option<Self> {
         let fits =
             group.0 >> GROUP_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
-        let high = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
-        fits.then_some(Self(high | u64::from(queue.0) << MESSAGE_BITS | count))
+        let group_bits = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
+        fits.then_some(Self(group_bits | u64::from(queue.0) << MESSAGE_BITS | count))
     }
 
-    /// The queue's own count in this id. `None`: another queue assigned the id.
+    /// The value of the message counter of `queue` from which this id was built. Returns `None` if
+    /// another queue assigned the id.
     pub(crate) fn count_in(self, group: GroupId, queue: QueueId) -> Option<u64> {
         let count = self.0 & ((1 << MESSAGE_BITS) - 1);
         (Self::new(group, queue, count) == Some(self)).then_some(count)
@@ -73,7 +75,8 @@ impl MessageId {
 }
 
 impl DeliveryNumber {
-    /// The number of the `count`-th delivery of `queue`. `None`: a component does not fit its bits.
+    /// The number of the `count`-th delivery of `queue`. Returns `None` if a component does not fit
+    /// its bits.
     pub(crate) fn new(queue: QueueId, count: u64) -> Option<Self> {
         let fits = queue.0 <= MAX_QUEUE_ID && count >> DELIVERY_BITS == 0;
         fits.then_some(Self(u64::from(queue.0) << DELIVERY_BITS | count))

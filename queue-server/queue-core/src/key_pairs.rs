@@ -1,5 +1,6 @@
-//! Key pairs: which clients may send to, receive from and manage which queues. They are in the
-//! directory, since a client may connect to any node.
+//! Key pairs: the credentials of clients, each a public id and a secret, like an AWS access key.
+//! The grants of a key pair define which queues the client may send to, receive from and manage.
+//! Key pairs are stored in the directory (see `directory`), since a client may connect to any node.
 
 use core::fmt::{self, Debug, Formatter};
 use std::collections::BTreeMap;
@@ -11,7 +12,11 @@ use crate::load::scan;
 use crate::names::{is_name_prefix, is_queue_name};
 use crate::partition::split_partition_name;
 
+/// The first byte of the row key of a key pair.
 const ROW: u8 = 0x22;
+/// The bits of all permissions.
+const ALL_PERMISSIONS: u8 =
+    Permission::Send as u8 | Permission::Receive as u8 | Permission::Manage as u8;
 /// The prefix of every key id. Source: CMQ's error 10450.
 const ID_PREFIX: &str = "AKID";
 
@@ -25,7 +30,7 @@ pub struct Secret(String);
 pub enum Permission {
     /// Send and publish.
     Send = 1,
-    /// Receive and settle.
+    /// Receive messages, and ack, extend or release them.
     Receive = 2,
     /// Create, change, delete, list, purge, rewind.
     Manage = 4,
@@ -36,7 +41,7 @@ pub enum Permission {
 pub struct Grant {
     /// A name, or a prefix followed by `*`; case-sensitive.
     pub pattern: String,
-    /// Sum of [`Permission`]s.
+    /// A bit set of [`Permission`]s.
     pub permissions: u8,
 }
 
@@ -86,7 +91,7 @@ impl Grant {
     /// All permissions on all queues.
     #[must_use]
     pub fn everything() -> Self {
-        Self { pattern: "*".to_owned(), permissions: 7 }
+        Self { pattern: "*".to_owned(), permissions: ALL_PERMISSIONS }
     }
 
     fn is_valid(&self) -> bool {
@@ -94,7 +99,7 @@ impl Grant {
             Some(prefix) => is_name_prefix(prefix),
             None => is_queue_name(&self.pattern),
         };
-        is_pattern && (1..=7).contains(&self.permissions)
+        is_pattern && (1..=ALL_PERMISSIONS).contains(&self.permissions)
     }
 
     fn allows(&self, permission: Permission, queue: &str) -> bool {
@@ -118,9 +123,9 @@ impl KeyPair {
 
     /// The secrets that are valid at `now`.
     pub fn secrets(&self, now: TimestampMs) -> impl Iterator<Item = &Secret> {
-        let former =
+        let previous_secret =
             self.former.as_ref().filter(move |(_, until)| now < *until).map(|(secret, _)| secret);
-        core::iter::once(&self.secret).chain(former)
+        core::iter::once(&self.secret).chain(previous_secret)
     }
 }
 
@@ -220,8 +225,9 @@ impl KeyPairs {
     ) -> Result<(), KeyRefusal> {
         let pair = match command {
             KeyCommand::Create { id, secret, grants } => {
-                let are_valid = grants.len() <= MAX_GRANTS && grants.iter().all(Grant::is_valid);
-                if !is_key_id(&id) || !secret.is_valid() || !are_valid {
+                let are_grants_valid =
+                    grants.len() <= MAX_GRANTS && grants.iter().all(Grant::is_valid);
+                if !is_key_id(&id) || !secret.is_valid() || !are_grants_valid {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 if self.0.contains_key(&id) {
@@ -237,8 +243,8 @@ impl KeyPairs {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
-                let former = core::mem::replace(&mut pair.secret, secret);
-                pair.former = (overlap_ms > 0).then(|| (former, now.plus(overlap_ms)));
+                let previous_secret = core::mem::replace(&mut pair.secret, secret);
+                pair.former = (overlap_ms > 0).then(|| (previous_secret, now.plus(overlap_ms)));
                 pair.rotated = now;
                 pair
             }
@@ -248,7 +254,7 @@ impl KeyPairs {
                 }
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
                 for grant in grants {
-                    pair.grants.retain(|known| known.pattern != grant.pattern);
+                    pair.grants.retain(|existing| existing.pattern != grant.pattern);
                     pair.grants.extend((grant.permissions != 0).then_some(grant));
                 }
                 if pair.grants.len() > MAX_GRANTS {

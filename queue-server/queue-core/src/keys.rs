@@ -1,35 +1,40 @@
-//! The keys of rows.
+//! The keys of all rows of the queue state machine.
+//!
+//! A *position* (`seq`) locates a message in its queue. A *page* is 4096 consecutive positions, and
+//! a *pack* is 32 consecutive positions or deliveries that share a row. See `lanes` for lanes,
+//! `delays` for epochs and spans, and `dedup` for windows. Each line shows the first byte of the
+//! key, which is the kind of the row, then the rest of the key, and the contents of the row.
 //!
 //! ```text
 //!  0x10                              machine    last assigned id
 //!  0x11 queue                        definition name, attributes, times
 //!  0x12 queue                        counters   next numbers, watermarks, totals
-//!  0x13 M queue seq                  message    visible, leased or retained
-//!  0x14 D queue epoch due id         message    delayed
-//!  0x15 L queue pack                 leases     of neighbouring deliveries
-//!  0x16 T queue seq                  attempts   of a ready message that was received before
-//!  0x17 P queue page                 ready      ranges of positions
-//!  0x18 I queue page                 ids        runs of message ids
-//!  0x19 B queue span                 delays     how many end within a span of time
-//!  0x1a A queue lane                 lane       the default lane is in the counters
-//!  0x1b S queue key                  dedup      a deduplication id or idempotency key
-//!  0x1c U queue until number         window     the key that expires then
-//!  0x1d R queue page                 retained   ranges of positions
-//!  0x1e H queue id                   message    half
-//!  0x1f E queue number               event
-//!  0x20 X id queue number            (empty)    events by message; id 0: events of the queue
-//!  0x21 Q queue id                   check      of a half message with its producer
-//!  0x22 F queue number               outcome    of a half message
-//!  0x23 N queue                      event log  numbers of its events
-//!  0x24 O queue lane                 retained lane
-//!  0x25 V queue pack                 messages   plain ones, neighbours in the default lane
+//!  0x13 queue seq                    message    visible, leased or retained
+//!  0x14 queue epoch due id           message    delayed
+//!  0x15 queue pack                   leases     of neighbouring deliveries
+//!  0x16 queue seq                    attempts   of a ready message that was received before
+//!  0x17 queue page                   ready      ranges of positions
+//!  0x18 queue page                   ids        runs of message ids
+//!  0x19 queue span                   delays     how many end within a span of time
+//!  0x1a queue lane                   lane       the default lane is in the counters
+//!  0x1b queue key                    dedup      a deduplication id or idempotency key
+//!  0x1c queue until number           window     the key that expires then
+//!  0x1d queue page                   retained   ranges of positions
+//!  0x1e queue id                     message    half
+//!  0x1f queue number                 event
+//!  0x20 id queue number              (empty)    events by message; id 0: events of the queue
+//!  0x21 queue id                     check      of a half message with its producer
+//!  0x22 queue number                 outcome    of a half message
+//!  0x23 queue                        event log  numbers of its events
+//!  0x24 queue lane                   retained   the floor and the oldest message of a lane
+//!  0x25 queue pack                   messages   a pack, see `packed_messages`
 //!  0x28 topic                        topic      name, attributes, times
-//!  0x29 queue                        subscription, by the queue that holds its copies
+//!  0x29 queue                        subscription, under the id of the queue for its messages
 //!  0x2a queue                        redrive    the last one of this queue
 //!  0x2b topic                        counters   of the topic
 //!  0x2c name                         outgoing   migration to another group
 //!  0x2d queue                        incoming   migration from another group
-//!  0x2e queue                        redrives   those before the last one
+//!  0x2e queue                        redrives   the earlier ones of this queue
 //! ```
 //!
 //! Queue, topic and epoch are u32, all other numbers u64. They are big-endian, so keys sort as
@@ -45,7 +50,7 @@ pub(crate) const MACHINE: u8 = 0x10;
 pub(crate) const DEFINITION: u8 = 0x11;
 pub(crate) const COUNTERS: u8 = 0x12;
 const MESSAGE: u8 = 0x13;
-/// The rows of messages.
+/// The key range of the rows of messages.
 pub(crate) const MESSAGES: DenseKeyRange =
     DenseKeyRange { first_byte: MESSAGE, key_bytes: 13, is_append_only: false };
 const DELAYED: u8 = 0x14;
@@ -90,6 +95,10 @@ pub(crate) fn pack_offset(number: u64) -> u8 {
     u8::try_from(number.wrapping_rem(PACK_SIZE)).unwrap_or(u8::MAX)
 }
 
+/// The length of the prefix that most keys have: the kind and the queue.
+const PREFIX_BYTES: usize = 5;
+
+/// Starts a key with its kind and queue. `bytes` is the length of the whole key.
 fn start(kind: u8, queue: QueueId, bytes: usize) -> Writer {
     let mut key = Writer::with_capacity(bytes);
     key.u8(kind);
@@ -98,13 +107,13 @@ fn start(kind: u8, queue: QueueId, bytes: usize) -> Writer {
 }
 
 fn of_queue(kind: u8, queue: QueueId) -> Key {
-    start(kind, queue, 5).finish()
+    start(kind, queue, PREFIX_BYTES).finish()
 }
 
 /// A key that ends with a number, as an array: it needs no allocation until it is stored.
 fn numbered_array(kind: u8, queue: QueueId, number: u64) -> [u8; 13] {
-    let all = u128::from(kind) << 96 | u128::from(queue.0) << 64 | u128::from(number);
-    let [_, _, _, key @ ..] = all.to_be_bytes();
+    let key_bits = u128::from(kind) << 96 | u128::from(queue.0) << 64 | u128::from(number);
+    let [_, _, _, key @ ..] = key_bits.to_be_bytes();
     key
 }
 
@@ -112,14 +121,14 @@ fn numbered(kind: u8, queue: QueueId, number: u64) -> Key {
     Key::copy_from_slice(&numbered_array(kind, queue, number))
 }
 
-/// Keys of one row for each queue or topic.
+/// Defines functions for keys that consist of a kind and a queue.
 macro_rules! queue_keys {
     ($($name:ident = $kind:ident;)*) => {
         $(pub(crate) fn $name(queue: QueueId) -> Key { of_queue($kind, queue) })*
     };
 }
 
-/// Keys that end with a number.
+/// Defines functions for keys that consist of a kind, a queue and a number.
 macro_rules! numbered_keys {
     ($($name:ident = $kind:ident;)*) => {
         $(pub(crate) fn $name(queue: QueueId, number: u64) -> Key {
@@ -190,7 +199,7 @@ pub(crate) fn delayed(queue: QueueId, epoch: u32, due: TimestampMs, id: MessageI
     key.finish()
 }
 
-/// The start of all delayed messages of `epoch`.
+/// The common prefix of the keys of all delayed messages of `epoch`.
 pub(crate) fn delayed_epoch(queue: QueueId, epoch: u32) -> Key {
     let mut key = start(DELAYED, queue, 9);
     key.u32(epoch);
@@ -200,14 +209,14 @@ pub(crate) fn delayed_epoch(queue: QueueId, epoch: u32) -> Key {
 /// Reads the components of a delayed message's key: epoch, due, id.
 pub(crate) fn read_delayed(key: &[u8]) -> Result<(u32, TimestampMs, MessageId), DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
-    input.raw(5)?;
+    input.raw(PREFIX_BYTES)?;
     let components = (input.u32()?, TimestampMs(input.u64()?), MessageId(input.u64()?));
     input.end()?;
     Ok(components)
 }
 
 pub(crate) fn dedup(queue: QueueId, id: &[u8]) -> Key {
-    let mut key = start(DEDUP, queue, id.len().saturating_add(5));
+    let mut key = start(DEDUP, queue, id.len().saturating_add(PREFIX_BYTES));
     key.raw(id);
     key.finish()
 }
@@ -222,7 +231,7 @@ pub(crate) fn dedup_window(queue: QueueId, (until, number): DedupWindow) -> Key 
 /// Reads the components of the key of a deduplication window.
 pub(crate) fn read_dedup_window(key: &[u8]) -> Result<DedupWindow, DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
-    input.raw(5)?;
+    input.raw(PREFIX_BYTES)?;
     let components = (TimestampMs(input.u64()?), input.u64()?);
     input.end()?;
     Ok(components)
@@ -255,6 +264,7 @@ pub(crate) fn event_index(id: MessageId, queue: QueueId, number: u64) -> Key {
 /// Reads the components of a key in the index of events: queue, number.
 pub(crate) fn read_event_index(key: &[u8]) -> Result<(QueueId, u64), DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
+    // Skip the kind and the message id.
     input.raw(9)?;
     let components = (QueueId(input.u32()?), input.u64()?);
     input.end()?;

@@ -1,5 +1,6 @@
-//! One lane of a queue: its name, its watermarks, when it was served, and how many messages of each
-//! state it has.
+//! The state of one lane. A *lane* is the ordered list of the messages of a queue that have the
+//! same priority, tenant and message group; `lanes` explains how lanes work. Each message has a
+//! *position* (`seq`) in its lane. A lane is *served* when a receive takes a message from it.
 
 use std::sync::Arc;
 
@@ -11,11 +12,12 @@ use crate::limits::PRIORITY_DEFAULT;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub(crate) struct LaneName {
     pub(crate) priority: u8,
-    /// Empty: none.
+    /// The tenant, or empty if the messages have none.
     pub(crate) tenant: Arc<str>,
-    /// The message group; empty: none.
+    /// The message group, or empty if the messages have none.
     pub(crate) group: Arc<str>,
-    /// See `deferred_lanes`.
+    /// Whether this lane holds new messages that have to wait for the older messages of a
+    /// migration, see `deferred_lanes`.
     pub(crate) is_deferred: bool,
 }
 
@@ -30,9 +32,14 @@ impl LaneName {
         Self { priority, tenant: tenant.into(), group: group.into(), is_deferred: false }
     }
 
-    /// The deferred or the regular lane of the same messages.
-    pub(crate) fn sibling(&self, is_deferred: bool) -> Self {
-        Self { is_deferred, ..self.clone() }
+    /// The name of the deferred lane with the same priority, tenant and message group.
+    pub(crate) fn to_deferred(&self) -> Self {
+        Self { is_deferred: true, ..self.clone() }
+    }
+
+    /// The name of the regular lane with the same priority, tenant and message group.
+    pub(crate) fn to_regular(&self) -> Self {
+        Self { is_deferred: false, ..self.clone() }
     }
 
     /// Whether this is the default lane: default priority, no tenant, no message group.
@@ -44,7 +51,7 @@ impl LaneName {
 /// The watermarks of a lane. Units: positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct Watermarks {
-    /// The next position.
+    /// The position of the next message that is appended.
     pub(crate) next: u64,
     /// Messages below this position were purged.
     pub(crate) purged_below: u64,
@@ -70,7 +77,7 @@ impl Watermarks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct OldestMessage {
     pub(crate) seq: u64,
-    /// 0: not known yet; the next tick reads it.
+    /// The enqueue time, or 0 until the next tick has read it from the row of the message.
     pub(crate) enqueued: TimestampMs,
 }
 
@@ -88,15 +95,16 @@ pub(crate) struct ServiceTime {
 #[layout(version = 1)]
 pub(crate) struct QueueLane {
     pub(crate) name: LaneName,
-    pub(crate) marks: Watermarks,
+    pub(crate) watermarks: Watermarks,
     pub(crate) served: ServiceTime,
-    /// Delayed and half messages that will be appended. Not counted for the default lane.
-    pub(crate) expected: u64,
-    /// When the last delayed message of the lane is due; 0: there is none.
+    /// The number of delayed and half (uncommitted) messages that will be appended later. They keep
+    /// the lane from being removed. Not counted for the default lane, which always exists.
+    pub(crate) reserved: u64,
+    /// When the last delayed message of the lane is due, or 0 if there is none.
     pub(crate) last_due: TimestampMs,
     /// Messages that have a position in the lane: visible, leased, retained or stale.
     #[layout(skip)]
-    pub(crate) present: u64,
+    pub(crate) stored: u64,
     /// Ready messages at or above the floor.
     #[layout(skip)]
     pub(crate) visible: u64,
@@ -108,9 +116,9 @@ pub(crate) struct QueueLane {
     pub(crate) leased: u64,
     /// Whether this is a deferred lane that cannot be served yet, see `deferred_lanes`.
     #[layout(skip)]
-    pub(crate) is_held: bool,
-    /// Maximum number of messages that a receive can take, see `group_batches`. `None`: group
-    /// batches do not apply to this lane.
+    pub(crate) is_paused: bool,
+    /// Maximum number of messages that a receive can take, see `group_batches`. It is `None` if
+    /// group batches do not apply to this lane.
     #[layout(skip)]
     pub(crate) max_batch: Option<u64>,
 }
@@ -122,7 +130,7 @@ pub(crate) struct LaneSummary {
     pub(crate) stale: u64,
     /// Lower bound of when its visible messages were enqueued.
     pub(crate) oldest: Option<TimestampMs>,
-    /// When it was last served. `None`: it cannot be served now.
+    /// When the lane was last served, or `None` if it has nothing to deliver now.
     pub(crate) served: Option<u64>,
     /// Visible messages that one receive could take now.
     pub(crate) ready: u64,
@@ -130,31 +138,31 @@ pub(crate) struct LaneSummary {
 
 impl QueueLane {
     /// An empty lane.
-    pub(crate) const fn new(name: LaneName, marks: Watermarks, served: ServiceTime) -> Self {
+    pub(crate) const fn new(name: LaneName, watermarks: Watermarks, served: ServiceTime) -> Self {
         Self {
             name,
-            marks,
+            watermarks,
             served,
-            expected: 0,
+            reserved: 0,
             last_due: TimestampMs(0),
-            present: 0,
+            stored: 0,
             visible: 0,
             stale: 0,
             leased: 0,
-            is_held: false,
+            is_paused: false,
             max_batch: None,
         }
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
-        self.present == 0 && self.expected == 0
+        self.stored == 0 && self.reserved == 0
     }
 
     /// Visible messages that one receive could take now.
     pub(crate) fn ready(&self) -> u64 {
         if self.name.group.is_empty() {
             self.visible
-        } else if self.is_held {
+        } else if self.is_paused {
             0
         } else {
             // Without batches, the messages of a message group are delivered one after another.
@@ -163,7 +171,7 @@ impl QueueLane {
     }
 
     pub(crate) fn summary(&self) -> LaneSummary {
-        let oldest = self.marks.oldest.filter(|_| self.visible > 0);
+        let oldest = self.watermarks.oldest.filter(|_| self.visible > 0);
         let ready = self.ready();
         LaneSummary {
             visible: self.visible,
@@ -176,12 +184,12 @@ impl QueueLane {
 
     /// Appends a visible message. Returns its position.
     pub(crate) fn append(&mut self, enqueued: TimestampMs) -> u64 {
-        let seq = self.marks.next;
-        self.marks.next = seq.saturating_add(1);
+        let seq = self.watermarks.next;
+        self.watermarks.next = seq.saturating_add(1);
         if self.visible == 0 && self.leased == 0 {
-            self.marks.oldest = Some(OldestMessage { seq, enqueued });
+            self.watermarks.oldest = Some(OldestMessage { seq, enqueued });
         }
-        self.present = self.present.saturating_add(1);
+        self.stored = self.stored.saturating_add(1);
         self.visible = self.visible.saturating_add(1);
         seq
     }

@@ -9,11 +9,13 @@
 //!  ─────────────────┼─────────────────────────────────────────────────────────────┤    one lane
 //! ```
 //!
-//! The lane is part of the position, so ready positions, ids, pages and leases stay plain sets of
-//! numbers, and a queue with one lane costs nothing extra. Each lane has a *floor*, a position
-//! below which all messages count as deleted. A purge or the retention drops a whole backlog at
-//! once by raising the floor. The messages below it are *stale*, and later ticks erase them in
-//! small steps.
+//! A *position* (`seq`) locates a message in its queue. Its upper 24 bits are the number of the
+//! lane. So the other data structures work with plain numbers, and a queue with one lane costs
+//! nothing extra.
+//!
+//! Each lane has a *floor*, a position below which all messages count as deleted. A purge or the
+//! retention drops a whole backlog at once by raising the floor. The messages below it are *stale*,
+//! and later ticks erase them in small steps.
 //!
 //! Lane 0, the default lane, always exists; its state is in the row of counters. Any other lane is
 //! created with its first message and removed with its last. Lane numbers are reused, but positions
@@ -66,18 +68,21 @@ pub(crate) struct Lanes {
     scheduler: FairScheduler,
     /// Lanes with messages below their floor.
     stale_lanes: BTreeSet<u32>,
+    /// `visible`, `ready` and `stale` are sums over all lanes, see the methods with these names.
     visible: u64,
     ready: u64,
     stale: u64,
     /// The number of the first message in a new lane. It is higher than the number of any message
     /// in a removed lane.
     new_lane_start: u64,
-    /// The queue is being migrated here, and earlier messages have not arrived yet.
+    /// Whether the queue is being migrated to this replication group, and older messages are still
+    /// arriving.
     pub(crate) is_arriving: bool,
-    /// See `group_batches`.
+    /// Whether a receive may take several messages of a message group, see `group_batches`.
     has_batches: bool,
     /// Lanes that have changed since their `max_batch` was computed.
     outdated_batches: BTreeSet<u32>,
+    /// Lanes for which the row has to be written or deleted.
     dirty: BTreeSet<u32>,
 }
 
@@ -107,7 +112,8 @@ impl Default for Lanes {
 }
 
 impl Lanes {
-    /// Ready messages at or above the floors.
+    /// Messages at or above the floors that are neither leased nor retained. This includes messages
+    /// that wait for an earlier one of their message group.
     pub(crate) const fn visible(&self) -> u64 {
         self.visible
     }
@@ -128,7 +134,7 @@ impl Lanes {
     }
 
     /// The next lane to serve, and whether it is the only one that can be served.
-    pub(crate) fn next(&self) -> Option<(u32, bool)> {
+    pub(crate) fn next_to_serve(&self) -> Option<(u32, bool)> {
         self.scheduler.next()
     }
 
@@ -137,17 +143,18 @@ impl Lanes {
         self.scheduler.in_order()
     }
 
-    /// The sort key of a lane in the order of service. `None`: it cannot be served.
+    /// The sort key of a lane in the order of service. Returns `None` if the lane has nothing to
+    /// deliver.
     pub(crate) fn service_key(&self, lane: u32) -> Option<ServiceKey> {
-        let it = self.get(lane)?;
-        self.scheduler.service_key(lane, &it.name, it.summary().served?)
+        let state = self.get(lane)?;
+        self.scheduler.service_key(lane, &state.name, state.summary().served?)
     }
 
     /// The watermarks and the service time of the default lane.
     pub(crate) fn default_lane(&self) -> (Watermarks, ServiceTime) {
         let lane = self.get(DEFAULT_LANE);
         lane.map_or((Watermarks::starting_at(1), ServiceTime::default()), |lane| {
-            (lane.marks, lane.served)
+            (lane.watermarks, lane.served)
         })
     }
 
@@ -157,13 +164,15 @@ impl Lanes {
 
     /// Whether the lane has a free position for a message from another queue. Enough positions stay
     /// reserved for all messages that can still be sent to this queue directly.
-    pub(crate) fn has_numbers_for_transfer(&self, name: &LaneName) -> bool {
+    pub(crate) fn has_position_for_transfer(&self, name: &LaneName) -> bool {
         let lane =
             if name.is_default() { Some(DEFAULT_LANE) } else { self.by_name.get(name).copied() };
-        let next = |lane| {
-            self.get(lane).map_or(u64::MAX, |it| it.marks.next.saturating_sub(lane_start(lane)))
+        let next_number = |lane| {
+            self.get(lane)
+                .map_or(u64::MAX, |state| state.watermarks.next.saturating_sub(lane_start(lane)))
         };
-        lane.map_or(self.new_lane_start, next) < (1 << LANE_NUMBER_BITS) - (1 << MESSAGE_BITS)
+        lane.map_or(self.new_lane_start, next_number)
+            < (1 << LANE_NUMBER_BITS) - (1 << MESSAGE_BITS)
     }
 
     pub(crate) fn get(&self, lane: u32) -> Option<&QueueLane> {
@@ -182,7 +191,7 @@ impl Lanes {
 
     /// The position below which no message of `lane` is visible.
     pub(crate) fn floor(&self, lane: u32) -> u64 {
-        self.get(lane).map_or(u64::MAX, |it| it.marks.floor().max(lane_start(lane)))
+        self.get(lane).map_or(u64::MAX, |state| state.watermarks.floor().max(lane_start(lane)))
     }
 
     /// The position of the first message in a new lane, without the bits of the lane number.
@@ -218,19 +227,22 @@ impl Lanes {
         let lane = u32::try_from(self.used.first_gap(1)).unwrap_or(u32::MAX);
         assert!(u64::from(lane) <= MAX_LANES, "the caller checks the limit on lanes");
         let next = lane_start(lane).saturating_add(self.new_lane_start);
-        let served = self.scheduler.new_lane(name, now);
-        let is_held = self.must_wait(name);
-        let marks = Watermarks::starting_at(next);
-        self.insert(lane, QueueLane { is_held, ..QueueLane::new(name.clone(), marks, served) });
+        let served = self.scheduler.initial_service_time(name, now);
+        let is_paused = self.must_wait(name);
+        let watermarks = Watermarks::starting_at(next);
+        self.insert(
+            lane,
+            QueueLane { is_paused, ..QueueLane::new(name.clone(), watermarks, served) },
+        );
         self.dirty.insert(lane);
         lane
     }
 
-    fn insert(&mut self, lane: u32, it: QueueLane) {
+    fn insert(&mut self, lane: u32, state: QueueLane) {
         self.used.insert(u64::from(lane), u64::from(lane).saturating_add(1));
-        self.by_name.insert(it.name.clone(), lane);
-        self.scheduler.insert(lane, &it.name, it.served);
-        self.lanes.insert(lane, Box::new(it));
+        self.by_name.insert(state.name.clone(), lane);
+        self.scheduler.insert(lane, &state.name, state.served);
+        self.lanes.insert(lane, Box::new(state));
     }
 
     /// Keeps a lane alive for a delayed message that will be appended at `due`.
@@ -244,7 +256,7 @@ impl Lanes {
     /// Keeps a lane alive for a message that will be appended later.
     pub(crate) fn reserve(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
-            self.change(lane, |lane| lane.expected = lane.expected.saturating_add(1));
+            self.change(lane, |lane| lane.reserved = lane.reserved.saturating_add(1));
         }
     }
 
@@ -252,8 +264,8 @@ impl Lanes {
     pub(crate) fn release_reservation(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| {
-                lane.expected = lane.expected.saturating_sub(1);
-                if lane.expected == 0 {
+                lane.reserved = lane.reserved.saturating_sub(1);
+                if lane.reserved == 0 {
                     lane.last_due = TimestampMs(0);
                 }
             });
@@ -281,12 +293,12 @@ impl Lanes {
         }
     }
 
-    /// The visible message at `seq` leaves the ready set without a lease.
+    /// Counts the message at `seq` as no longer visible, because it is removed without a lease.
     pub(crate) fn withdraw(&mut self, seq: u64) {
         self.change(lane_of(seq), |lane| lane.visible = lane.visible.saturating_sub(1));
     }
 
-    /// The visible message at `seq` gets a lease without being received.
+    /// Counts the visible message at `seq` as leased, although no consumer has received it.
     pub(crate) fn lease_without_delivery(&mut self, seq: u64) {
         self.change(lane_of(seq), |lane| {
             lane.visible = lane.visible.saturating_sub(1);
@@ -294,8 +306,8 @@ impl Lanes {
         });
     }
 
-    pub(crate) fn set_held(&mut self, lane: u32, is_held: bool) {
-        self.change(lane, |lane| lane.is_held = is_held);
+    pub(crate) fn set_paused(&mut self, lane: u32, is_paused: bool) {
+        self.change(lane, |lane| lane.is_paused = is_paused);
     }
 
     pub(crate) const fn has_batches(&self) -> bool {
@@ -328,26 +340,26 @@ impl Lanes {
         self.outdated_batches.remove(&lane);
     }
 
-    /// The lease of the message at `seq` ends.
+    /// Counts the message at `seq` as no longer leased.
     pub(crate) fn end_lease(&mut self, seq: u64) {
         self.change(lane_of(seq), |lane| lane.leased = lane.leased.saturating_sub(1));
     }
 
-    /// `count` messages of a lane become visible again, the first of them at `seq`. `enqueued` is
-    /// `None` if its row was not read.
+    /// Counts `count` messages of a lane as visible again. The first of them is at `seq`, and
+    /// `enqueued` is its enqueue time, or `None` if its row was not read.
     pub(crate) fn make_visible(&mut self, seq: u64, count: u64, enqueued: Option<TimestampMs>) {
         self.change(lane_of(seq), |lane| {
             lane.visible = lane.visible.saturating_add(count);
-            if lane.marks.oldest.is_none_or(|oldest| seq < oldest.seq) {
+            if lane.watermarks.oldest.is_none_or(|oldest| seq < oldest.seq) {
                 let enqueued = enqueued.unwrap_or_default();
-                lane.marks.oldest = Some(OldestMessage { seq, enqueued });
+                lane.watermarks.oldest = Some(OldestMessage { seq, enqueued });
             }
         });
     }
 
     /// Sets the oldest message of a lane after its row was read.
     pub(crate) fn set_oldest(&mut self, oldest: OldestMessage) {
-        self.change(lane_of(oldest.seq), |lane| lane.marks.oldest = Some(oldest));
+        self.change(lane_of(oldest.seq), |lane| lane.watermarks.oldest = Some(oldest));
     }
 
     /// Raises the floor of a lane by calling `raise`. `dropped` is the number of visible messages
@@ -359,7 +371,7 @@ impl Lanes {
         raise: impl FnOnce(&mut Watermarks),
     ) {
         self.change(lane, |lane| {
-            raise(&mut lane.marks);
+            raise(&mut lane.watermarks);
             lane.visible = lane.visible.saturating_sub(dropped);
             lane.stale = lane.stale.saturating_add(dropped);
         });
@@ -370,13 +382,13 @@ impl Lanes {
         let numbers: Vec<u32> = self.lanes.keys().copied().collect();
         for lane in numbers {
             let visible = self.get(lane).map_or(0, |lane| lane.visible);
-            self.raise_floor(lane, visible, |marks| marks.purged_below = marks.next);
-            self.change(lane, |lane| (lane.expected, lane.last_due) = (0, TimestampMs(0)));
+            self.raise_floor(lane, visible, |watermarks| watermarks.purged_below = watermarks.next);
+            self.change(lane, |lane| (lane.reserved, lane.last_due) = (0, TimestampMs(0)));
             self.remove_if_empty(lane);
         }
     }
 
-    /// Stale messages of a lane leave the ready set to be erased.
+    /// Subtracts `count` messages that are being erased from the stale messages of a lane.
     pub(crate) fn take_stale(&mut self, lane: u32, count: u64) {
         self.change(lane, |lane| lane.stale = lane.stale.saturating_sub(count));
     }
@@ -384,7 +396,7 @@ impl Lanes {
     /// Removes the message at `seq`, which is neither ready nor leased.
     pub(crate) fn remove_message(&mut self, seq: u64) {
         let lane = lane_of(seq);
-        self.change(lane, |lane| lane.present = lane.present.saturating_sub(1));
+        self.change(lane, |lane| lane.stored = lane.stored.saturating_sub(1));
         self.remove_if_empty(lane);
     }
 
@@ -392,33 +404,33 @@ impl Lanes {
         if lane == DEFAULT_LANE || self.get(lane).is_none_or(|lane| !lane.is_empty()) {
             return;
         }
-        let Some(it) = self.lanes.remove(&lane) else { return };
-        self.by_name.remove(&it.name);
+        let Some(state) = self.lanes.remove(&lane) else { return };
+        self.by_name.remove(&state.name);
         self.used.take(u64::from(lane), u64::from(lane).saturating_add(1), 1);
         self.new_lane_start =
-            self.new_lane_start.max(it.marks.next.saturating_sub(lane_start(lane)));
+            self.new_lane_start.max(state.watermarks.next.saturating_sub(lane_start(lane)));
         self.dirty.insert(lane);
-        if let Some((successor, served)) = self.scheduler.remove(lane, &it.name, it.served) {
+        if let Some((successor, served)) = self.scheduler.remove(lane, &state.name, state.served) {
             self.change(successor, |lane| lane.served.tenant = served);
         }
-        if !it.name.group.is_empty() && !it.name.is_deferred {
-            let deferred = self.by_name.get(&it.name.sibling(true)).copied();
+        if !state.name.group.is_empty() && !state.name.is_deferred {
+            let deferred = self.by_name.get(&state.name.to_deferred()).copied();
             if let Some(deferred) = deferred {
-                self.update_held(deferred);
+                self.update_paused(deferred);
             }
         }
     }
 
     /// Changes a lane, and updates sums and indexes.
     fn change<R>(&mut self, lane: u32, change: impl FnOnce(&mut QueueLane) -> R) -> Option<R> {
-        let it = self.lanes.get_mut(&lane)?;
-        let before = it.summary();
-        let result = change(it);
-        let after = it.summary();
+        let state = self.lanes.get_mut(&lane)?;
+        let before = state.summary();
+        let result = change(state);
+        let after = state.summary();
         if before.served != after.served {
-            self.scheduler.update(lane, &it.name, (before.served, after.served));
+            self.scheduler.update(lane, &state.name, before.served, after.served);
         }
-        if self.has_batches && !it.name.group.is_empty() {
+        if self.has_batches && !state.name.group.is_empty() {
             self.outdated_batches.insert(lane);
         }
         // The default lane is written with the counters.
@@ -450,7 +462,7 @@ impl Lanes {
         for lane in std::mem::take(&mut self.dirty) {
             let key = keys::lane(queue, u64::from(lane));
             match self.get(lane) {
-                Some(it) => rows.put(key, it.to_bytes()),
+                Some(state) => rows.put(key, state.to_bytes()),
                 None => rows.delete(key),
             }
         }
@@ -459,49 +471,49 @@ impl Lanes {
     /// Loads the default lane.
     pub(crate) fn load_default(
         &mut self,
-        (marks, served): (Watermarks, ServiceTime),
+        (watermarks, served): (Watermarks, ServiceTime),
         new_lane_start: u64,
     ) {
-        self.change(DEFAULT_LANE, |lane| (lane.marks, lane.served) = (marks, served));
+        self.change(DEFAULT_LANE, |lane| (lane.watermarks, lane.served) = (watermarks, served));
         self.scheduler.insert(DEFAULT_LANE, &LaneName::default(), served);
         self.new_lane_start = new_lane_start;
     }
 
     /// Loads the row of a lane.
-    pub(crate) fn load(&mut self, lane: u64, it: QueueLane) -> Result<(), DecodeError> {
+    pub(crate) fn load(&mut self, lane: u64, state: QueueLane) -> Result<(), DecodeError> {
         let number = u32::try_from(lane).unwrap_or(u32::MAX);
         let is_new = !self.lanes.contains_key(&number)
-            && !self.by_name.contains_key(&it.name)
-            && !it.name.is_default();
-        if !is_new || lane > MAX_LANES || lane_of(it.marks.next) != number {
+            && !self.by_name.contains_key(&state.name)
+            && !state.name.is_default();
+        if !is_new || lane > MAX_LANES || lane_of(state.watermarks.next) != number {
             return Err(DecodeError::Invalid("lane"));
         }
-        self.insert(number, it);
+        self.insert(number, state);
         Ok(())
     }
 
     /// Loads the ready positions `from..to` of one lane.
     pub(crate) fn load_ready(&mut self, (from, to): (u64, u64)) -> Result<(), DecodeError> {
         self.load_change(from, |lane| {
-            let stale = lane.marks.floor().clamp(from, to).saturating_sub(from);
-            let all = to.saturating_sub(from);
-            lane.present = lane.present.saturating_add(all);
+            let stale = lane.watermarks.floor().clamp(from, to).saturating_sub(from);
+            let count = to.saturating_sub(from);
+            lane.stored = lane.stored.saturating_add(count);
             lane.stale = lane.stale.saturating_add(stale);
-            lane.visible = lane.visible.saturating_add(all.saturating_sub(stale));
+            lane.visible = lane.visible.saturating_add(count.saturating_sub(stale));
         })
     }
 
     /// Loads the retained positions `from..to` of one lane.
     pub(crate) fn load_retained(&mut self, (from, to): (u64, u64)) -> Result<(), DecodeError> {
         self.load_change(from, |lane| {
-            lane.present = lane.present.saturating_add(to.saturating_sub(from));
+            lane.stored = lane.stored.saturating_add(to.saturating_sub(from));
         })
     }
 
     /// Loads a leased message.
     pub(crate) fn load_leased(&mut self, seq: u64) -> Result<(), DecodeError> {
         self.load_change(seq, |lane| {
-            lane.present = lane.present.saturating_add(1);
+            lane.stored = lane.stored.saturating_add(1);
             lane.leased = lane.leased.saturating_add(1);
         })
     }
@@ -517,9 +529,9 @@ impl Lanes {
         Ok(())
     }
 
-    /// Loads whether a lane is held.
-    pub(crate) fn load_held(&mut self, lane: u32, is_held: bool) {
-        self.set_held(lane, is_held);
+    /// Sets whether a lane is paused while loading, without marking its row as changed.
+    pub(crate) fn load_paused(&mut self, lane: u32, is_paused: bool) {
+        self.set_paused(lane, is_paused);
         self.dirty.remove(&lane);
     }
 }

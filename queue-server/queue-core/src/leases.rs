@@ -1,9 +1,10 @@
 //! Leases: which deliveries hold which messages until when.
 //!
-//! A lease is held by a consumer, or *parked*: its message was released with a delay, is a dead
-//! letter that waits for its queue, or is in transit to a queue of another replication group (see
-//! `remote_transfer`). Both kinds end at their deadline. A receipt is valid only while a consumer
-//! holds the lease, not while it is parked.
+//! A *lease* keeps a message invisible until a deadline. Normally a consumer holds it, and the
+//! number of the delivery is the consumer's receipt. A lease without a consumer is *parked*, and
+//! its receipt is not valid. A lease is parked if its message was released with a delay, is a dead
+//! letter that cannot move yet, or is in transit to a queue of another replication group (see
+//! `remote_transfer`).
 //!
 //! The leases of up to 32 consecutive delivery numbers share a row, which is called a pack:
 //!
@@ -11,8 +12,8 @@
 //!  row of a pack: runs     offset u8 | count u8 | first lease
 //! ```
 //!
-//! A run stores only its first lease. The others are equal to it, except that their positions and
-//! delivery numbers count up.
+//! A *run* is a sequence of similar leases, usually from one receive, and stores only its first
+//! lease. The others are equal to it, except that their positions and delivery numbers count up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -27,11 +28,13 @@ use crate::packed_messages::check_runs;
 /// Keeps a message invisible until a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct Lease {
+    /// The position of the message in its queue.
     pub(crate) seq: u64,
     pub(crate) deadline: TimestampMs,
     pub(crate) attempts: DeliveryAttempts,
     /// Time from the receive to the deadline, while a consumer holds it.
     pub(crate) length_ms: u32,
+    /// True if no consumer holds the lease, see the module comment.
     pub(crate) is_parked: bool,
     /// The message was sent to another replication group, which has not answered yet. The lease is
     /// parked, too.
@@ -40,15 +43,21 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// The lease of a message that is received at `now`.
-    pub(crate) fn new(seq: u64, attempts: DeliveryAttempts, now: TimestampMs, ms: u64) -> Self {
-        let (deadline, length_ms) = (now.plus(ms), u32::try_from(ms).unwrap_or(u32::MAX));
+    pub(crate) fn new(
+        seq: u64,
+        attempts: DeliveryAttempts,
+        now: TimestampMs,
+        duration_ms: u64,
+    ) -> Self {
+        let (deadline, length_ms) =
+            (now.plus(duration_ms), u32::try_from(duration_ms).unwrap_or(u32::MAX));
         Self { seq, deadline, attempts, length_ms, is_parked: false, is_in_transit: false }
     }
 
     /// The same lease with another deadline.
-    pub(crate) fn until(self, deadline: TimestampMs) -> Self {
-        let received = self.deadline.0.saturating_sub(self.length_ms.into());
-        let length_ms = u32::try_from(deadline.0.saturating_sub(received)).unwrap_or(u32::MAX);
+    pub(crate) fn with_deadline(self, deadline: TimestampMs) -> Self {
+        let received_at = self.deadline.0.saturating_sub(self.length_ms.into());
+        let length_ms = u32::try_from(deadline.0.saturating_sub(received_at)).unwrap_or(u32::MAX);
         Self { deadline, length_ms, ..self }
     }
 }
@@ -66,7 +75,7 @@ pub(crate) struct Leases {
 
 impl Leases {
     /// Leases held by consumers, including expired ones that no tick has ended yet.
-    pub(crate) fn held(&self) -> u64 {
+    pub(crate) fn held_by_consumers(&self) -> u64 {
         self.len().saturating_sub(self.parked)
     }
 
@@ -84,14 +93,14 @@ impl Leases {
     }
 
     /// The lease for which `receipt` is valid at `now`.
-    pub(crate) fn valid(&self, receipt: DeliveryNumber, now: TimestampMs) -> Option<&Lease> {
+    pub(crate) fn get_valid(&self, receipt: DeliveryNumber, now: TimestampMs) -> Option<&Lease> {
         self.get(receipt).filter(|lease| !lease.is_parked && now < lease.deadline)
     }
 
     /// Adds a lease, or replaces that of the same delivery.
     pub(crate) fn put(&mut self, delivery: DeliveryNumber, lease: Lease) {
-        if let Some(former) = self.by_delivery.insert(delivery, lease) {
-            self.unindex(delivery, &former);
+        if let Some(previous) = self.by_delivery.insert(delivery, lease) {
+            self.unindex(delivery, &previous);
         }
         self.by_deadline.insert((lease.deadline, delivery));
         self.parked = self.parked.saturating_add(u64::from(lease.is_parked));
@@ -135,12 +144,12 @@ impl Leases {
         self.dirty_packs.remove(&pack);
     }
 
-    /// In the order of deliveries.
+    /// All leases, in the order of their deliveries.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (DeliveryNumber, &Lease)> {
         self.by_delivery.iter().map(|(delivery, lease)| (*delivery, lease))
     }
 
-    /// After `delivery`, in the order of deliveries.
+    /// The leases after `delivery`, in the order of their deliveries.
     pub(crate) fn after(
         &self,
         delivery: DeliveryNumber,
@@ -153,7 +162,7 @@ impl Leases {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
-    /// In the order of deadlines.
+    /// All leases, in the order of their deadlines.
     pub(crate) fn by_deadline(&self) -> impl Iterator<Item = (DeliveryNumber, &Lease)> {
         self.by_deadline.iter().filter_map(|(_, delivery)| Some((*delivery, self.get(*delivery)?)))
     }

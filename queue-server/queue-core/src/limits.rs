@@ -1,5 +1,9 @@
 //! All limits of the queue state machine, and how they depend on each other. An API may have
 //! stricter ones.
+//!
+//! A comment that names only a thing, such as "Headers of one message", gives the maximum number of
+//! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
+//! documentation defines the terms lane, position, tick, unsettled and half message.
 
 /// Queues of one replication group: a queue takes about 4 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
@@ -33,8 +37,9 @@ pub const ID_SKIP_DIVISOR: u64 = 16;
 pub const LANE_BITS: u32 = 24;
 /// Bits of the number within the lane in a position.
 pub const LANE_NUMBER_BITS: u32 = 40;
-/// Lanes of one queue besides the default ones: tenants and message groups with messages. The
-/// migration of a queue from another replication group may create more.
+/// Lanes of one queue besides its default lane. Each combination of priority, tenant and message
+/// group that has messages needs one. The migration of a queue from another replication group may
+/// create more.
 pub const MAX_LANES_PER_QUEUE: u64 = 100_000;
 /// Lanes of all queues of a replication group together: about 400 bytes of memory each.
 pub const MAX_LANES: u64 = 500_000;
@@ -52,7 +57,8 @@ pub const MAX_DEDUP_ID_BYTES: usize = 128;
 pub const MAX_DEDUP_WINDOW_S: u32 = 86_400;
 /// Shortest time for which an idempotency key is remembered. Units: seconds.
 pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
-/// Deduplication ids and idempotency keys that one queue remembers; they are rows, not memory.
+/// Deduplication ids and idempotency keys that one queue remembers. They are stored on disk, not in
+/// memory.
 pub const MAX_DEDUP_IDS_PER_QUEUE: u64 = 10_000_000;
 
 /// Minimum of `max_messages`. The minimum of CMQ is 1,000,000, which its API enforces.
@@ -83,7 +89,7 @@ pub const RETENTION_S_DEFAULT: u32 = 345_600;
 pub const MAX_DELAY_S: u32 = 900;
 /// Keys in the metadata of a queue.
 pub const MAX_METADATA_KEYS: usize = 256;
-/// Bytes of such a key.
+/// Bytes of a key in the metadata.
 pub const MAX_METADATA_KEY_BYTES: usize = 1_024;
 /// Bytes of the keys and values in the metadata of one queue.
 pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
@@ -121,11 +127,11 @@ pub const MAX_PUBLISH_BYTES: usize = 64 * 1024 * 1024;
 pub const MAX_PUBLISH_COPIES: usize = 16_384;
 /// Retries of the strategy `Backoff` (CMQ 406/4552: three).
 pub const BACKOFF_RETRIES: u32 = 3;
-/// Shortest and longest delay before such a retry.
+/// Shortest and longest delay before a retry of the strategy `Backoff`.
 pub const BACKOFF_MS: (u64, u64) = (10_000, 20_000);
 /// Retries of the strategy `ExponentialDecay` (CMQ 406/4552: 176, about a day).
 pub const DECAY_RETRIES: u32 = 176;
-/// Longest delay before such a retry.
+/// Longest delay before a retry of the strategy `ExponentialDecay`.
 pub const MAX_DECAY_DELAY_MS: u64 = 512_000;
 /// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
 /// 4 s and so on, up to this.
@@ -136,9 +142,9 @@ pub const SECRET_OVERLAP_MS: u64 = 86_400_000;
 
 /// Redrives that a queue remembers, including the last one.
 pub const REDRIVES_KEPT: usize = 10;
-/// Messages that one item of a redrive reads.
+/// Messages that one step of a redrive reads.
 pub const MAX_REDRIVE_SCAN: usize = 1_024;
-/// Messages that one item of a redrive moves.
+/// Messages that one step of a redrive moves.
 pub const MAX_REDRIVE_CANDIDATES: usize = 64;
 /// Maximum rate of a redrive. Units: messages per second.
 pub const MAX_REDRIVE_RATE: u32 = 100_000;
@@ -149,9 +155,9 @@ pub const REDRIVE_RETRY_MS: u64 = 5_000;
 /// Outgoing migrations of one replication group, about 150 bytes each. Finished ones count, since
 /// they stay as redirects to the new group.
 pub const MAX_MIGRATIONS: usize = 10_000;
-/// Messages that one item of a migration sends.
+/// Messages that one step of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;
-/// Deduplication ids that one item of a migration sends.
+/// Deduplication ids that one step of a migration sends.
 pub const MAX_MIGRATION_DEDUP_IDS: usize = 1_024;
 /// Deduplication ids in one outbox record.
 pub const MAX_RECORD_DEDUP_IDS: usize = 256;
@@ -168,7 +174,7 @@ pub const MAX_HEADER_NAME_BYTES: usize = 128;
 pub const MAX_HEADER_VALUE_BYTES: usize = 2_048;
 /// Attributes of one message (SQS: 10).
 pub const MAX_MESSAGE_ATTRIBUTES: usize = 16;
-/// Bytes of the name, and of the type, of such an attribute (SQS: 256 characters).
+/// Bytes of the name, and of the type, of a message attribute (SQS: 256 characters).
 pub const MAX_ATTRIBUTE_NAME_BYTES: usize = 1_024;
 /// Longest delay of a message: 400 days.
 pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
@@ -243,7 +249,8 @@ pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
 
 /// Positions in one page of the message index. A page is stored as a unit.
 pub const PAGE: u64 = 4_096;
-/// Ranges or runs in the row of a page: at worst one for each number.
+/// Ranges of positions, or of message ids, in the row of a page. In the worst case each position
+/// needs its own.
 pub const MAX_PAGE_PIECES: usize = 4_096;
 /// Consecutive messages, or deliveries, that may share a row.
 pub const PACK_SIZE: u64 = 32;
@@ -272,8 +279,8 @@ const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
 const _: () = assert!(PAGE <= u16::MAX as u64 && MAX_PAGE_PIECES as u64 == PAGE);
 const _: () = assert!(PAGE.is_multiple_of(PACK_SIZE) && PACK_SIZE <= u8::MAX as u64);
 
-// During a migration, each lane may have a deferred sibling, and new messages may create up to half
-// of the per-queue limit in addition.
+// During a migration, each lane may have a second, deferred lane (see `deferred_lanes`), and new
+// messages may create up to half of the per-queue limit in addition.
 const _: () = assert!(2 * MAX_LANES_PER_QUEUE + MAX_LANES_PER_QUEUE / 2 <= MAX_LANES);
 
 // Attributes.

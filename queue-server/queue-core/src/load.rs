@@ -1,5 +1,8 @@
-//! Rebuilds the state machine from its rows. It does not read every message or any body. Each page
-//! of 4096 messages is summarized in two rows: its ready positions and its message ids.
+//! Rebuilds the state machine from its rows, for example when a replica starts.
+//!
+//! Loading reads no bodies and almost no rows of messages, so it is fast even with a long backlog.
+//! It reads summaries instead: two rows for each page of 4096 messages, one with the positions that
+//! are ready and one with the message ids (see `message_index`). `keys` lists all kinds of rows.
 
 use bytes::Bytes;
 use machine::{DecodeError, Key, Layout, LoadError, Reader, RowSource, StoreFailure, prefix_end};
@@ -63,7 +66,7 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     for queue in machine.queues.values_mut() {
         queue.lanes.load_arrival(machine.incoming.contains_key(&queue.id));
         queue.apply_group_batches();
-        queue.index_due(&mut machine.due_queues);
+        queue.update_due_index(&mut machine.due_queues);
         machine.lanes = machine.lanes.saturating_add(queue.lanes.count());
         machine.unsettled = machine.unsettled.saturating_add(queue.unsettled());
     }
@@ -87,17 +90,21 @@ fn load_leases(queue: &mut Queue, pack: u64, value: &Bytes) -> Result<(), Decode
     Ok(())
 }
 
-/// The packs to which the next messages may be appended.
+/// Loads, for each queue, the shared row to which its next messages are appended (see
+/// `packed_messages`).
 fn load_open_packs(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
-    let number = |queue: &Queue| pack_of(queue.next_position(DEFAULT_LANE));
-    let keys: Vec<Key> =
-        machine.queues.values().map(|queue| keys::pack(queue.id, number(queue))).collect();
+    let open_pack_number = |queue: &Queue| pack_of(queue.next_position(DEFAULT_LANE));
+    let keys: Vec<Key> = machine
+        .queues
+        .values()
+        .map(|queue| keys::pack(queue.id, open_pack_number(queue)))
+        .collect();
     let values = rows.get_many(&keys)?;
     for ((queue, key), value) in machine.queues.values_mut().zip(&keys).zip(values) {
         if let Some(value) = value {
             let pack =
                 MessagePack::from_bytes(&value).map_err(|error| LoadError::row(key, error))?;
-            queue.open_pack = OpenPack::load(number(queue), pack);
+            queue.open_pack = OpenPack::load(open_pack_number(queue), pack);
         }
     }
     Ok(())
@@ -117,7 +124,7 @@ fn load_retained(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(),
         for (start, end) in RangesRow::from_bytes(value)?.positions(page)? {
             queue.retained.load((start, end))?;
             queue.lanes.load_retained((start, end))?;
-            queue.index.load_present(page, end.saturating_sub(start));
+            queue.index.count_loaded_messages(page, end.saturating_sub(start));
         }
         Ok(())
     })
@@ -146,10 +153,11 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         let id = QueueId::decode(&mut key)?;
         let definition = QueueDefinition::from_bytes(value)?;
         let is_cut_over = machine.redirect_by_id(id).is_some();
-        let is_closed = machine.incoming.get(&id).is_some_and(|migration| !migration.is_open);
+        let is_not_open_yet = machine.incoming.get(&id).is_some_and(|migration| !migration.is_open);
         let subscription = machine.topics.subscriptions.get(&id);
-        let kind = subscription.map_or(QueueKind::Named, |it| it.attributes.queue_kind());
-        let has_name = !definition.is_deleted && !is_cut_over && !is_closed;
+        let kind = subscription
+            .map_or(QueueKind::Named, |subscription| subscription.attributes.queue_kind());
+        let has_name = !definition.is_deleted && !is_cut_over && !is_not_open_yet;
         if has_name && subscription.is_none() {
             machine.names.insert(definition.name.clone(), id);
         }
@@ -169,7 +177,8 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
     })
 }
 
-/// Loaded before the queues, since a migration decides whether a name resolves to a queue.
+/// Loads the migrations. Call it before `load_queues`, since a migration decides whether a name
+/// resolves to a queue.
 fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
     scan(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
         let migration = OutgoingMigration::from_bytes(value)?;
@@ -183,7 +192,8 @@ fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(
     })
 }
 
-/// Loaded before the queues, since the queue of a subscription has no name.
+/// Loads topics, subscriptions and redrives. Call it before `load_queues`, which must not register
+/// the queue of a subscription under its name.
 fn load_topics(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
     const UNKNOWN_TOPIC: DecodeError = DecodeError::Invalid("topic of a row");
     let topics = &mut machine.topics;
@@ -241,7 +251,8 @@ fn queue_of<'a>(
     machine.queues.get_mut(&QueueId::decode(key)?).ok_or(UNKNOWN_QUEUE)
 }
 
-/// Calls `load` with the key, without its first byte, and the value of each row of a kind.
+/// Calls `load` for each row of a kind, with the rest of its key (after the first byte) and its
+/// value.
 pub(crate) fn scan(
     rows: &dyn RowSource,
     kind: u8,

@@ -7,8 +7,9 @@ use crate::directory_command::QueueLocation;
 /// The new location of a queue.
 ///
 /// If a queue migrates twice, two different replication groups report its location, and the later
-/// report may arrive first. The directory keeps the location with the greater epoch. The epoch is a
-/// timestamp that the target chooses to be later than the start of the migration.
+/// report may arrive first. So each location has a version, its *epoch*, and the directory keeps
+/// the location with the greater one. The epoch is a timestamp that the new group of the queue
+/// chooses to be later than the start of the migration.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct LocationUpdate {

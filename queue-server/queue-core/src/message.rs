@@ -1,5 +1,6 @@
 //! The row of a message: everything but its body, which is stored under the message's id. Sends,
-//! receives and acks do not read this row. Plain messages share rows, see `packed_messages`.
+//! receives and acks do not read this row. Messages that have nothing but a body are called
+//! *plain*, and share rows (see `packed_messages`).
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, Rows, TimestampMs};
@@ -26,7 +27,7 @@ pub struct MessageRow {
     pub enqueued: TimestampMs,
     /// Size of its stored body, which ends with its attributes.
     pub body_bytes: u32,
-    /// Size of its encoded attributes; 0: it has none.
+    /// Size of its encoded attributes, or 0 if it has none.
     pub attribute_bytes: u32,
     /// Its headers.
     pub headers: Vec<Header>,
@@ -36,15 +37,15 @@ pub struct MessageRow {
     pub published: Option<TopicOrigin>,
     /// 0 to 9; higher priorities are delivered first.
     pub priority: u8,
-    /// Empty: none. Tenants with the same priority are served in turn.
+    /// Its tenant, or empty if it has none. Tenants with the same priority are served in turn.
     pub tenant: String,
-    /// Its message group; empty: none. A message is not delivered while an earlier one of its
-    /// message group is leased.
+    /// Its message group, or empty if it has none. A message is not delivered while an earlier one
+    /// of its message group is leased.
     pub group: String,
     /// Its deduplication id, if it has a message group.
     pub dedup_id: String,
-    /// Its FIFO sequence number, which is not its position: the number of messages sent to its
-    /// first queue, up to and including this one. 0 if it has no message group.
+    /// The FIFO sequence number that clients see, or 0 if the message has no message group. It is
+    /// the number of messages that were sent to its first queue, up to and including this one.
     pub sequence: u64,
 }
 
@@ -64,13 +65,13 @@ pub struct Origin {
     pub group: GroupId,
     /// The queue it left.
     pub queue: QueueId,
-    /// Name of that queue; for a subscription `topic/subscription`.
+    /// The name of that queue. For the queue of a subscription it is `topic/subscription`.
     pub name: String,
     /// When it had entered that queue.
     pub enqueued: TimestampMs,
     /// Its delivery attempts in that queue.
     pub attempts: DeliveryAttempts,
-    /// Why it became a dead letter. `None`: it was moved by a redrive.
+    /// Why it became a dead letter, or `None` if it never was one and a redrive moved it.
     pub reason: Option<DeadLetterCount>,
     /// How often it was redriven.
     pub redriven: u32,
@@ -93,6 +94,7 @@ pub struct TopicOrigin {
     pub format: NotifyFormat,
 }
 
+/// Estimates the encoded size of a row, to preallocate its buffer.
 fn row_bytes(row: &MessageRow) -> usize {
     // A row without headers.
     const ROW_BYTES: usize = 80;
@@ -102,7 +104,8 @@ fn row_bytes(row: &MessageRow) -> usize {
 }
 
 impl MessageRow {
-    /// Whether it belongs to the default lane.
+    /// Whether it belongs to the default lane (see `lanes`): it has the default priority, no tenant
+    /// and no message group.
     pub(crate) fn is_in_default_lane(&self) -> bool {
         self.priority == PRIORITY_DEFAULT && self.tenant.is_empty() && self.group.is_empty()
     }
@@ -128,10 +131,10 @@ impl MessageRow {
 
     /// Whether it equals what [`Self::plain`] returns.
     pub(crate) fn is_plain(&self) -> bool {
-        let has_origin =
+        let was_moved_or_delayed =
             self.origin.is_some() || self.published.is_some() || self.enqueued != self.sent;
-        let is_bare = self.headers.is_empty() && self.attribute_bytes == 0;
-        self.is_in_default_lane() && is_bare && !has_origin
+        let has_only_body = self.headers.is_empty() && self.attribute_bytes == 0;
+        self.is_in_default_lane() && has_only_body && !was_moved_or_delayed
     }
 
     pub(crate) fn lane_name(&self) -> LaneName {
@@ -162,7 +165,7 @@ pub(crate) fn size(body: &Bytes, headers: &[Header]) -> usize {
     headers.iter().fold(body.len(), |bytes, header| bytes.saturating_add(header_bytes(header)))
 }
 
-/// Reads a prefetched row. `None`: it does not exist.
+/// Reads the prefetched row of a message. Returns `None` if it does not exist.
 pub(crate) fn read(key: &[u8], rows: &Rows) -> Option<MessageRow> {
     let row = rows.get(key).map(MessageRow::from_bytes)?;
     assert!(row.is_ok(), "the row of a message can be decoded");

@@ -21,7 +21,7 @@ use crate::refusal::Refusal;
 pub struct MessageAttribute {
     /// Its name.
     pub name: String,
-    /// Its type; not interpreted.
+    /// Its type, which the state machine does not interpret.
     pub data_type: String,
     /// Its value.
     pub value: Bytes,
@@ -44,17 +44,18 @@ pub fn append_attributes(
     (out.finish(), u32::try_from(encoded.len()).unwrap_or(u32::MAX))
 }
 
-/// The size of a message's own body, and its attributes. `None`: they do not decode.
+/// Splits a stored body. Returns the size of the message's own body, and the attributes, or `None`
+/// in their place if they cannot be decoded.
 fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAttribute>>) {
     if attribute_bytes == 0 {
         return (stored.len(), Some(Vec::new()));
     }
-    let Some(end) =
+    let Some(body_bytes) =
         stored.len().checked_sub(usize::try_from(attribute_bytes).unwrap_or(usize::MAX))
     else {
         return (0, None);
     };
-    (end, Vec::from_bytes(&stored.slice(end..)).ok())
+    (body_bytes, Vec::from_bytes(&stored.slice(body_bytes..)).ok())
 }
 
 /// Checks a body with its attributes. Their names, types and values count towards `max_bytes`, as
@@ -68,7 +69,9 @@ pub(crate) fn check_body(
 ) -> Result<(), Refusal> {
     let (body_bytes, attributes) = decode(stored, attribute_bytes);
     let sizes = attributes.iter().flatten();
-    let sizes = sizes.flat_map(|it| [it.name.len(), it.data_type.len(), it.value.len()]);
+    let sizes = sizes.flat_map(|attribute| {
+        [attribute.name.len(), attribute.data_type.len(), attribute.value.len()]
+    });
     let bytes = sizes.fold(body_bytes, usize::saturating_add);
     Refusal::BodyEmpty.unless(body_bytes > 0)?;
     Refusal::BodyTooLarge.unless(u32::try_from(bytes).is_ok_and(|bytes| bytes <= max_bytes))?;
@@ -77,7 +80,8 @@ pub(crate) fn check_body(
             && attribute.data_type.len() <= MAX_ATTRIBUTE_NAME_BYTES
     };
     Refusal::HeadersOutOfRange.unless(
-        attributes.is_some_and(|all| all.len() <= MAX_MESSAGE_ATTRIBUTES && all.iter().all(fits)),
+        attributes
+            .is_some_and(|list| list.len() <= MAX_MESSAGE_ATTRIBUTES && list.iter().all(fits)),
     )
 }
 

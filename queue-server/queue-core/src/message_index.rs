@@ -1,20 +1,22 @@
-//! The messages of a queue by position: which positions are ready, which message is at each, and
-//! how both are stored.
+//! The in-memory index of the messages of a queue. A *position* (`seq`) locates a message in its
+//! queue. The index records which positions are ready, and the id of the message at each. It is
+//! stored in *pages* of consecutive positions.
 //!
 //! ```text
 //!  page 0 │ page 1 │ page 2 ...     4096 positions of one lane: a row of ready ranges, a row of ids
 //! ```
 //!
-//! A batch rewrites only the pages it changed, and a restart reads a few bytes for 4096 messages.
+//! A batch of log entries rewrites only the pages it changed, and a restart reads a few bytes for
+//! 4096 messages.
 //!
-//! Plain messages are packed: neighbours share a row (see `packed_messages`). An ack deletes the
-//! row of its message unless the message is packed, and an ack reads no rows. So the index records
-//! which messages are packed. In nearly all pages either all or none are, and one value is enough.
-//! Other pages have a bitmap.
+//! Messages that have nothing but a body are *packed*: up to 32 neighbours share a row, called a
+//! pack (see `packed_messages`). An ack deletes the row of its message unless the message is
+//! packed, and an ack reads no rows. So the index records which messages are packed. In nearly all
+//! pages either all or none are, and one value is enough. Other pages have a bitmap.
 //!
-//! In this index, *ready* means neither leased nor retained. That includes messages that were
-//! purged or have expired, and so are not visible, until they are erased (see the floor in
-//! `lanes`).
+//! In this index, *ready* means neither leased nor retained for a rewind. That includes messages
+//! that were purged or have expired, and so are not visible, until they are erased (see the floor
+//! in `lanes`).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +37,7 @@ enum Packing {
     #[default]
     None = 0,
     All = 1,
-    /// Those in the page's bitmap.
+    /// Only the messages that are marked in the bitmap of the page.
     Some = 2,
 }
 
@@ -67,11 +69,14 @@ pub(crate) struct MessageIndex {
     pages: BTreeMap<u64, PageSummary>,
     /// The bitmaps of the pages with [`Packing::Some`].
     bitmaps: BTreeMap<u64, PackedBitmap>,
+    /// Pages for which the row of ready ranges has changed.
     dirty_ready: BTreeSet<u64>,
+    /// Pages for which the row of ids has changed.
     dirty_ids: BTreeSet<u64>,
 }
 
-fn bit(offset: u16) -> (usize, u64) {
+/// The index of the word that holds the bit for `offset`, and the mask of that bit.
+fn word_and_mask(offset: u16) -> (usize, u64) {
     let offset = usize::from(offset);
     (offset.wrapping_div(WORD_BITS), 1 << offset.wrapping_rem(WORD_BITS))
 }
@@ -85,20 +90,20 @@ impl PackedBitmap {
     }
 
     fn has(&self, offset: u16) -> bool {
-        let (word, bit) = bit(offset);
-        self.0.get(word).is_some_and(|word| word & bit != 0)
+        let (word, mask) = word_and_mask(offset);
+        self.0.get(word).is_some_and(|word| word & mask != 0)
     }
 
     fn set(&mut self, offset: u16) {
-        let (word, bit) = bit(offset);
+        let (word, mask) = word_and_mask(offset);
         if let Some(word) = self.0.get_mut(word) {
-            *word |= bit;
+            *word |= mask;
         }
     }
 }
 
 impl MessageIndex {
-    /// Ready ranges and runs of ids in memory.
+    /// The number of ready ranges and the number of id runs in memory.
     pub(crate) fn pieces(&self) -> (usize, usize) {
         (self.ready.ranges(), self.ids.runs())
     }
@@ -182,9 +187,9 @@ impl MessageIndex {
 
     /// Takes the first `count` positions within `from..to` out of the ready set.
     pub(crate) fn take_ready(&mut self, (from, to): (u64, u64), count: usize) -> Vec<u64> {
-        let taken = self.ready.take(from, to, count);
-        self.dirty_ready.extend(taken.iter().map(|seq| page_of(*seq)));
-        taken
+        let seqs = self.ready.take(from, to, count);
+        self.dirty_ready.extend(seqs.iter().map(|seq| page_of(*seq)));
+        seqs
     }
 
     /// Removes a message that is not ready.
@@ -229,7 +234,7 @@ impl MessageIndex {
             let (from, to) = page_span(page);
             let run = |(seq, run): (u64, MessageRun)| IdRun {
                 start: offset(page, seq),
-                count: offset(0, run.count),
+                count: u16::try_from(run.count).unwrap_or(u16::MAX),
                 first: run.id,
             };
             let packing = self.pages.get(&page).copied().unwrap_or_default().packing;
@@ -250,7 +255,7 @@ impl MessageIndex {
         let ranges = row.positions(page)?;
         for (start, end) in &ranges {
             self.ready.insert(*start, *end);
-            self.load_present(page, end.saturating_sub(*start));
+            self.count_loaded_messages(page, end.saturating_sub(*start));
         }
         Ok(ranges)
     }
@@ -258,16 +263,16 @@ impl MessageIndex {
     /// Loads a row of ids.
     pub(crate) fn load_ids(&mut self, page: u64, row: IdsRow) -> Result<(), DecodeError> {
         let page_start = page_span(page).0;
-        let mut next = 0;
+        let mut previous_end = 0;
         self.pages.entry(page).or_default().packing = row.packing;
         self.bitmaps.extend(row.bitmap.map(|bitmap| (page, bitmap)));
         for IdRun { start, count, first } in row.runs {
             let (start, count) = (u64::from(start), u64::from(count));
             let end = start.saturating_add(count);
-            if start < next || count == 0 || end > PAGE {
+            if start < previous_end || count == 0 || end > PAGE {
                 return Err(DecodeError::Invalid("run of ids"));
             }
-            next = end;
+            previous_end = end;
             self.ids.push(page_start.saturating_add(start), MessageRun { id: first, count });
         }
         Ok(())
@@ -276,12 +281,12 @@ impl MessageIndex {
     /// Loads a leased message. Returns false if the row is damaged: the position has no message, or
     /// is ready.
     pub(crate) fn load_leased(&mut self, seq: u64) -> bool {
-        self.load_present(page_of(seq), 1);
+        self.count_loaded_messages(page_of(seq), 1);
         self.ids.get(seq).is_some() && !self.ready.contains(seq)
     }
 
     /// Adds `count` loaded messages to the message count of a page.
-    pub(crate) fn load_present(&mut self, page: u64, count: u64) {
+    pub(crate) fn count_loaded_messages(&mut self, page: u64, count: u64) {
         let summary = self.pages.entry(page).or_default();
         summary.count = summary.count.saturating_add(u16::try_from(count).unwrap_or(u16::MAX));
     }
@@ -292,7 +297,7 @@ pub(crate) const fn page_of(seq: u64) -> u64 {
     seq.wrapping_div(PAGE)
 }
 
-/// The positions of a page: from, to.
+/// The first position of a page, and the first position after it.
 pub(crate) const fn page_span(page: u64) -> (u64, u64) {
     let from = page.saturating_mul(PAGE);
     (from, from.saturating_add(PAGE))
@@ -312,14 +317,14 @@ impl RangesRow {
     /// The ranges as positions. Errors: they are not in order, or not within `page`.
     pub(crate) fn positions(&self, page: u64) -> Result<Vec<(u64, u64)>, DecodeError> {
         let page_start = page_span(page).0;
-        let mut last = None;
+        let mut previous_end = None;
         let mut ranges = Vec::with_capacity(self.0.len());
         for (start, end) in &self.0 {
-            let is_in_order = last.is_none_or(|last| last < start);
+            let is_in_order = previous_end.is_none_or(|previous_end| previous_end < start);
             if !is_in_order || start >= end || u64::from(*end) > PAGE {
                 return Err(DecodeError::Invalid("range of positions"));
             }
-            last = Some(end);
+            previous_end = Some(end);
             let position = |offset: u16| page_start.saturating_add(u64::from(offset));
             ranges.push((position(*start), position(*end)));
         }

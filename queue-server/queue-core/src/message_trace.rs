@@ -1,9 +1,10 @@
-//! The trace of a message: its recorded events in all queues that it went through; and the events
-//! of one queue.
+//! Reads recorded events: the events of one queue, and the *trace* of one message, which is its
+//! events in all queues that it went through.
 //!
 //! A purge, a rewind or the retention changes any number of messages with one event of the whole
 //! queue. So a trace consists of the message's own events and the queue-wide events that affected
-//! it.
+//! it. To select the latter, the events are replayed to derive the state of the message at each
+//! point.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,19 +34,20 @@ pub struct MessageTrace {
 pub struct EventPage {
     /// The events in order.
     pub events: Vec<QueueEvent>,
-    /// The number to continue with. `None`: there are no more events in the range of time.
+    /// The number to continue with. It is `None` if there are no more events in the range of time.
     pub next: Option<u64>,
 }
 
-/// The state of a message, as far as its events show it.
+/// The state of a message, as far as its events show it. The numbers are its position in the queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TracedState {
-    /// Delayed or half.
+    /// Delayed, or sent in a transaction that is not committed yet.
     Waiting,
     Visible(u64),
     Leased(u64),
     /// Released, and not visible again yet.
     Parked(u64),
+    /// Acked, and kept for a rewind.
     Retained(u64),
     Gone,
 }
@@ -58,19 +60,19 @@ impl QueueMachine {
         rows: &dyn RowSource,
         id: MessageId,
     ) -> Result<MessageTrace, StoreFailure> {
-        let (own, mut is_complete) =
+        let (message_events, mut is_complete) =
             self.read_indexed(rows, &keys::event_index(id, QueueId(0), 0), None)?;
-        let mut own_by_queue: BTreeMap<QueueId, Vec<QueueEvent>> = BTreeMap::new();
-        for event in own {
-            own_by_queue.entry(event.queue).or_default().push(event);
+        let mut events_by_queue: BTreeMap<QueueId, Vec<QueueEvent>> = BTreeMap::new();
+        for event in message_events {
+            events_by_queue.entry(event.queue).or_default().push(event);
         }
         let mut merged = BTreeMap::new();
-        for (queue, own) in own_by_queue {
-            let first = own.first().map_or(0, |event| event.number);
-            let from = keys::event_index(MessageId(0), queue, first);
-            let (of_queue, has_read_all) = self.read_indexed(rows, &from, Some(queue))?;
+        for (queue, message_events) in events_by_queue {
+            let first_number = message_events.first().map_or(0, |event| event.number);
+            let from = keys::event_index(MessageId(0), queue, first_number);
+            let (queue_events, has_read_all) = self.read_indexed(rows, &from, Some(queue))?;
             is_complete = is_complete && has_read_all;
-            merged.insert(queue, VecDeque::from(merge(id, own, of_queue)));
+            merged.insert(queue, VecDeque::from(merge(id, message_events, queue_events)));
         }
         Ok(MessageTrace { events: join_queues(merged), is_complete })
     }
@@ -85,49 +87,49 @@ impl QueueMachine {
     ) -> Result<(Vec<QueueEvent>, bool), StoreFailure> {
         // The key prefix to scan: 9 bytes select a message id, and 13 bytes also select the queue.
         let prefix = from.get(..if queue.is_some() { 13 } else { 9 }).unwrap_or(from);
-        let (mut found, mut failure, mut is_complete) = (Vec::new(), None, true);
+        let (mut event_keys, mut failure, mut is_complete) = (Vec::new(), None, true);
         rows.scan(from, &prefix_end(prefix), &mut |key, _| {
-            if found.len() >= MAX_TRACE_EVENTS {
+            if event_keys.len() >= MAX_TRACE_EVENTS {
                 is_complete = false;
                 return false;
             }
             match keys::read_event_index(key) {
-                Ok(entry) => found.push(entry),
+                Ok(entry) => event_keys.push(entry),
                 Err(error) => failure = Some(row_error(key, error)),
             }
             failure.is_none()
         })?;
         failure.map_or(Ok(()), Err)?;
-        found.retain(|(queue, number): &(QueueId, u64)| {
-            self.live(*queue).is_some_and(|queue| *number >= queue.events.floor)
+        event_keys.retain(|(queue, number): &(QueueId, u64)| {
+            self.live_queue(*queue).is_some_and(|queue| *number >= queue.events.floor)
         });
-        Ok((read_events(rows, &found)?, is_complete))
+        Ok((read_events(rows, &event_keys)?, is_complete))
     }
 
-    /// Events of `queue` from the time `from` on and before `before`, at most 128. `next` is the
-    /// cursor from the previous page. A missing queue has none. Errors: the store failed, or a row
-    /// is damaged.
+    /// Events of `queue` from the time `from` on and before `before`, at most 128. `cursor` is
+    /// [`EventPage::next`] of the previous page. A missing queue has none. Errors: the store
+    /// failed, or a row is damaged.
     pub fn events(
         &self,
         rows: &dyn RowSource,
         queue: QueueId,
         (from, before): (TimestampMs, TimestampMs),
-        next: Option<u64>,
+        cursor: Option<u64>,
         limit: usize,
     ) -> Result<EventPage, StoreFailure> {
-        let Some(queue) = self.live(queue) else { return Ok(EventPage::default()) };
-        let first = match next {
-            Some(next) => next.max(queue.events.floor),
+        let Some(queue) = self.live_queue(queue) else { return Ok(EventPage::default()) };
+        let first_number = match cursor {
+            Some(cursor) => cursor.max(queue.events.floor),
             None => first_event_since(rows, queue, from)?,
         };
-        let end = first
+        let end = first_number
             .saturating_add(u64::try_from(limit.min(MAX_LIST_ITEMS)).unwrap_or(0))
             .min(queue.events.next);
-        let numbers: Vec<_> = (first..end).map(|number| (queue.id, number)).collect();
+        let numbers: Vec<_> = (first_number..end).map(|number| (queue.id, number)).collect();
         let mut events = read_events(rows, &numbers)?;
         let count = events.len();
         events.retain(|event| event.time < before);
-        let has_more = events.len() == count && end < queue.events.next && first <= end;
+        let has_more = events.len() == count && end < queue.events.next && first_number <= end;
         Ok(EventPage { events, next: has_more.then_some(end) })
     }
 }
@@ -157,29 +159,33 @@ fn read_events(
     for ((key, (queue, number)), value) in keys.iter().zip(numbers).zip(rows.get_many(&keys)?) {
         let Some(value) = value else { continue };
         let event = NewEvent::from_bytes(&value).map_err(|error| row_error(key, error))?;
-        events.push(event.numbered(*queue, *number));
+        events.push(event.into_event(*queue, *number));
     }
     Ok(events)
 }
 
 /// The message's own events in one queue, and the events of the whole queue that changed its state.
-fn merge(id: MessageId, own: Vec<QueueEvent>, of_queue: Vec<QueueEvent>) -> Vec<QueueEvent> {
-    let mut all: Vec<QueueEvent> = own.into_iter().chain(of_queue).collect();
-    all.sort_unstable_by_key(|event| event.number);
+fn merge(
+    id: MessageId,
+    message_events: Vec<QueueEvent>,
+    queue_events: Vec<QueueEvent>,
+) -> Vec<QueueEvent> {
+    let mut events: Vec<QueueEvent> = message_events.into_iter().chain(queue_events).collect();
+    events.sort_unstable_by_key(|event| event.number);
     let mut state = TracedState::Gone;
     let mut merged = Vec::new();
-    for event in all {
-        let next = if event.message.is_some() {
+    for event in events {
+        let next_state = if event.message.is_some() {
             Some(state_after(state, &event))
         } else {
             state_after_queue_event(state, &event)
         };
-        let Some(next) = next else { continue };
+        let Some(next_state) = next_state else { continue };
         // A purge deletes retained messages, too, but the trace of an acked message omits that.
         let is_hidden = event.message.is_none()
             && matches!(state, TracedState::Retained(_))
-            && next == TracedState::Gone;
-        state = next;
+            && next_state == TracedState::Gone;
+        state = next_state;
         if !is_hidden {
             merged.push(QueueEvent { message: Some(id), ..event });
         }
@@ -191,12 +197,14 @@ fn merge(id: MessageId, own: Vec<QueueEvent>, of_queue: Vec<QueueEvent>) -> Vec<
 fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
     use EventKind as Kind;
     match (event.kind, state) {
+        // The detail of `Sent` is the position, which a delayed message does not have yet.
         (Kind::Sent, _) if event.detail == 0 => TracedState::Waiting,
         (Kind::Sent | Kind::Visible | Kind::Arrived | Kind::Committed, _) => {
             TracedState::Visible(event.detail)
         }
         (Kind::Received, TracedState::Visible(seq)) => TracedState::Leased(seq),
-        // A late ack finds the message visible or parked.
+        // An ack with the detail 1 retains the message. A late ack, after the end of the lease,
+        // finds the message visible or parked.
         (
             Kind::Acked,
             TracedState::Leased(seq) | TracedState::Visible(seq) | TracedState::Parked(seq),
@@ -217,8 +225,8 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
     }
 }
 
-/// The state of a message after an event of its whole queue. `None`: the event does not apply to
-/// it.
+/// The state of a message after an event of its whole queue. Returns `None` if the event does not
+/// apply to the message.
 fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<TracedState> {
     let is_same_lane = |seq: u64| lane_of(seq) == lane_of(event.detail);
     match (event.kind, state) {
@@ -249,26 +257,27 @@ fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<Tra
 /// may have left already.
 fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<QueueEvent> {
     let mut events: Vec<QueueEvent> = Vec::new();
-    let mut current: Option<QueueId> = None;
+    let mut current_queue: Option<QueueId> = None;
     loop {
         let next_events = || queues.values().filter_map(VecDeque::front);
         // With the same timestamp, a departure sorts before the arrival.
         let order =
             |event: &QueueEvent| (event.time, event.kind == EventKind::Arrived, event.queue);
-        let here = next_events().filter(|event| Some(event.queue) == current).map(order).next();
-        let next = here.or_else(|| next_events().map(order).min());
+        let in_current_queue =
+            next_events().filter(|event| Some(event.queue) == current_queue).map(order).next();
+        let next = in_current_queue.or_else(|| next_events().map(order).min());
         let duplicates =
             next_events().filter(|event| event.kind == EventKind::Duplicate).map(order);
-        let earlier =
+        let earlier_duplicate =
             duplicates.min().filter(|duplicate| next.is_some_and(|next| duplicate.0 < next.0));
-        let Some((.., queue)) = earlier.or(next) else { return events };
+        let Some((.., queue)) = earlier_duplicate.or(next) else { return events };
         let Some(event) = queues.get_mut(&queue).and_then(VecDeque::pop_front) else {
             return events;
         };
         match event.kind {
             EventKind::Duplicate => {}
-            EventKind::DeadLettered | EventKind::Redriven => current = event.other,
-            _ => current = Some(queue),
+            EventKind::DeadLettered | EventKind::Redriven => current_queue = event.other,
+            _ => current_queue = Some(queue),
         }
         events.push(event);
     }

@@ -58,7 +58,7 @@ impl Metadata {
         expected.iter().all(|(key, value)| value_of(key) == value.as_str())
     }
 
-    /// This metadata with keys set, or removed by `None`.
+    /// This metadata with `changes` applied. A value of `None` removes its key.
     pub(crate) fn changed(&self, changes: BTreeMap<String, Option<String>>) -> Self {
         let mut entries = self.entries().clone();
         for (key, value) in changes {

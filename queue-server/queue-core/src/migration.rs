@@ -27,7 +27,7 @@ pub enum MigrationPhase {
     /// Deduplication ids are being sent. The source still serves clients.
     #[layout(tag = 2)]
     DedupIds,
-    /// After the cutover, leased and half messages are sent. The queue cannot be used until the
+    /// After the cutover, leased and half messages are sent. Clients cannot use the queue until the
     /// target opens it.
     #[layout(tag = 3)]
     Leases,
@@ -58,7 +58,7 @@ impl MigrationPhase {
         matches!(self, Self::Leases | Self::Backlog | Self::Done)
     }
 
-    /// Whether ticks send batches.
+    /// Whether the source is sending the contents of the queue, at most one batch in each tick.
     pub(crate) const fn is_sending(self) -> bool {
         matches!(self, Self::DedupIds | Self::Leases | Self::Backlog)
     }
@@ -68,7 +68,7 @@ impl MigrationPhase {
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct OutgoingMigration {
-    /// The queue here.
+    /// The id of the queue in this group.
     pub queue: QueueId,
     /// The queue's name.
     pub name: String,
@@ -82,13 +82,15 @@ pub struct OutgoingMigration {
     pub changed: TimestampMs,
     /// Messages that were sent.
     pub sent_messages: u64,
-    /// The queue's id in the target group; 0 until it was created.
+    /// The id of the queue in the target group, or 0 until the target has created it.
     pub(crate) target: QueueId,
     /// Identifies this migration in its group.
     pub(crate) number: u64,
-    /// Number of batches that were sent. A batch with a different step number is obsolete.
+    /// Number of batches that were sent. A proposed batch contains this number, and is ignored if
+    /// the number has changed since.
     pub(crate) step: u64,
-    /// The last deduplication window that was sent.
+    /// The sort key of the last deduplication id that was sent. The ids are sent in the order in
+    /// which they expire.
     pub(crate) cursor: DedupWindow,
 }
 
@@ -105,6 +107,7 @@ pub struct IncomingMigration {
     pub left: u64,
     /// When the source requested the migration.
     pub(crate) requested: TimestampMs,
-    /// The queue was purged since: messages that still arrive are dropped.
+    /// Whether the queue was purged during the migration. If so, messages that still arrive are
+    /// dropped, unless they are leased.
     pub(crate) is_purged: bool,
 }

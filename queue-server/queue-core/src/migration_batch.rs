@@ -1,5 +1,10 @@
 //! The part of a queue that one step of a migration sends, and how the leader selects it.
 //!
+//! A migration moves a queue to another replication group in bounded steps, in the order below. At
+//! the *cutover*, the source stops serving the queue (see `migration`). A *window* is the entry of
+//! one deduplication id, identified by its expiry time and a number (see `dedup`). The leader reads
+//! the bodies and puts them into the batch, because applying a command cannot read bodies.
+//!
 //! ```text
 //!  dedup ids ──cutover──> dedup ids, leased and half messages ──> ready messages ──> delayed ones
 //! ```
@@ -20,7 +25,7 @@ use crate::work_finder::{BodyForTick, WorkFinder};
 /// One step of a migration.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct MigrationBatch {
-    /// Number of earlier steps.
+    /// The number of earlier steps. The batch is ignored if the migration has advanced since.
     pub step: u64,
     /// Whether `windows` ends with the last deduplication window that has to be sent.
     pub is_last_window: bool,
@@ -46,7 +51,8 @@ pub enum MigratingMessage {
     /// A delayed message.
     #[layout(tag = 2)]
     Delayed {
-        /// The delay epoch in which it was sent. A purge of delayed messages starts a new one.
+        /// The queue's delay epoch when the message was sent. A purge starts a new epoch, so a
+        /// message of an older epoch was purged.
         epoch: u32,
         /// When its delay ends.
         due: TimestampMs,
@@ -112,13 +118,13 @@ impl WorkFinder<'_> {
     /// first, since their queue is unavailable; then those that have waited longest.
     pub(crate) fn add_migrations(&mut self) -> Result<(), StoreFailure> {
         let machine = self.machine;
-        let sending = machine.outgoing.values().filter(|migration| migration.phase.is_sending());
-        let mut sending: Vec<&OutgoingMigration> = sending.collect();
-        sending.sort_by_key(|migration| {
+        let migrations = machine.outgoing.values().filter(|migration| migration.phase.is_sending());
+        let mut migrations: Vec<&OutgoingMigration> = migrations.collect();
+        migrations.sort_by_key(|migration| {
             (migration.phase != MigrationPhase::Leases, migration.changed)
         });
         let limit = self.items.len().saturating_add(MAX_TICK_MIGRATIONS);
-        for migration in sending {
+        for migration in migrations {
             if self.items.len() >= limit {
                 break;
             }
@@ -191,9 +197,9 @@ impl WorkFinder<'_> {
         if !self.add_group_batches(queue, batch)? {
             return Ok(());
         }
-        let others =
-            queue.leases.iter().filter(|(_, it)| !queue.batch_leases.contains_key(&it.seq));
-        for (delivery, lease) in others.take(MAX_MIGRATION_MESSAGES) {
+        let other_leases =
+            queue.leases.iter().filter(|(_, lease)| !queue.batch_leases.contains_key(&lease.seq));
+        for (delivery, lease) in other_leases.take(MAX_MIGRATION_MESSAGES) {
             let seq = lease.seq;
             let message = |body| MigratingMessage::Leased { delivery, seq, body };
             if !self.add_message(queue.index.id(seq), batch, message)? {
@@ -218,9 +224,11 @@ impl WorkFinder<'_> {
     ) -> Result<bool, StoreFailure> {
         let mut from = 0;
         for (&seq, &delivery) in &queue.batch_leases {
-            let before = (queue.visible_span(lane_of(seq), from).0.min(seq), seq);
+            let preceding_range = (queue.visible_span(lane_of(seq), from).0.min(seq), seq);
             // List one more than fits, to detect a full batch.
-            for seq in queue.index.list_ready(before, MAX_MIGRATION_MESSAGES.saturating_add(1)) {
+            for seq in
+                queue.index.list_ready(preceding_range, MAX_MIGRATION_MESSAGES.saturating_add(1))
+            {
                 let message = |body| MigratingMessage::Ready { seq, body };
                 if !self.add_message(queue.index.id(seq), batch, message)? {
                     return Ok(false);
@@ -266,18 +274,18 @@ impl WorkFinder<'_> {
     ) -> Result<Vec<(TimestampMs, MessageId)>, StoreFailure> {
         let from = keys::delayed_epoch(queue.id, epoch);
         let to = keys::delayed_epoch(queue.id, epoch.saturating_add(1));
-        let (mut found, mut failure) = (Vec::new(), None);
+        let (mut delayed, mut failure) = (Vec::new(), None);
         self.rows.scan(&from, &to, &mut |key, _| match keys::read_delayed(key) {
             Ok((_, due, id)) => {
-                found.push((due, id));
-                found.len() < MAX_MIGRATION_MESSAGES
+                delayed.push((due, id));
+                delayed.len() < MAX_MIGRATION_MESSAGES
             }
             Err(error) => {
                 failure = Some(row_error(key, error));
                 false
             }
         })?;
-        failure.map_or(Ok(found), Err)
+        failure.map_or(Ok(delayed), Err)
     }
 
     /// Adds a message with its body. Returns false if the batch or the tick is full.

@@ -1,5 +1,8 @@
-//! What the source and the target of a migration send each other. All records use the outbox stream
-//! of the queue's name, so they arrive in order.
+//! What the source and the target of a migration send each other. A migration moves a queue to
+//! another replication group (see `migration`). The records go through the outbox, which delivers
+//! each exactly once. All records of one queue use the same outbox stream, so they arrive in order.
+//! In the records, `target` is the id of the queue at the target, and `number` identifies the
+//! migration at its source.
 //!
 //! ```text
 //!  source ─ create ───────────────────────────────────────────> target
@@ -34,11 +37,13 @@ pub(crate) enum MigrationMessage {
     /// The target cannot take the queue.
     #[layout(tag = 4)]
     Rejected { number: u64, refusal: Refusal },
-    /// The queue stays at the source.
+    /// The migration was cancelled. The target deletes its copy, and the queue stays at the source.
     #[layout(tag = 5)]
     Cancel { target: QueueId },
+    /// Deduplication ids and idempotency keys that the queue remembers.
     #[layout(tag = 6)]
     DedupIds { target: QueueId, ids: Vec<MigratedDedupId> },
+    /// One message of the queue.
     #[layout(tag = 7)]
     Message(Box<MigratedMessage>),
     /// From now on the target owns the queue.
@@ -59,8 +64,9 @@ pub(crate) struct NewQueueRequest {
     pub(crate) created: TimestampMs,
     /// When the migration was requested.
     pub(crate) requested: TimestampMs,
-    /// Lanes and unsettled messages that the target must have room for.
+    /// The number of lanes (see `lanes`) that the target must have capacity for.
     pub(crate) lanes: u64,
+    /// The number of unacked deliveries and half messages that the target must have capacity for.
     pub(crate) unsettled: u64,
 }
 
@@ -69,7 +75,7 @@ pub(crate) struct NewQueueRequest {
 pub(crate) struct OpenQueueRequest {
     pub(crate) target: QueueId,
     pub(crate) next_delivery: u64,
-    /// Messages that follow.
+    /// The number of messages that the source has not sent yet.
     pub(crate) left: u64,
     pub(crate) totals: QueueTotals,
     pub(crate) dedup_ids: DedupSummary,
@@ -104,6 +110,7 @@ pub(crate) enum MigratedState {
         length_ms: u32,
         is_parked: bool,
     },
+    /// An uncommitted transactional message. `next` is when it is checked next or rolled back.
     #[layout(tag = 4)]
     Half { next: TimestampMs, checks: u32, has_exhausted_checks: bool },
 }

@@ -1,8 +1,10 @@
-//! The source of a migration: sends the queue in bounded steps, makes the cutover, and redirects to
-//! the target afterwards.
+//! The source side of a migration, which moves a queue to another replication group (see
+//! `migration` for the phases). The source sends the queue in bounded steps. At the *cutover* it
+//! stops serving the queue, and from then on it redirects clients to the target.
 //!
-//! Before the cutover, sending changes nothing here. From the cutover on, the source no longer owns
-//! the queue, so each message is removed in the log entry that puts it into the outbox.
+//! Before the cutover, only deduplication ids are sent, and the source keeps its copy of them. From
+//! the cutover on, the source no longer owns the queue, so each message is removed in the log entry
+//! that puts it into the outbox.
 
 use bytes::Bytes;
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
@@ -40,8 +42,9 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
-        let is_known = self.outgoing.contains_key(stored_name(name));
-        Refusal::TooManyQueues.unless(is_known || self.outgoing.len() < MAX_MIGRATIONS)?;
+        let replaces_earlier_migration = self.outgoing.contains_key(stored_name(name));
+        Refusal::TooManyQueues
+            .unless(replaces_earlier_migration || self.outgoing.len() < MAX_MIGRATIONS)?;
         check_group(Some(to))?;
         let has_running_redrive =
             self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
@@ -49,8 +52,9 @@ impl QueueMachine {
         let is_migrating = self.is_migrating_away(id) || self.incoming.contains_key(&id);
         Refusal::QueueMigrating.unless(!is_migrating)?;
         Refusal::MigrationToSameGroup.unless(to != context.group)?;
-        let queue = self.live(id).ok_or(Refusal::QueueMissing)?;
+        let queue = self.live_queue(id).ok_or(Refusal::QueueMissing)?;
         let mut attributes = queue.definition.attributes.clone();
+        // A policy without a group refers to this group. The target needs the explicit group.
         if let Some(policy) = &mut attributes.dead_letter {
             policy.group.get_or_insert(context.group);
         }
@@ -84,7 +88,8 @@ impl QueueMachine {
     /// A number that identifies a new migration: the index of the log entry, or the next free
     /// number after it, because one entry may start several migrations.
     fn next_migration_number(&self, context: &Context) -> u64 {
-        let is_free = |number: &u64| self.outgoing.values().all(|it| it.number != *number);
+        let is_free =
+            |number: &u64| self.outgoing.values().all(|migration| migration.number != *number);
         (context.index.0..).find(is_free).unwrap_or(context.index.0)
     }
 
@@ -95,7 +100,8 @@ impl QueueMachine {
         name: &str,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let running = self.outgoing.get(stored_name(name)).filter(|it| it.phase.is_running());
+        let running =
+            self.outgoing.get(stored_name(name)).filter(|outgoing| outgoing.phase.is_running());
         let migration = running.cloned().ok_or(Refusal::MigrationMissing)?;
         Refusal::MigrationCutOver.unless(!migration.phase.is_cut_over())?;
         self.cancel(context.now, migration, rows);
@@ -104,8 +110,8 @@ impl QueueMachine {
 
     /// Cancels the migration of a queue that is deleted, unless the cutover was made.
     pub(crate) fn cancel_migration_of(&mut self, now: TimestampMs, id: QueueId, rows: &mut Rows) {
-        let is_cancellable = |it: &&OutgoingMigration| {
-            it.queue == id && it.phase.is_running() && !it.phase.is_cut_over()
+        let is_cancellable = |outgoing: &&OutgoingMigration| {
+            outgoing.queue == id && outgoing.phase.is_running() && !outgoing.phase.is_cut_over()
         };
         if let Some(migration) = self.outgoing.values().find(is_cancellable).cloned() {
             self.cancel(now, migration, rows);
@@ -123,7 +129,9 @@ impl QueueMachine {
     }
 
     pub(crate) fn is_migrating_away(&self, id: QueueId) -> bool {
-        self.outgoing.values().any(|it| it.queue == id && it.phase.is_running())
+        self.outgoing
+            .values()
+            .any(|migration| migration.queue == id && migration.phase.is_running())
     }
 
     fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
@@ -140,18 +148,21 @@ impl QueueMachine {
     }
 
     fn requested_migration(&self, number: u64) -> Option<OutgoingMigration> {
-        let is_requested =
-            |it: &&OutgoingMigration| it.number == number && it.phase == MigrationPhase::Requested;
+        let is_requested = |migration: &&OutgoingMigration| {
+            migration.number == number && migration.phase == MigrationPhase::Requested
+        };
         self.outgoing.values().find(is_requested).cloned()
     }
 
-    /// The target has created the queue. If the migration was cancelled meanwhile, the target
-    /// deletes it again.
+    /// Handles the reply that the target has created the queue. If the migration was cancelled
+    /// meanwhile, a cancellation is sent, so that the target deletes the queue again.
     pub(crate) fn on_target_created(
         &mut self,
         now: TimestampMs,
         from: GroupId,
-        (number, name, target): (u64, &str, QueueId),
+        number: u64,
+        name: &str,
+        target: QueueId,
         rows: &mut Rows,
     ) {
         match self.requested_migration(number) {
@@ -168,7 +179,7 @@ impl QueueMachine {
         }
     }
 
-    /// The target cannot take the queue.
+    /// Handles the reply that the target cannot take the queue.
     pub(crate) fn on_target_rejected(
         &mut self,
         now: TimestampMs,
@@ -190,10 +201,10 @@ impl QueueMachine {
         mut batch: MigrationBatch,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let is_next = |it: &&OutgoingMigration| {
-            it.queue == id && it.phase.is_sending() && it.step == batch.step
+        let expects_batch = |outgoing: &&OutgoingMigration| {
+            outgoing.queue == id && outgoing.phase.is_sending() && outgoing.step == batch.step
         };
-        let Some(mut migration) = self.outgoing.values().find(is_next).cloned() else {
+        let Some(mut migration) = self.outgoing.values().find(expects_batch).cloned() else {
             return WorkOutcome::NotDue;
         };
         if migration.phase == MigrationPhase::DedupIds {
@@ -206,7 +217,7 @@ impl QueueMachine {
             let target = migration.target;
             let remove =
                 |queue: &mut Queue| queue.remove_for_migration(context.now, &message, rows);
-            if let Some((state, row, body)) = self.change(id, remove).flatten() {
+            if let Some((state, row, body)) = self.change_queue(id, remove).flatten() {
                 let message = MigratedMessage { target, state, row, body };
                 send(&migration, MigrationMessage::Message(Box::new(message)), rows);
                 migration.sent_messages = migration.sent_messages.saturating_add(1);
@@ -217,20 +228,21 @@ impl QueueMachine {
         WorkOutcome::Done
     }
 
-    /// Removes from the batch the deduplication windows that end later than a new window would.
-    /// They are sent after the cutover.
+    /// Removes from the batch the deduplication windows (the times for which ids are remembered,
+    /// see `dedup`) that end later than a new window would. They are sent after the cutover.
     ///
     /// Windows are sent in the order in which they end, and a cursor marks the last one sent. If
     /// `dedup_window_s` was reduced, a new window may end before older ones. If the cursor had
     /// passed those, the new window would never be sent.
     fn postpone_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
         let Some(queue) = self.queues.get(&migration.queue) else { return };
-        let next = queue.earliest_window_end(migration.changed);
+        let earliest_new_end = queue.earliest_window_end(migration.changed);
         let count = batch.windows.len();
-        batch.windows.retain(|(until, _)| *until < next);
+        batch.windows.retain(|(until, _)| *until < earliest_new_end);
         batch.is_last_window |= batch.windows.len() < count;
     }
 
+    /// Moves the migration to its next phase if the current one has nothing left to send.
     fn advance_phase(
         &mut self,
         context: &Context,
@@ -245,14 +257,14 @@ impl QueueMachine {
         if migration.phase == MigrationPhase::DedupIds && is_last_window && has_no_transfers {
             migration.phase = MigrationPhase::Leases;
             self.names.remove(stored_name(&migration.name));
-            self.forget_redrive(id, rows);
-            self.change(id, |queue| queue.is_cut_over = true);
+            self.forget_redrives(id, rows);
+            self.change_queue(id, |queue| queue.is_cut_over = true);
             return;
         }
         let Some(queue) = self.queues.get(&id) else { return };
-        let is_settled = queue.leases.len() == 0 && queue.half_messages.len() == 0;
+        let has_sent_leases_and_half = queue.leases.len() == 0 && queue.half_messages.len() == 0;
         let target = migration.target;
-        if migration.phase == MigrationPhase::Leases && is_last_window && is_settled {
+        if migration.phase == MigrationPhase::Leases && is_last_window && has_sent_leases_and_half {
             let (left, totals) = (queue.count(), queue.counters.totals);
             let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
             let dedup_ids = queue.counters.dedup_ids;
@@ -291,8 +303,8 @@ fn send_windows(migration: &mut OutgoingMigration, windows: &[DedupWindow], rows
 }
 
 impl Queue {
-    /// Removes a message and returns it with its state. `None`: it does not exist any more, or was
-    /// dropped.
+    /// Removes a message and returns it with its state. Returns `None` if the message no longer
+    /// exists, was purged or has expired.
     fn remove_for_migration(
         &mut self,
         now: TimestampMs,
@@ -334,7 +346,7 @@ impl Queue {
                 self.remove_half(id, rows);
                 rows.drop_body(id.body());
                 MigratedState::Half {
-                    next: half.next,
+                    next: half.deadline,
                     checks: half.checks,
                     has_exhausted_checks: half.has_exhausted_checks,
                 }
@@ -355,7 +367,7 @@ impl Queue {
                 rows.delete(keys::delayed(self.id, epoch, due, id));
                 rows.drop_body(id.body());
                 self.delays.remove(due);
-                let lane = self.lane_for(&row);
+                let lane = self.get_or_create_lane_for(&row);
                 self.lanes.release_reservation(lane);
                 MigratedState::Delayed
             }

@@ -1,8 +1,9 @@
-//! The target of a migration: creates the queue, stores what arrives, and opens the queue.
+//! The target side of a migration, which moves a queue to this replication group (see `migration`).
+//! The target creates the queue, stores what arrives from the source, and opens the queue.
 //!
 //! Clients can use the queue once it is *open*. It is opened after all leases, half messages and
 //! deduplication ids have arrived. New messages of a message group then wait in a deferred lane
-//! until all messages have arrived (see `deferred_lanes`).
+//! until all older messages have arrived (see `lanes` and `deferred_lanes`).
 
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
 
@@ -29,8 +30,10 @@ use crate::refusal::Refusal;
 use crate::transfer::outbox_stream;
 
 impl QueueMachine {
-    /// Errors: a message needs a lane, and no more can be created now. The record is delivered
-    /// again.
+    /// Handles a record of a migration, at its source or its target.
+    ///
+    /// Errors: a message needs a new lane, and the limit on lanes is reached. The outbox then
+    /// delivers the record again.
     pub(crate) fn handle_migration_message(
         &mut self,
         context: &Context,
@@ -49,7 +52,7 @@ impl QueueMachine {
                 rows.post(to, OutboxRecord::Migration(answer).to_bytes());
             }
             MigrationMessage::Created { number, name, target } => {
-                self.on_target_created(context.now, from, (number, &name, target), rows);
+                self.on_target_created(context.now, from, number, &name, target, rows);
             }
             MigrationMessage::Rejected { number, refusal } => {
                 self.on_target_rejected(context.now, number, refusal, rows);
@@ -66,7 +69,7 @@ impl QueueMachine {
             MigrationMessage::Open(request) => self.open_target(context, &request, rows),
             MigrationMessage::Done { target } => {
                 self.forget_incoming(target, rows);
-                self.change(target, |queue| queue.lanes.end_arrival());
+                self.change_queue(target, |queue| queue.lanes.end_arrival());
             }
         }
         Ok(())
@@ -84,20 +87,21 @@ impl QueueMachine {
         Refusal::QueueExists.unless(self.queue_id(&request.name).is_none())?;
         // An earlier queue with this name may still be migrating away from here. Opening the new
         // queue would delete the record of that migration, which is stored by name.
-        let former = self.outgoing.get(stored_name(&request.name));
-        Refusal::QueueMigrating.unless(former.is_none_or(|it| !it.phase.is_running()))?;
-        let has_room = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
-        Refusal::TooManyQueues.unless(has_room)?;
+        let outgoing = self.outgoing.get(stored_name(&request.name));
+        Refusal::QueueMigrating
+            .unless(outgoing.is_none_or(|earlier| !earlier.phase.is_running()))?;
+        let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
+        Refusal::TooManyQueues.unless(has_capacity)?;
         Refusal::TooManyLeased
             .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         let lanes_fit =
-            request.lanes <= self.lane_room() && request.lanes <= MAX_LANES_PER_QUEUE / 2;
+            request.lanes <= self.free_lanes() && request.lanes <= MAX_LANES_PER_QUEUE / 2;
         Refusal::TooManyLanes.unless(lanes_fit)?;
         let id = self.assign_id(rows)?;
         let attributes = request.attributes.relative_to(context.group);
-        self.add_queue(context, (id, request.name), attributes, rows);
-        self.change(id, |queue| {
+        self.add_queue(context, id, request.name, attributes, rows);
+        self.change_queue(id, |queue| {
             queue.definition.created = request.created;
             rows.put(keys::definition(id), queue.definition.to_bytes());
             queue.lanes.begin_arrival();
@@ -122,7 +126,7 @@ impl QueueMachine {
 
     /// Records a purge during an incoming migration. Messages that are still on their way were sent
     /// before the purge, so they are dropped when they arrive.
-    pub(crate) fn note_purge(&mut self, id: QueueId, rows: &mut Rows) {
+    pub(crate) fn record_purge(&mut self, id: QueueId, rows: &mut Rows) {
         if let Some(migration) = self.incoming.get(&id).copied() {
             self.put_incoming(id, IncomingMigration { is_purged: true, ..migration }, rows);
         }
@@ -132,7 +136,7 @@ impl QueueMachine {
         if !self.incoming.contains_key(&target) {
             return;
         }
-        self.change(target, |queue| {
+        self.change_queue(target, |queue| {
             for MigratedDedupId { window, entry } in ids {
                 queue.put_window(window, entry, rows);
             }
@@ -147,20 +151,20 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<(), String> {
         let MigratedMessage { target, state, row, body } = message;
-        let room = self.lane_room();
+        let free_lanes = self.free_lanes();
         let (Some(migration), Some(queue)) =
-            (self.incoming.get(&target).copied(), self.live(target))
+            (self.incoming.get(&target).copied(), self.live_queue(target))
         else {
             return Ok(());
         };
         let is_dropped = migration.is_purged && !matches!(state, MigratedState::Leased { .. });
-        if !is_dropped && !queue.has_lane_for_migrated(&row, room) {
+        if !is_dropped && !queue.has_lane_for_migrated(&row, free_lanes) {
             return Err("too many lanes".to_owned());
         }
         if !is_dropped {
             rows.keep_body(row.id.body(), body);
         }
-        self.change(target, |queue| {
+        self.change_queue(target, |queue| {
             if is_dropped {
                 queue.counters.totals.purged = queue.counters.totals.purged.saturating_add(1);
             } else {
@@ -182,12 +186,13 @@ impl QueueMachine {
     /// of the lanes; the rest is reserved for migrated messages.
     pub(crate) fn accepts_before_opening(
         &self,
-        (from, id): (GroupId, QueueId),
+        from: GroupId,
+        id: QueueId,
         row: &MessageRow,
     ) -> bool {
-        let Some(queue) = self.live(id) else { return false };
+        let Some(queue) = self.live_queue(id) else { return false };
         let is_source = self.incoming.get(&id).is_some_and(|migration| migration.from == from);
-        queue.has_any_lane_for(row) && (is_source || queue.has_lane_for(row, self.lane_room()))
+        queue.has_any_lane_for(row) && (is_source || queue.has_lane_for(row, self.free_lanes()))
     }
 
     /// Whether a queue accepts a message from the source of its migration even if it is full.
@@ -197,17 +202,19 @@ impl QueueMachine {
     /// consumed until the migrated messages have arrived.
     pub(crate) fn accepts_from_migration_source(
         &self,
-        (from, id): (GroupId, QueueId),
+        from: GroupId,
+        id: QueueId,
         row: &MessageRow,
     ) -> bool {
         let is_source = self.incoming.get(&id).is_some_and(|migration| migration.from == from);
-        is_source && self.live(id).is_some_and(|queue| queue.has_any_lane_for(row))
+        is_source && self.live_queue(id).is_some_and(|queue| queue.has_any_lane_for(row))
     }
 
+    /// Makes the queue usable under its name, and reports its new location to the directory.
     fn open_target(&mut self, context: &Context, request: &OpenQueueRequest, rows: &mut Rows) {
         let OpenQueueRequest { target, next_delivery, left, totals, dedup_ids } = *request;
         let Some(migration) = self.incoming.get(&target).copied() else { return };
-        let name = self.change(target, |queue| {
+        let name = self.change_queue(target, |queue| {
             let counters = &mut queue.counters;
             // Clients cannot send to a queue that is not open. If its message counter has advanced
             // anyway, this copy was restored from a state before the queue was opened, and clients
@@ -225,6 +232,8 @@ impl QueueMachine {
         self.names.insert(name.clone(), target);
         self.remove_redirect(&name, rows);
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
+        // The epoch is the version of the location. It must be later than the start of the
+        // migration, even if the clock of this group is behind that of the source.
         let epoch = context.now.max(migration.requested.plus(1)).0;
         let to = Destination { group: GroupId::DIRECTORY, stream: outbox_stream(&name) };
         let location = QueueLocation { group: context.group, epoch };
@@ -238,13 +247,15 @@ impl Queue {
     /// The limit per queue does not apply here, because waiting for a free lane could block the
     /// migration for ever: no lane is removed before the queue is open, and no deferred lane is
     /// removed before all messages have arrived.
-    fn has_lane_for_migrated(&self, row: &MessageRow, room: u64) -> bool {
-        let has_room = room > 0 && self.lanes.count() < MAX_LANES;
-        has_room
+    fn has_lane_for_migrated(&self, row: &MessageRow, free_lanes: u64) -> bool {
+        let can_create_lane = free_lanes > 0 && self.lanes.count() < MAX_LANES;
+        can_create_lane
             || (self.lanes.exists(&row.lane_name())
                 && self.lanes.exists(&self.lanes.lane_for_new(row.lane_name())))
     }
 
+    /// Whether the lane for a new message exists, or the queue is below the absolute limit on
+    /// lanes.
     fn has_any_lane_for(&self, row: &MessageRow) -> bool {
         self.lanes.count() < MAX_LANES
             || self.lanes.exists(&self.lanes.lane_for_new(row.lane_name()))
@@ -259,6 +270,7 @@ impl Queue {
         rows: &mut Rows,
     ) {
         let id = row.id;
+        // Delayed and half messages have no position yet, and their event records 0.
         let seq = match state {
             MigratedState::Ready { attempts } => {
                 let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
@@ -280,13 +292,19 @@ impl Queue {
             }
             MigratedState::Half { next, checks, has_exhausted_checks } => {
                 rows.put(keys::half(self.id, id), row.to_bytes());
-                let lane = self.lane_for(&row);
+                let lane = self.get_or_create_lane_for(&row);
                 self.lanes.reserve(lane);
-                let half = HalfMessage { sent: row.sent, next, checks, has_exhausted_checks, lane };
+                let half = HalfMessage {
+                    sent: row.sent,
+                    deadline: next,
+                    checks,
+                    has_exhausted_checks,
+                    lane,
+                };
                 self.put_half(id, half, rows);
                 0
             }
         };
-        self.record(NewEvent::new(now, id, EventKind::Arrived, seq), rows);
+        self.record_event(NewEvent::new(now, id, EventKind::Arrived, seq), rows);
     }
 }

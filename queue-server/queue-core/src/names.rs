@@ -27,13 +27,14 @@ pub(crate) fn is_name_prefix(prefix: &str) -> bool {
     prefix.is_empty() || (is_valid && prefix.len() <= MAX_NAME_CHARS)
 }
 
+/// Whether `stem` is valid as the part of a name before the optional `.fifo`.
 fn is_stem(stem: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     !stem.is_empty() && stem.bytes().all(is_allowed)
 }
 
-/// The name under which a queue is stored. The first partition can be addressed as `orders.0`, but
-/// is stored as `orders`.
+/// The name under which a queue is stored. The first partition of a partitioned queue (see
+/// `partition`) can be addressed as `orders.0`, but is stored as `orders`.
 #[must_use]
 pub fn stored_name(name: &str) -> &str {
     name.strip_suffix(".0").unwrap_or(name)
@@ -54,7 +55,8 @@ mod tests {
     fn names_have_no_special_characters_except_for_the_fifo_suffix() {
         let (longest, too_long) = ("a".repeat(80), "a".repeat(81));
         let (longest_fifo, too_long_fifo) = ("a".repeat(75) + ".fifo", "a".repeat(76) + ".fifo");
-        // Name; whether it is valid; whether a valid name can start with it.
+        // The columns are the name, whether it is valid, and whether a valid name can start with
+        // it.
         let rows = [
             ("q", true, true),
             ("Orders-2_b", true, true),
@@ -75,8 +77,8 @@ mod tests {
             ("aé", false, false),
         ];
         for (name, is_valid, is_prefix) in rows {
-            let found = (is_queue_name(name), is_name_prefix(name));
-            assert_eq!(found, (is_valid, is_prefix), "{name:?}");
+            let actual = (is_queue_name(name), is_name_prefix(name));
+            assert_eq!(actual, (is_valid, is_prefix), "{name:?}");
         }
     }
 }

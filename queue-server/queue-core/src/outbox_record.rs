@@ -1,5 +1,6 @@
 //! The records that replication groups send each other through the outbox. Each is delivered
-//! exactly once.
+//! exactly once. A *transfer* moves one message to a queue of another group, which answers with
+//! `Accepted` or `Rejected` (see `remote_transfer`).
 
 use bytes::Bytes;
 use machine::{DecodeError, Layout, Reader, Writer};
@@ -19,12 +20,14 @@ pub(crate) enum OutboxRecord {
     /// A message for a queue of the other replication group.
     #[layout(tag = 1)]
     Transfer(Box<TransferRecord>),
-    /// These transfers were accepted. More can be appended to an encoded record.
+    /// These transfers were accepted. The list is encoded without a length, so that further
+    /// transfers can be appended to an encoded record.
     #[layout(tag = ACCEPTED)]
     Accepted(#[layout(with = until_end)] Vec<TransferSource>),
-    /// A transfer was rejected.
+    /// A transfer was rejected. The body returns to the source, which did not keep a copy.
     #[layout(tag = 11)]
     Rejected { source: TransferSource, reason: BlockedReason, body: Bytes },
+    /// A record of the migration of a whole queue.
     #[layout(flatten)]
     Migration(MigrationMessage),
 }
@@ -33,7 +36,7 @@ pub(crate) enum OutboxRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct TransferRecord {
     pub(crate) source: TransferSource,
-    /// The queue's id in the other replication group; 0: found by name.
+    /// The id of the queue in the other replication group, or 0 to look it up by name.
     pub(crate) id: QueueId,
     pub(crate) name: String,
     pub(crate) row: MessageRow,

@@ -1,5 +1,7 @@
-//! Packed messages: consecutive messages of the default lane share one row, a *pack*, if they are
-//! *plain*: they have a body, but no headers, attributes or delay.
+//! Packed messages: up to 32 consecutive messages of the default lane (those without priority,
+//! tenant or message group) share one row, a *pack*, if they are *plain*: they have a body, but no
+//! headers, attributes or delay. Within a pack, messages with consecutive ids and the same send
+//! time and size are stored as one *run*.
 //!
 //! ```text
 //!  positions of the default lane   │ 32 │ 32 │ 32 │ ...              a pack each
@@ -84,7 +86,8 @@ impl MessagePack {
     }
 }
 
-/// The pack of the next position, which is not full yet.
+/// The pack to which new messages are appended. It is kept in memory, so that a send need not read
+/// its row.
 ///
 /// Invariant: after each batch of log entries, the stored row equals this copy in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,16 +130,15 @@ impl OpenPack {
         }
     }
 
-    /// Writes the pack at the end of a batch, and closes it if the next position, `next`, is in
-    /// another pack.
-    pub(crate) fn write(&mut self, queue: QueueId, next: u64, rows: &mut Rows) {
+    /// Writes the pack at the end of a batch, and closes it if `next_position` is in another pack.
+    pub(crate) fn write(&mut self, queue: QueueId, next_position: u64, rows: &mut Rows) {
         self.write_if_dirty(queue, rows);
-        if self.number != pack_of(next) {
+        if self.number != pack_of(next_position) {
             *self = Self::default();
         }
     }
 
-    /// Deletes the row of a pack without messages.
+    /// Deletes the row of the pack `number`, which has no message left. It may be the open pack.
     pub(crate) fn delete(&mut self, queue: QueueId, number: u64, rows: &mut Rows) {
         let is_open = self.get(number).is_some();
         if !is_open || self.has_row {
@@ -154,13 +156,13 @@ pub(crate) fn check_runs(
     runs: impl Iterator<Item = (u8, u8)>,
     what: &'static str,
 ) -> Result<(), DecodeError> {
-    let mut next = 0;
+    let mut previous_end = 0;
     for (offset, count) in runs {
         let end = offset.saturating_add(count);
-        if count == 0 || offset < next || u64::from(end) > PACK_SIZE {
+        if count == 0 || offset < previous_end || u64::from(end) > PACK_SIZE {
             return Err(DecodeError::Invalid(what));
         }
-        next = end;
+        previous_end = end;
     }
     Ok(())
 }

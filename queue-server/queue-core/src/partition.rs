@@ -9,9 +9,12 @@
 //!
 //! An ack contains only the receipt, so the receipt has to identify the partition. The queue id
 //! cannot do that, because each replication group assigns its own ids, and two partitions may have
-//! the same. The receipt also contains the day of creation, and the count starts at a value derived
-//! from the time of day. So the receipts of a recreated partition are higher than all those of its
-//! predecessor.
+//! the same. The receipt also contains the day on which the partition was created, and its count
+//! starts at a value derived from the time of day. So a partition that is deleted and created again
+//! has higher receipts than before.
+//!
+//! The numbers in the figure are widths in bits. The upper 20 bits of a receipt are called its
+//! *prefix*.
 
 use machine::TimestampMs;
 
@@ -35,8 +38,8 @@ const _: () = assert!(MAX_PARTITIONS == 1 << PARTITION_BITS);
 const _: () =
     assert!(MIN_COUNT + DAY_MS * DELIVERIES_PER_MS < (1 << DELIVERY_BITS) / ID_SKIP_DIVISOR);
 
-/// Splits the name of a partition into queue and partition. `None`: the name is that of a whole
-/// queue.
+/// Splits the name of a partition into the name of its queue and its number. The number is `None`
+/// if the name is that of a whole queue.
 #[must_use]
 pub fn split_partition_name(name: &str) -> (&str, Option<u32>) {
     let Some((queue, digits)) = name.rsplit_once('.') else { return (name, None) };
@@ -106,7 +109,7 @@ impl DeliveryNumber {
 /// The delivery count with which a queue continues after a migration. Its prefix is the queue's old
 /// id, since the new one may be smaller, and receipts must keep growing.
 pub(crate) fn delivery_count_after_migration(queue: QueueId, count: u64) -> u64 {
-    // The first bit marks partitions.
+    // Clear the top bit, which marks the receipts of partitions.
     let prefix = u64::from(queue.0 & (MAX_QUEUE_ID >> 1));
     if has_prefix(count) { count } else { prefix << DELIVERY_BITS | count.max(MIN_COUNT) }
 }
@@ -145,12 +148,12 @@ mod tests {
         let noon = TimestampMs(20_000 * DAY_MS + DAY_MS / 2);
         let first = first_delivery("q.3", noon);
         assert_eq!(first >> DELIVERY_BITS, 1 << 19 | 3 << 13 | (20_000 & 0x1fff));
-        let busy = first + 60_000 * 1_000;
+        let after_busy_minute = first + 60_000 * 1_000;
         assert!(
-            first_delivery("q.3", noon.plus(60_000)) > busy,
+            first_delivery("q.3", noon.plus(60_000)) > after_busy_minute,
             "after a million deliveries per second"
         );
-        assert!(first_delivery("q.3", noon.plus(DAY_MS / 2)) > busy, "at midnight");
+        assert!(first_delivery("q.3", noon.plus(DAY_MS / 2)) > after_busy_minute, "at midnight");
         assert!(
             has_prefix(first) && !has_prefix((first | ((1 << DELIVERY_BITS) - 1)) + 1),
             "after an overflow"
@@ -160,14 +163,14 @@ mod tests {
 
     #[test]
     fn delivery_count_ends_before_its_prefix_would_change() {
-        let own = (1 << DELIVERY_BITS) - 1;
+        let max_count = (1 << DELIVERY_BITS) - 1;
         let prefixed = 5 << DELIVERY_BITS;
         let table = [
-            (1, own),
-            (own, own),
-            (own + 1, own),
-            (prefixed | MIN_COUNT, prefixed | own),
-            ((prefixed | own) + 1, own),
+            (1, max_count),
+            (max_count, max_count),
+            (max_count + 1, max_count),
+            (prefixed | MIN_COUNT, prefixed | max_count),
+            ((prefixed | max_count) + 1, max_count),
         ];
         for (count, last) in table {
             assert_eq!(last_delivery(count), last, "{count:#x}");

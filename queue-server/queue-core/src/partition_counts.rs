@@ -1,5 +1,6 @@
-//! How many partitions a queue has. Every node needs the number for each call, so it is in the
-//! directory; the partitions themselves are queues with locations of their own.
+//! How many partitions a queue has. Every node needs the number for each call, so it is stored in
+//! the directory (see `directory`). The partitions themselves are queues with locations of their
+//! own.
 //!
 //! The number is raised only after the new partition was created, so every partition that it counts
 //! exists. It is never lowered while the queue exists, or messages in the last partition would
@@ -11,6 +12,7 @@ use machine::{Layout, LoadError, RowSource, Rows};
 
 use crate::load::{read_name, scan};
 
+/// The first byte of the key of a row with a number of partitions.
 const ROW: u8 = 0x23;
 
 /// Sets how many partitions a queue has.
@@ -20,8 +22,8 @@ const ROW: u8 = 0x23;
 pub struct SetPartitions {
     /// The queue's name.
     pub name: String,
-    /// The number of partitions. A lower number than before changes nothing, except 0: the queue
-    /// was deleted.
+    /// The number of partitions. A lower number than before is ignored. The exception is 0, which
+    /// resets the number after the queue was deleted.
     pub partitions: u32,
 }
 

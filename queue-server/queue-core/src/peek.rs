@@ -1,4 +1,6 @@
-//! Reads messages without receiving them. See `search` for the public functions.
+//! Types and helpers for reading messages without receiving them, so that no lease is taken and no
+//! attempt is counted. `search` and `find_message` build on them. A *half message* is a
+//! transactional message that is neither committed nor rolled back yet.
 
 use bytes::Bytes;
 use machine::{Layout, RowSource, StoreFailure, TimestampMs};
@@ -15,7 +17,7 @@ use crate::reply::TransactionCheck;
 /// The state of the messages to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeekState {
-    /// Visible messages, lane by lane.
+    /// Visible messages, grouped by priority, tenant and message group.
     Visible,
     /// Leased messages, in the order of their deliveries.
     Leased,
@@ -35,13 +37,13 @@ pub struct MessageView {
     pub message: MessageRow,
     /// Its delivery attempts so far.
     pub attempts: DeliveryAttempts,
-    /// When its lease or delay ends, or the next transaction check is due. `None`: it waits for
-    /// nothing.
+    /// When its lease or delay ends, or the next transaction check is due. It is `None` for a
+    /// visible or retained message.
     pub until: Option<TimestampMs>,
 }
 
 impl QueueMachine {
-    /// The half messages of some transaction checks, without those that were decided meanwhile.
+    /// Reads the half messages that `checks` refer to, skipping those that were decided meanwhile.
     /// Errors: the store failed, or a row is damaged.
     pub fn half_messages(
         &self,
@@ -60,12 +62,12 @@ impl QueueMachine {
         half_messages: impl Iterator<Item = (MessageId, TimestampMs)>,
     ) -> Result<Vec<MessageView>, StoreFailure> {
         let mut views = Vec::new();
-        for (id, next) in half_messages {
+        for (id, next_check) in half_messages {
             let key = keys::half(queue, id);
             let Some(value) = rows.get(&key)? else { continue };
             let message = MessageRow::from_bytes(&value).map_err(|error| row_error(&key, error))?;
             let attempts = DeliveryAttempts::default();
-            views.push(MessageView { message, attempts, until: Some(next) });
+            views.push(MessageView { message, attempts, until: Some(next_check) });
         }
         Ok(views)
     }

@@ -1,8 +1,8 @@
 //! Publishes messages: copies each into the queue of each matching subscription, all or none.
 //!
 //! Each copy has an id of its own, since a body is stored under the id of its message and deleted
-//! with it. The id that the publisher gets is stored in the row. A message without a matching
-//! subscription is refused.
+//! with it. The publisher gets yet another id, which is stored in the row of each copy. A message
+//! without a matching subscription is refused.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +36,8 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&messages.len()))?;
+        // The checks run in the order of precedence of their refusals. So a missing topic is
+        // refused only after the checks that take precedence over it.
         let topic = self.topics.by_id.get(&id);
         let refusals = messages.iter().filter_map(|message| check_message(topic, message).err());
         refusals.min().map_or(Ok(()), Err)?;
@@ -51,21 +53,22 @@ impl QueueMachine {
         let refusals = messages.iter().filter_map(|message| check_keys(message).err());
         refusals.min().map_or(Ok(()), Err)?;
         Refusal::NoSubscription.unless(!topic.subscriptions.is_empty())?;
-        let matched: BTreeSet<usize> =
+        let matched_indexes: BTreeSet<usize> =
             matches.iter().flat_map(|(_, indexes)| indexes).copied().collect();
-        Refusal::NothingMatches.unless(matched.len() == messages.len())?;
+        Refusal::NothingMatches.unless(matched_indexes.len() == messages.len())?;
         check_size(&matches, messages)?;
         let name = topic.definition.name.clone();
         let mut copies: u32 = 0;
         for (queue, indexes) in &matches {
             let subscription = self.topics.subscriptions.get(queue);
-            let format = subscription.map_or(NotifyFormat::Simplified, |it| it.attributes.format);
+            let format = subscription
+                .map_or(NotifyFormat::Simplified, |subscription| subscription.attributes.format);
             for (message, message_id) in
                 indexes.iter().filter_map(|index| Some((messages.get(*index)?, *ids.get(*index)?)))
             {
                 let (topic, tags) = (name.clone(), message.tags.clone());
                 let published = TopicOrigin { topic, topic_id: id, id: message_id, tags, format };
-                self.append_copy(context, *queue, (message, published), rows);
+                self.append_copy(context, *queue, message, published, rows);
                 copies = copies.saturating_add(1);
             }
         }
@@ -83,45 +86,49 @@ impl QueueMachine {
     pub(crate) fn publish_with_key(
         &mut self,
         context: &Context,
-        (topic, key): (TopicId, String),
+        topic: TopicId,
+        key: String,
         messages: &[Publication],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         if let Some(reply) = first_publish(topic, &key, rows) {
-            let is_same =
+            let has_same_count =
                 matches!(&reply, Reply::Published { ids, .. } if ids.len() == messages.len());
-            return Refusal::IdempotencyKeyReused.unless(is_same).map(|()| reply);
+            return Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply);
         }
         let key = DedupKey::Publish { topic, key };
         Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
-        let found = self.topics.by_id.get(&topic);
+        let stored_topic = self.topics.by_id.get(&topic);
         let oldest_subscription =
-            found.and_then(|topic| topic.subscriptions.values().min().copied());
-        if let Some(queue) = oldest_subscription.and_then(|queue| self.live(queue)) {
-            queue.check_dedup_room(1)?;
+            stored_topic.and_then(|topic| topic.subscriptions.values().min().copied());
+        if let Some(queue) = oldest_subscription.and_then(|queue| self.live_queue(queue)) {
+            queue.check_dedup_capacity(1)?;
         }
         let reply = self.publish(context, topic, messages, rows)?;
         if let (Some(queue), Reply::Published { ids, .. }) = (oldest_subscription, &reply) {
-            let repeat = Reply::Published { ids: ids.clone(), copies: 0, readied: Vec::new() };
-            let entry = DedupEntry { key, result: FirstResult::Send(repeat) };
-            self.change(queue, |queue| queue.remember(entry, context.now, rows));
+            let reply_to_repeats =
+                Reply::Published { ids: ids.clone(), copies: 0, readied: Vec::new() };
+            let entry = DedupEntry { key, result: FirstResult::Send(reply_to_repeats) };
+            self.change_queue(queue, |queue| queue.remember_result(entry, context.now, rows));
         }
         Ok(reply)
     }
 
-    /// Refuses: `QueueFull`, `NumbersExhausted`.
+    /// Checks that the queue of a subscription can take `count` more messages. Refuses:
+    /// `QueueFull`, `NumbersExhausted`.
     fn check_subscription_queue(
         &self,
         context: &Context,
         queue: QueueId,
         count: usize,
     ) -> Result<(), Refusal> {
-        let Some(queue) = self.live(queue) else { return Ok(()) };
+        let Some(queue) = self.live_queue(queue) else { return Ok(()) };
         let count = u64::try_from(count).unwrap_or(u64::MAX);
-        let after = queue.count().saturating_add(count);
-        Refusal::QueueFull.unless(after <= queue.definition.attributes.max_messages)?;
-        let last = queue.counters.next_message.saturating_add(count.saturating_sub(1));
-        Refusal::NumbersExhausted.unless(MessageId::new(context.group, queue.id, last).is_some())
+        let total = queue.count().saturating_add(count);
+        Refusal::QueueFull.unless(total <= queue.definition.attributes.max_messages)?;
+        let last_count = queue.counters.next_message.saturating_add(count.saturating_sub(1));
+        Refusal::NumbersExhausted
+            .unless(MessageId::new(context.group, queue.id, last_count).is_some())
     }
 
     fn matches(&self, topic: &Topic, messages: &[Publication]) -> Matches {
@@ -131,7 +138,7 @@ impl QueueMachine {
             let indexes: Vec<usize> = messages
                 .iter()
                 .enumerate()
-                .filter(|(_, it)| kind.matches(filters, &it.tags, &it.routing_key))
+                .filter(|(_, message)| kind.matches(filters, &message.tags, &message.routing_key))
                 .map(|(index, _)| index)
                 .collect();
             Some((*queue, indexes)).filter(|(_, indexes)| !indexes.is_empty())
@@ -143,10 +150,11 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         queue: QueueId,
-        (message, published): (&Publication, TopicOrigin),
+        message: &Publication,
+        published: TopicOrigin,
         rows: &mut Rows,
     ) {
-        self.change(queue, |queue| {
+        self.change_queue(queue, |queue| {
             let Some(id) = MessageId::new(context.group, queue.id, queue.counters.next_message)
             else {
                 return;
@@ -163,7 +171,7 @@ impl QueueMachine {
                 ..MessageRow::plain(id, context.now, body_bytes)
             };
             let seq = queue.append(&row, rows);
-            queue.record(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
+            queue.record_event(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
             rows.keep_body(id.body(), message.body.clone());
         });
     }
@@ -194,7 +202,7 @@ fn check_keys(message: &Publication) -> Result<(), Refusal> {
     Refusal::RoutingKeyOutOfRange.unless(is_routing_key(&message.routing_key))
 }
 
-/// Refuses: `PublishTooLarge`.
+/// Checks the number and the total size of the copies. Refuses: `PublishTooLarge`.
 fn check_size(matches: &Matches, messages: &[Publication]) -> Result<(), Refusal> {
     let sizes: Vec<usize> = messages.iter().map(publication_bytes).collect();
     let (mut copies, mut bytes) = (0_usize, 0_usize);

@@ -1,6 +1,7 @@
-//! Purges a queue: drops its messages at once, and erases them in small steps afterwards. Dropping
-//! takes the same time for any number of visible messages. Its cost grows only with the number of
-//! lanes, leases and half messages.
+//! Purges a queue in two phases. The command *drops* the messages: it only marks them as deleted,
+//! by raising the floor of each lane (see `lanes`). Later ticks *erase* the rows and bodies of
+//! these *stale* messages in small steps. So the cost of the command does not depend on the number
+//! of visible messages, only on the number of lanes, leases and half messages.
 
 use machine::{Rows, TimestampMs};
 
@@ -13,8 +14,8 @@ use crate::limits::MAX_ERASED_MESSAGES;
 use crate::queue::Queue;
 
 impl Queue {
-    /// Drops all visible, delayed and half messages, and the retained ones. A leased message is
-    /// dropped when its lease ends. Returns the number of messages.
+    /// Drops all visible, delayed and half messages, and the acked messages that are retained for a
+    /// rewind. A leased message is dropped when its lease ends. Returns the number of messages.
     pub(crate) fn purge(&mut self, now: TimestampMs, rows: &mut Rows) -> u64 {
         let visible = self.lanes.visible();
         self.lanes.purge();
@@ -28,15 +29,15 @@ impl Queue {
         }
         let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
-        // A message in transit to another replication group is skipped here. It is dropped later if
-        // that group rejects it.
-        let parked = self.list_leases(usize::MAX, |it| it.is_parked && !it.is_in_transit);
+        // Parked leases, which no consumer holds, end now. A message in transit to another
+        // replication group is skipped here. It is dropped later if that group rejects it.
+        let parked = self.list_leases(usize::MAX, |lease| lease.is_parked && !lease.is_in_transit);
         let dropped = dropped.saturating_add(u64::try_from(parked.len()).unwrap_or(u64::MAX));
         for (delivery, seq) in parked {
             self.end_lease(delivery);
             self.drop_message(seq, now, rows);
         }
-        self.record(NewEvent::of_queue(now, EventKind::Purged, 0), rows);
+        self.record_event(NewEvent::of_queue(now, EventKind::Purged, 0), rows);
         dropped
     }
 
@@ -46,9 +47,12 @@ impl Queue {
         let mut stale = self.take_stale(MAX_ERASED_MESSAGES);
         stale
             .append(&mut self.retained.take_stale(MAX_ERASED_MESSAGES.saturating_sub(stale.len())));
-        let room = MAX_ERASED_MESSAGES.saturating_sub(stale.len());
-        let leased =
-            if self.definition.is_deleted { self.list_leases(room, |_| true) } else { Vec::new() };
+        let remaining = MAX_ERASED_MESSAGES.saturating_sub(stale.len());
+        let leased = if self.definition.is_deleted {
+            self.list_leases(remaining, |_| true)
+        } else {
+            Vec::new()
+        };
         if stale.is_empty() && leased.is_empty() {
             return WorkOutcome::NotDue;
         }
@@ -63,6 +67,7 @@ impl Queue {
         WorkOutcome::Done
     }
 
+    /// The delivery number and position of up to `count` leases that match.
     fn list_leases(
         &self,
         count: usize,
@@ -74,13 +79,13 @@ impl Queue {
 
     /// Takes up to `count` messages below the floors out of the ready set.
     fn take_stale(&mut self, count: usize) -> Vec<u64> {
-        let mut taken = Vec::new();
-        while let Some(lane) = self.lanes.first_stale().filter(|_| taken.len() < count) {
+        let mut seqs = Vec::new();
+        while let Some(lane) = self.lanes.first_stale().filter(|_| seqs.len() < count) {
             let span = (lane_start(lane), self.lanes.floor(lane));
-            let stale = self.index.take_ready(span, count.saturating_sub(taken.len()));
+            let stale = self.index.take_ready(span, count.saturating_sub(seqs.len()));
             self.lanes.take_stale(lane, u64::try_from(stale.len()).unwrap_or(u64::MAX));
-            taken.extend(stale);
+            seqs.extend(stale);
         }
-        taken
+        seqs
     }
 }

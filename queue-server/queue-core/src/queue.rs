@@ -7,6 +7,11 @@
 //!     └──> half ──commit─────────^ ├──forward, redrive──> another queue
 //!                                  └──retention, purge──> removed
 //! ```
+//!
+//! A *position* (`seq`) locates a message in its queue, within a *lane*: an ordered list of the
+//! messages with the same priority, tenant and message group (see `lanes`). A message is *ready* if
+//! it is neither leased nor retained for a rewind. It is *visible* if it is ready and was not
+//! *dropped* by a purge or the retention. To *erase* a message is to delete its row and body.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,14 +58,15 @@ pub(crate) struct Queue {
     /// Ids and positions of messages that were delivered before and are ready or leased again. A
     /// settlement with a stale receipt looks its message up here.
     pub(crate) redeliveries: BTreeSet<(MessageId, u64)>,
-    /// The leases in message groups by position, if the queue has group batches.
+    /// The deliveries of the leased messages that have a message group, by position. Empty unless
+    /// the queue has group batches (see `group_batches`).
     pub(crate) batch_leases: BTreeMap<u64, DeliveryNumber>,
     pub(crate) delays: DelayedCounts,
     pub(crate) half_messages: HalfMessages,
     pub(crate) retained: RetainedMessages,
     pub(crate) events: EventLog,
-    /// The queue was migrated to another replication group, which now owns it; the remaining
-    /// messages follow.
+    /// Whether a migration has handed the queue over to another replication group. The remaining
+    /// messages may still be on their way there.
     pub(crate) is_cut_over: bool,
     /// The due time under which the queue is listed in [`crate::QueueMachine::due_queues`].
     pub(crate) indexed_due: Option<TimestampMs>,
@@ -93,15 +99,15 @@ impl Queue {
 
     /// Messages in the queue: visible, leased, delayed and half.
     pub(crate) fn count(&self) -> u64 {
-        let waiting = self.delays.count().saturating_add(self.half_messages.len());
-        self.lanes.visible().saturating_add(self.leases.len()).saturating_add(waiting)
+        let delayed_and_half = self.delays.count().saturating_add(self.half_messages.len());
+        self.lanes.visible().saturating_add(self.leases.len()).saturating_add(delayed_and_half)
     }
 
     /// Messages that were received and not acked, and half messages. Each of them needs memory of
     /// its own.
     pub(crate) fn unsettled(&self) -> u64 {
-        let attempted = u64::try_from(self.attempts.len()).unwrap_or(u64::MAX);
-        self.leases.len().saturating_add(attempted).saturating_add(self.half_messages.len())
+        let ready_again = u64::try_from(self.attempts.len()).unwrap_or(u64::MAX);
+        self.leases.len().saturating_add(ready_again).saturating_add(self.half_messages.len())
     }
 
     /// Messages that were dropped and have not been erased yet.
@@ -120,18 +126,19 @@ impl Queue {
 
     /// The next position of a lane.
     pub(crate) fn next_position(&self, lane: u32) -> u64 {
-        self.lanes.get(lane).map_or(0, |lane| lane.marks.next)
+        self.lanes.get(lane).map_or(0, |lane| lane.watermarks.next)
     }
 
     /// Takes the visible message at `seq` out of the ready set, and forgets its attempts.
     pub(crate) fn withdraw(&mut self, seq: u64, rows: &mut Rows) {
-        let taken = self.index.take_ready((seq, seq.saturating_add(1)), 1);
-        assert!(taken == [seq], "only a visible message is withdrawn");
+        let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
+        assert!(seqs == [seq], "only a visible message is withdrawn");
         self.lanes.withdraw(seq);
         self.take_attempts(seq, rows);
     }
 
-    /// The range in which messages of `lane` from `seq` on are visible.
+    /// The positions of `lane` from `seq` on that were not dropped, as a start and an exclusive
+    /// end.
     pub(crate) fn visible_span(&self, lane: u32, seq: u64) -> (u64, u64) {
         (seq.max(self.lanes.floor(lane)), lane_end(lane))
     }
@@ -150,11 +157,11 @@ impl Queue {
     ) -> Vec<u64> {
         let mut seqs = Vec::new();
         for lane in lanes {
-            let room = count.saturating_sub(seqs.len());
-            if room == 0 {
+            let remaining = count.saturating_sub(seqs.len());
+            if remaining == 0 {
                 break;
             }
-            seqs.append(&mut self.index.list_ready(self.visible_span(lane, seq), room));
+            seqs.append(&mut self.index.list_ready(self.visible_span(lane, seq), remaining));
         }
         seqs
     }
@@ -166,11 +173,11 @@ impl Queue {
 
     /// Number of visible messages within `from..to`.
     pub(crate) fn count_visible(&self, from: u64, to: u64) -> u64 {
-        let count = |lane: u32| {
+        let count_in_lane = |lane: u32| {
             let (start, end) = self.visible_span(lane, from);
             if start < end.min(to) { self.index.count_ready((start, end.min(to))) } else { 0 }
         };
-        self.lanes.by_age().fold(0, |all, (_, lane)| all.saturating_add(count(lane)))
+        self.lanes.by_age().fold(0, |total, (_, lane)| total.saturating_add(count_in_lane(lane)))
     }
 
     pub(crate) fn is_message_group(&self, lane: u32) -> bool {
@@ -186,23 +193,23 @@ impl Queue {
         seq < self.lanes.floor(lane_of(seq))
     }
 
-    /// Whether the queue may create `count` more lanes. `room`: how many the state machine may
-    /// create.
-    pub(crate) fn has_lane_capacity(&self, count: usize, room: u64) -> bool {
+    /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole state
+    /// machine may still create.
+    pub(crate) fn has_lane_capacity(&self, count: usize, free_lanes: u64) -> bool {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         let max = if self.lanes.is_arriving { MAX_ARRIVING_LANES } else { MAX_LANES_PER_QUEUE };
-        count <= room && self.lanes.count().saturating_add(count) <= max
+        count <= free_lanes && self.lanes.count().saturating_add(count) <= max
     }
 
     /// Whether there is a lane for a message from another queue, or one can be created.
-    pub(crate) fn has_lane_for(&self, row: &MessageRow, room: u64) -> bool {
+    pub(crate) fn has_lane_for(&self, row: &MessageRow, free_lanes: u64) -> bool {
         let name = self.lanes.lane_for_new(row.lane_name());
-        self.lanes.has_numbers_for_transfer(&name)
-            && (self.lanes.exists(&name) || self.has_lane_capacity(1, room))
+        self.lanes.has_position_for_transfer(&name)
+            && (self.lanes.exists(&name) || self.has_lane_capacity(1, free_lanes))
     }
 
     /// The lane of a new message, created if it does not exist.
-    pub(crate) fn lane_for(&mut self, row: &MessageRow) -> u32 {
+    pub(crate) fn get_or_create_lane_for(&mut self, row: &MessageRow) -> u32 {
         if row.is_in_default_lane() {
             return DEFAULT_LANE;
         }
@@ -218,7 +225,7 @@ impl Queue {
     ///
     /// Invariant: the caller has checked the limits on lanes.
     pub(crate) fn append(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
-        let lane = self.lane_for(row);
+        let lane = self.get_or_create_lane_for(row);
         self.append_to(lane, row, rows)
     }
 
@@ -231,19 +238,23 @@ impl Queue {
     fn append_to(&mut self, lane: u32, row: &MessageRow, rows: &mut Rows) -> u64 {
         let seq = self.lanes.append(lane, row.enqueued);
         rows.encode_new(&keys::message(self.id, seq), row);
-        self.index.append(seq, row.id, false);
+        let is_packed = false;
+        self.index.append(seq, row.id, is_packed);
         seq
     }
 
-    /// As [`Self::append`], for a plain message.
+    /// As [`Self::append`], for a message that has nothing but a body. It shares its row with its
+    /// neighbours, see `packed_messages`.
     pub(crate) fn append_packed(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
         let seq = self.lanes.append(DEFAULT_LANE, row.enqueued);
         self.open_pack.append(self.id, seq, row, rows);
-        self.index.append(seq, row.id, true);
+        let is_packed = true;
+        self.index.append(seq, row.id, is_packed);
         seq
     }
 
-    /// The message at `seq`; it may have been removed. Invariant: its rows were prefetched.
+    /// The row of the message at `seq`. A packed message is still returned after it was removed,
+    /// until its pack is deleted. Invariant: its rows were prefetched.
     pub(crate) fn message(&self, seq: u64, rows: &Rows) -> Option<MessageRow> {
         if !self.index.is_packed(seq) {
             return message::read(&keys::message(self.id, seq), rows);
@@ -284,7 +295,8 @@ impl Queue {
     /// visible.
     pub(crate) fn make_visible(
         &mut self,
-        (seq, attempts): (u64, DeliveryAttempts),
+        seq: u64,
+        attempts: DeliveryAttempts,
         enqueued: Option<TimestampMs>,
         now: TimestampMs,
         rows: &mut Rows,
@@ -296,7 +308,7 @@ impl Queue {
         self.lanes.make_visible(seq, 1, enqueued);
         self.put_attempts(seq, attempts, rows);
         self.index.make_ready(seq, seq.saturating_add(1));
-        self.record(NewEvent::new(now, self.index.id(seq), EventKind::Visible, seq), rows);
+        self.record_event(NewEvent::new(now, self.index.id(seq), EventKind::Visible, seq), rows);
         true
     }
 
@@ -329,9 +341,9 @@ impl Queue {
     /// Erases a message that was purged or has expired, and counts it.
     pub(crate) fn drop_message(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
         let is_purged =
-            self.lanes.get(lane_of(seq)).is_some_and(|lane| seq < lane.marks.purged_below);
+            self.lanes.get(lane_of(seq)).is_some_and(|lane| seq < lane.watermarks.purged_below);
         let kind = if is_purged { EventKind::Purged } else { EventKind::Expired };
-        self.record(NewEvent::new(now, self.index.id(seq), kind, 0), rows);
+        self.record_event(NewEvent::new(now, self.index.id(seq), kind, 0), rows);
         let totals = &mut self.counters.totals;
         let total = if is_purged { &mut totals.purged } else { &mut totals.expired };
         *total = total.saturating_add(1);
@@ -363,7 +375,7 @@ impl Queue {
     }
 
     /// Records an event if the queue is traced.
-    pub(crate) fn record(&mut self, event: NewEvent, rows: &mut Rows) {
+    pub(crate) fn record_event(&mut self, event: NewEvent, rows: &mut Rows) {
         if self.definition.attributes.trace {
             self.events.append(self.id, event, rows);
         }

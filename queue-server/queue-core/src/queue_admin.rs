@@ -1,4 +1,7 @@
 //! Creates, changes and deletes queues.
+//!
+//! Deleting a queue only marks it as deleted. Ticks then erase its messages in small steps, and the
+//! queue is forgotten when nothing is left of it.
 
 use machine::{Context, Layout, Rows, TimestampMs};
 
@@ -29,15 +32,15 @@ impl QueueMachine {
         let attributes = attributes.relative_to(context.group);
         attributes.check()?;
         self.check_dead_letter_queue(&name, &attributes)?;
-        let has_room = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
-        Refusal::TooManyQueues.unless(has_room)?;
+        let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
+        Refusal::TooManyQueues.unless(has_capacity)?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         attributes.check_policies()?;
-        self.check_metadata_room(0, &attributes)?;
+        self.check_metadata_capacity(0, &attributes)?;
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
         let id = self.assign_id(rows)?;
         self.names.insert(name.clone(), id);
-        self.add_queue(context, (id, name), attributes, rows);
+        self.add_queue(context, id, name, attributes, rows);
         Ok(Reply::Created { queue: id })
     }
 
@@ -54,7 +57,8 @@ impl QueueMachine {
     pub(crate) fn add_queue(
         &mut self,
         context: &Context,
-        (id, name): (QueueId, String),
+        id: QueueId,
+        name: String,
         attributes: Attributes,
         rows: &mut Rows,
     ) {
@@ -80,19 +84,19 @@ impl QueueMachine {
         let id = self.find_queue(name)?;
         let definition =
             self.queues.get(&id).map(|queue| &queue.definition).ok_or(Refusal::QueueMissing)?;
-        let sets_policy = changes.dead_letter.is_some();
+        let sets_dead_letter_policy = changes.dead_letter.is_some();
         let metadata = &definition.attributes.metadata;
-        let is_expected = metadata.matches(&changes.expected_metadata);
+        let is_metadata_as_expected = metadata.matches(&changes.expected_metadata);
         let attributes = definition.attributes.changed(changes).relative_to(context.group);
         attributes.check()?;
-        if sets_policy {
+        if sets_dead_letter_policy {
             self.check_dead_letter_queue(name, &attributes)?;
         }
         attributes.check_policies()?;
-        Refusal::MetadataChanged.unless(is_expected)?;
-        self.check_metadata_room(metadata.bytes(), &attributes)?;
+        Refusal::MetadataChanged.unless(is_metadata_as_expected)?;
+        self.check_metadata_capacity(metadata.bytes(), &attributes)?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
-        self.change(id, |queue| {
+        self.change_queue(id, |queue| {
             if attributes.rewind_s == 0 {
                 queue.retained.drop_all();
             }
@@ -100,7 +104,7 @@ impl QueueMachine {
             queue.apply_group_batches();
             queue.definition.modified = context.now;
             // Clear the blocked state: the new dead-letter queue may accept messages.
-            if sets_policy {
+            if sets_dead_letter_policy {
                 queue.counters.dead_letter_blocked = None;
                 queue.counters.age_retry_at = TimestampMs(0);
             }
@@ -126,9 +130,9 @@ impl QueueMachine {
     /// Marks a queue as deleted and drops its messages, which later ticks erase. The queue must not
     /// be in `names` any more.
     pub(crate) fn remove_queue(&mut self, now: TimestampMs, id: QueueId, rows: &mut Rows) {
-        self.forget_redrive(id, rows);
+        self.forget_redrives(id, rows);
         self.forget_incoming(id, rows);
-        self.change(id, |queue| {
+        self.change_queue(id, |queue| {
             queue.purge(now, rows);
             queue.forget_outcomes(rows);
             queue.events.drop_all(id, rows);
@@ -142,7 +146,7 @@ impl QueueMachine {
     pub(crate) fn forget_if_erased(&mut self, id: QueueId, rows: &mut Rows) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         if queue.definition.is_deleted && queue.is_erased() {
-            // Deletes the rows of pages and spans that are empty now.
+            // This write deletes the rows of the queue's indexes, which are empty now.
             queue.write(rows);
             rows.delete(keys::counters(id));
             rows.delete(keys::event_log(id));
@@ -163,15 +167,23 @@ impl QueueMachine {
         self.queue_id(name).ok_or(missing)
     }
 
-    /// Refuses: `TooMuchMetadata`. `replaced`: bytes of the metadata that the queue had before.
-    fn check_metadata_room(&self, replaced: usize, attributes: &Attributes) -> Result<(), Refusal> {
-        let added = attributes.metadata.bytes().saturating_sub(replaced);
+    /// Checks the limit on the metadata of all queues together. `replaced_bytes` is the size of the
+    /// metadata that the queue had before. Refuses: `TooMuchMetadata`.
+    fn check_metadata_capacity(
+        &self,
+        replaced_bytes: usize,
+        attributes: &Attributes,
+    ) -> Result<(), Refusal> {
+        let added_bytes = attributes.metadata.bytes().saturating_sub(replaced_bytes);
         let sizes = self.queues.values().map(|queue| queue.definition.attributes.metadata.bytes());
-        let fits = added == 0 || sizes.fold(added, usize::saturating_add) <= MAX_METADATA_BYTES;
+        let fits = added_bytes == 0
+            || sizes.fold(added_bytes, usize::saturating_add) <= MAX_METADATA_BYTES;
         Refusal::TooMuchMetadata.unless(fits)
     }
 
-    /// Refuses: `DeadLetterQueueIsItself`, `DeadLetterQueueMissing`.
+    /// Checks the dead-letter queue of the queue `name`. For a queue in another replication group,
+    /// only the syntax of the name can be checked. Refuses: `DeadLetterQueueIsItself`,
+    /// `DeadLetterQueueMissing`.
     fn check_dead_letter_queue(&self, name: &str, attributes: &Attributes) -> Result<(), Refusal> {
         let Some(policy) = &attributes.dead_letter else { return Ok(()) };
         if policy.group.is_some() {

@@ -1,5 +1,8 @@
-//! The queues of subscriptions: their messages are forwarded or pushed, and they record when
-//! delivery began to fail.
+//! The kinds of queues, and the behaviour that depends on the kind.
+//!
+//! Each subscription of a topic has a queue of its own, which buffers its copies of the published
+//! messages. From there they are *pushed* to a URL, or *forwarded* to another queue. Such a queue
+//! also records since when its deliveries fail.
 
 use machine::TimestampMs;
 
@@ -9,7 +12,7 @@ use crate::attributes::DeadLetterCount;
 use crate::queue::Queue;
 use crate::subscription::DeliveryFailure;
 
-/// What a queue is used for. It follows from its subscription, so it has no row.
+/// What a queue is used for. The kind is not stored, but derived from the queue's subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum QueueKind {
     /// It has a name, and clients send and receive.
@@ -29,11 +32,11 @@ impl Queue {
     /// Otherwise it is the enqueue time of the oldest message, which is in the past: forwarding is
     /// due at once, and ticks serve the queue that has waited longest first.
     pub(crate) fn next_forward(&self) -> Option<TimestampMs> {
-        let failing = self.counters.failing;
+        let failure = self.counters.failing;
         let can_forward =
-            self.kind == QueueKind::Forwarded && self.has_transit_capacity(failing.is_some());
+            self.kind == QueueKind::Forwarded && self.has_transit_capacity(failure.is_some());
         let oldest = self.lanes.oldest().filter(|_| can_forward)?;
-        Some(failing.map_or(oldest, |failing| failing.retry))
+        Some(failure.map_or(oldest, |failure| failure.retry))
     }
 
     /// Whether a message with these attempts cannot be delivered any more.
@@ -46,8 +49,8 @@ impl Queue {
     }
 
     /// Why a message with these attempts is a dead letter. Normally this is `count`, the criterion
-    /// of the dead-letter policy. A push that has used up its attempts is `Failed`, whatever the
-    /// policy counts.
+    /// of the dead-letter policy. A push that has used up its attempts is `Failed`, even if the
+    /// policy counts something else.
     pub(crate) fn dead_letter_reason(
         &self,
         attempts: &DeliveryAttempts,
@@ -62,23 +65,22 @@ impl Queue {
     }
 
     /// Records that a subscription could not deliver a message.
-    pub(crate) fn note_failure(
+    pub(crate) fn record_failure(
         &mut self,
         now: TimestampMs,
         blocked: Option<BlockedReason>,
         retry: TimestampMs,
     ) {
-        let former = self.counters.failing;
-        let since = former.map_or(now, |failing| failing.since);
-        let times = former.map_or(0, |failing| failing.times).saturating_add(1);
+        let previous = self.counters.failing;
+        let since = previous.map_or(now, |failure| failure.since);
+        let times = previous.map_or(0, |failure| failure.times).saturating_add(1);
         self.counters.failing = Some(DeliveryFailure { since, times, retry, blocked });
     }
 
-    /// A message was released as failed. This counts as a failed delivery only for a push
-    /// subscription.
-    pub(crate) fn note_push_failure(&mut self, now: TimestampMs) {
+    /// Records a failed push. Does nothing unless the queue belongs to a push subscription.
+    pub(crate) fn record_push_failure(&mut self, now: TimestampMs) {
         if matches!(self.kind, QueueKind::Pushed { .. }) {
-            self.note_failure(now, None, now);
+            self.record_failure(now, None, now);
         }
     }
 }

@@ -25,8 +25,9 @@ pub struct QueueMachine {
     pub(crate) queues: BTreeMap<QueueId, Queue>,
     /// Live queues by name.
     pub(crate) names: BTreeMap<String, QueueId>,
+    /// The last id that was assigned to a queue or topic.
     pub(crate) last_queue: QueueId,
-    /// Unsettled messages of all queues, see `Queue::unsettled`.
+    /// The number of unacked deliveries and half messages of all queues, see `Queue::unsettled`.
     pub(crate) unsettled: u64,
     pub(crate) topics: Topics,
     /// The last redrive of each queue.
@@ -35,8 +36,9 @@ pub struct QueueMachine {
     pub(crate) earlier_redrives: BTreeMap<QueueId, Vec<RedriveJob>>,
     /// Migrations to other replication groups, by name. A finished one redirects to the new group.
     pub(crate) outgoing: BTreeMap<String, OutgoingMigration>,
+    /// Migrations from other replication groups that have not finished.
     pub(crate) incoming: BTreeMap<QueueId, IncomingMigration>,
-    /// Lanes besides the default ones; sum over all queues.
+    /// The number of lanes of all queues (see `lanes`), without their default lanes.
     pub(crate) lanes: u64,
     /// Queues with changes that are only in memory.
     pub(crate) dirty: BTreeSet<QueueId>,
@@ -49,7 +51,7 @@ pub struct QueueMachine {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topics {
     pub(crate) by_id: BTreeMap<TopicId, Topic>,
-    /// By name.
+    /// The ids of the topics by name.
     pub(crate) names: BTreeMap<String, TopicId>,
     /// All subscriptions, by the queue that holds their copies.
     pub(crate) subscriptions: BTreeMap<QueueId, Subscription>,
@@ -57,7 +59,7 @@ pub(crate) struct Topics {
 
 impl QueueMachine {
     /// A queue that is neither deleted nor migrated to another replication group.
-    pub(crate) fn live(&self, id: QueueId) -> Option<&Queue> {
+    pub(crate) fn live_queue(&self, id: QueueId) -> Option<&Queue> {
         self.queues.get(&id).filter(|queue| !queue.definition.is_deleted && !queue.is_cut_over)
     }
 
@@ -67,19 +69,20 @@ impl QueueMachine {
         self.names.get(stored_name(name)).copied()
     }
 
-    /// The queue `name` that is being migrated here and cannot be used yet.
+    /// The id of the queue `name` if it is being migrated here and cannot be used yet.
     #[must_use]
     pub fn incoming_queue_id(&self, name: &str) -> Option<QueueId> {
-        let key = stored_name(name);
+        let wanted_name = stored_name(name);
         let has_name = |id: &QueueId| {
-            self.live(*id).is_some_and(|queue| stored_name(&queue.definition.name) == key)
+            self.live_queue(*id)
+                .is_some_and(|queue| stored_name(&queue.definition.name) == wanted_name)
         };
-        let closed = self.incoming.iter().rev().filter(|(_, migration)| !migration.is_open);
-        closed.map(|(id, _)| *id).find(has_name)
+        let not_open = self.incoming.iter().rev().filter(|(_, migration)| !migration.is_open);
+        not_open.map(|(id, _)| *id).find(has_name)
     }
 
     /// The refusal of a command to a queue that is not live.
-    pub(crate) fn missing(&self, id: QueueId) -> Refusal {
+    pub(crate) fn refusal_for_missing(&self, id: QueueId) -> Refusal {
         if self.redirect_by_id(id).is_some() {
             Refusal::QueueMigrated
         } else {
@@ -87,7 +90,8 @@ impl QueueMachine {
         }
     }
 
-    /// The migration of the queue `name` if another replication group owns the queue.
+    /// The finished or cut-over migration of the queue `name`, if any. It redirects requests to the
+    /// replication group that owns the queue now.
     pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
         self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
     }
@@ -99,24 +103,26 @@ impl QueueMachine {
             .find(|migration| migration.queue == id && migration.phase.is_cut_over())
     }
 
-    /// Changes one queue, and updates the sums over all queues. `None`: the queue does not exist.
-    pub(crate) fn change<R>(
+    /// Changes one queue, and updates the sums over all queues. Returns `None` if the queue does
+    /// not exist.
+    pub(crate) fn change_queue<R>(
         &mut self,
         id: QueueId,
         change: impl FnOnce(&mut Queue) -> R,
     ) -> Option<R> {
         let queue = self.queues.get_mut(&id)?;
-        let (unsettled, lanes) = (queue.unsettled(), queue.lanes.count());
+        let (unsettled_before, lanes_before) = (queue.unsettled(), queue.lanes.count());
         let result = change(queue);
         queue.update_group_batches();
-        self.unsettled = self.unsettled.saturating_add(queue.unsettled()).saturating_sub(unsettled);
-        self.lanes = self.lanes.saturating_add(queue.lanes.count()).saturating_sub(lanes);
+        self.unsettled =
+            self.unsettled.saturating_add(queue.unsettled()).saturating_sub(unsettled_before);
+        self.lanes = self.lanes.saturating_add(queue.lanes.count()).saturating_sub(lanes_before);
         self.dirty.insert(id);
         Some(result)
     }
 
     /// How many lanes may still be created.
-    pub(crate) const fn lane_room(&self) -> u64 {
+    pub(crate) const fn free_lanes(&self) -> u64 {
         MAX_LANES.saturating_sub(self.lanes)
     }
 }

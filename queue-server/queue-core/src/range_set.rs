@@ -28,17 +28,27 @@ impl RangeSet {
 
     /// Adds `start..end`. None of it may be in the set.
     pub(crate) fn insert(&mut self, start: u64, end: u64) {
-        let before = self.ranges.range(..=start).next_back().map(|(first, last)| (*first, *last));
-        let after = self.ranges.range(start..).next().map(|(first, last)| (*first, *last));
-        let is_free = before.is_none_or(|(_, last)| last <= start)
-            && after.is_none_or(|(first, _)| end <= first);
+        let preceding = self
+            .ranges
+            .range(..=start)
+            .next_back()
+            .map(|(other_start, other_end)| (*other_start, *other_end));
+        let following = self
+            .ranges
+            .range(start..)
+            .next()
+            .map(|(other_start, other_end)| (*other_start, *other_end));
+        let is_free = preceding.is_none_or(|(_, other_end)| other_end <= start)
+            && following.is_none_or(|(other_start, _)| end <= other_start);
         assert!(start < end && is_free, "a number is inserted twice");
         self.len = self.len.saturating_add(end.saturating_sub(start));
-        let start = before.filter(|(_, last)| *last == start).map_or(start, |(first, _)| first);
-        let end = match after.filter(|(first, _)| *first == end) {
-            Some((first, last)) => {
-                self.ranges.remove(&first);
-                last
+        let start = preceding
+            .filter(|(_, other_end)| *other_end == start)
+            .map_or(start, |(other_start, _)| other_start);
+        let end = match following.filter(|(other_start, _)| *other_start == end) {
+            Some((other_start, other_end)) => {
+                self.ranges.remove(&other_start);
+                other_end
             }
             None => end,
         };
@@ -50,7 +60,7 @@ impl RangeSet {
         let containing = self.ranges.range(..=floor).next_back().filter(|(_, end)| floor < **end);
         containing
             .map(|(_, end)| (floor, *end))
-            .or_else(|| self.ranges.range(floor..).next().map(|(a, b)| (*a, *b)))
+            .or_else(|| self.ranges.range(floor..).next().map(|(start, end)| (*start, *end)))
     }
 
     /// The first number that is not less than `floor`.
@@ -92,8 +102,8 @@ impl RangeSet {
             else {
                 break;
             };
-            let room = u64::try_from(count.saturating_sub(numbers.len())).unwrap_or(u64::MAX);
-            let end = end.min(ceiling).min(start.saturating_add(room));
+            let remaining = u64::try_from(count.saturating_sub(numbers.len())).unwrap_or(u64::MAX);
+            let end = end.min(ceiling).min(start.saturating_add(remaining));
             self.cut(start, end);
             numbers.extend(start..end);
         }
@@ -117,15 +127,18 @@ impl RangeSet {
 
     /// Removes `start..end`, which must lie within one range.
     fn cut(&mut self, start: u64, end: u64) {
-        let containing =
-            self.ranges.range(..=start).next_back().map(|(first, last)| (*first, *last));
-        let Some((first, last)) = containing else { return };
-        self.ranges.remove(&first);
-        if first < start {
-            self.ranges.insert(first, start);
+        let containing = self
+            .ranges
+            .range(..=start)
+            .next_back()
+            .map(|(range_start, range_end)| (*range_start, *range_end));
+        let Some((range_start, range_end)) = containing else { return };
+        self.ranges.remove(&range_start);
+        if range_start < start {
+            self.ranges.insert(range_start, start);
         }
-        if end < last {
-            self.ranges.insert(end, last);
+        if end < range_end {
+            self.ranges.insert(end, range_end);
         }
         self.len = self.len.saturating_sub(end.saturating_sub(start));
     }
@@ -143,17 +156,17 @@ mod tests {
             (any::<bool>(), 0_u64..48, 0_u64..48, 0_usize..6), 1..80,
         )) {
             let (mut set, mut model) = (RangeSet::default(), BTreeSet::new());
-            for (adds, at, other, count) in steps {
-                if adds {
-                    if model.insert(at) {
-                        set.insert(at, at.saturating_add(1));
+            for (is_insert, from, to, count) in steps {
+                if is_insert {
+                    if model.insert(from) {
+                        set.insert(from, from.saturating_add(1));
                     }
                 } else {
-                    let taken: Vec<u64> = model.range(at..).filter(|n| **n < other).take(count).copied().collect();
-                    assert_eq!(set.take(at, other, count), taken);
+                    let taken: Vec<u64> = model.range(from..).filter(|n| **n < to).take(count).copied().collect();
+                    assert_eq!(set.take(from, to, count), taken);
                     model.retain(|number| !taken.contains(number));
                 }
-                check(&set, &model, at, other);
+                check(&set, &model, from, to);
             }
         }
     }
@@ -171,24 +184,24 @@ mod tests {
     }
 
     fn check(set: &RangeSet, model: &BTreeSet<u64>, from: u64, to: u64) {
-        let listed: Vec<u64> = model.iter().copied().filter(|number| *number >= from).collect();
+        let expected: Vec<u64> = model.iter().copied().filter(|number| *number >= from).collect();
         let starts = model
             .iter()
             .filter(|number| number.checked_sub(1).is_none_or(|before| !model.contains(&before)));
         assert_eq!(set.ranges(), starts.count(), "adjacent ranges are merged");
         assert_eq!(set.len(), model.len() as u64);
-        assert_eq!(set.first_from(from), listed.first().copied());
+        assert_eq!(set.first_from(from), expected.first().copied());
         assert_eq!(set.contains(from), model.contains(&from));
         assert_eq!(Some(set.first_gap(from)), (from..).find(|number| !model.contains(number)));
-        assert_eq!(set.list((from, u64::MAX), 100), listed);
+        assert_eq!(set.list((from, u64::MAX), 100), expected);
         assert_eq!(
             set.list((from, u64::MAX), 3),
-            listed.iter().copied().take(3).collect::<Vec<_>>()
+            expected.iter().copied().take(3).collect::<Vec<_>>()
         );
         let within = model.iter().filter(|number| **number >= from && **number < to).count();
         assert_eq!(set.count_within(from, to), within as u64);
-        let cut: Vec<u64> = set.within(from, to).flat_map(|(start, end)| start..end).collect();
-        assert_eq!(cut, listed.into_iter().filter(|number| *number < to).collect::<Vec<_>>());
+        let clipped: Vec<u64> = set.within(from, to).flat_map(|(start, end)| start..end).collect();
+        assert_eq!(clipped, expected.into_iter().filter(|number| *number < to).collect::<Vec<_>>());
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Reads of the state machine that change nothing. For a current result, the caller reads on the
-//! leader, or on a replica that has caught up.
+//! The queries of the queue state machine: status, counts, lists and single messages. They change
+//! nothing. For a current result, the caller reads on the leader, or on a replica that has caught
+//! up. The crate documentation defines the terms position, lane, tick and half message.
 
 use std::collections::BTreeMap;
 
@@ -41,9 +42,10 @@ pub struct QueueStatus {
     pub counts: MessageCounts,
     /// Its cumulative counters.
     pub totals: QueueTotals,
-    /// Why its last dead letter could not move.
+    /// Set if its dead-letter queue was missing or full at the last attempt.
     pub dead_letter_blocked: Option<BlockedReason>,
-    /// Dead letters that the dead-letter queue does not accept. `None`: there are none.
+    /// Dead letters that the dead-letter queue does not accept. It is `None` unless
+    /// `dead_letter_blocked` is set.
     pub blocked_dead_letters: Option<BlockedDeadLetters>,
     /// Its use of memory.
     pub memory: MemoryUsage,
@@ -72,9 +74,9 @@ pub struct MessageCounts {
     pub half: u64,
     /// Acked, and retained for a rewind. They do not count as messages of the queue.
     pub rewindable: u64,
-    /// Dropped, and not erased yet.
+    /// Purged or expired, but their rows and bodies are not deleted yet.
     pub stale: u64,
-    /// Not arrived yet from the group that held the queue before.
+    /// Messages that a running migration has not brought here yet.
     pub arriving: u64,
 }
 
@@ -84,7 +86,7 @@ pub struct MessageCounts {
 pub struct MemoryUsage {
     /// Ranges of ready positions.
     pub ranges: usize,
-    /// Runs of ids.
+    /// Ranges of consecutive message ids.
     pub runs: usize,
     /// Lanes besides the default one.
     pub lanes: u64,
@@ -92,7 +94,7 @@ pub struct MemoryUsage {
     pub retained_ranges: usize,
     /// Messages that were received and not acked, and half messages.
     pub unsettled: u64,
-    /// Spans of time in which delays end.
+    /// Time buckets, of about a second each, in which delayed messages are due.
     pub spans: usize,
 }
 
@@ -122,7 +124,7 @@ impl QueueMachine {
     /// `QueueMigrated`.
     #[must_use]
     pub fn has_migrated(&self, queue: QueueId) -> bool {
-        self.live(queue).is_none() && self.redirect_by_id(queue).is_some()
+        self.live_queue(queue).is_none() && self.redirect_by_id(queue).is_some()
     }
 
     /// The last migration of the queue `name` to another replication group.
@@ -134,7 +136,8 @@ impl QueueMachine {
     /// Messages that a running migration has not sent yet.
     #[must_use]
     pub fn messages_left_to_migrate(&self, name: &str) -> u64 {
-        let running = self.outgoing_migration(name).filter(|it| it.phase.is_running());
+        let running =
+            self.outgoing_migration(name).filter(|migration| migration.phase.is_running());
         running.and_then(|migration| self.queues.get(&migration.queue)).map_or(0, Queue::count)
     }
 
@@ -147,16 +150,17 @@ impl QueueMachine {
     /// Queues with `search` in their names, at most 128 after the first `offset`.
     #[must_use]
     pub fn queues(&self, search: &str, offset: usize, limit: usize) -> QueueList {
-        let found: Vec<QueueId> = self
+        let matching: Vec<QueueId> = self
             .names
             .iter()
             .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
-        let page = found.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
-        let queues =
-            page.filter_map(|id| Some((*id, self.live(*id)?.definition.name.clone()))).collect();
-        QueueList { total: found.len(), queues }
+        let page = matching.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
+        let queues = page
+            .filter_map(|id| Some((*id, self.live_queue(*id)?.definition.name.clone())))
+            .collect();
+        QueueList { total: matching.len(), queues }
     }
 
     /// All queues, sorted by name.
@@ -167,7 +171,7 @@ impl QueueMachine {
     /// The attributes of a queue.
     #[must_use]
     pub fn attributes(&self, queue: QueueId) -> Option<&Attributes> {
-        self.live(queue).map(|queue| &queue.definition.attributes)
+        self.live_queue(queue).map(|queue| &queue.definition.attributes)
     }
 
     /// The local queues that have the queue `name` in `group` as their dead-letter queue, sorted by
@@ -176,8 +180,9 @@ impl QueueMachine {
     pub fn dead_letter_sources(&self, home: GroupId, group: GroupId, name: &str) -> Vec<QueueId> {
         let target = stored_name(name);
         let is_source = |id: &&QueueId| {
-            let policy =
-                self.live(**id).and_then(|queue| queue.definition.attributes.dead_letter.as_ref());
+            let policy = self
+                .live_queue(**id)
+                .and_then(|queue| queue.definition.attributes.dead_letter.as_ref());
             policy.is_some_and(|policy| {
                 policy.group.unwrap_or(home) == group && stored_name(&policy.queue) == target
             })
@@ -188,7 +193,7 @@ impl QueueMachine {
     /// The status of a queue. Reads no rows.
     #[must_use]
     pub fn status(&self, queue: QueueId) -> Option<QueueStatus> {
-        let queue = self.live(queue)?;
+        let queue = self.live_queue(queue)?;
         let definition = &queue.definition;
         let arriving = self.incoming_migration(queue.id).map_or(0, |migration| migration.left);
         let dead_letter_blocked = queue.counters.dead_letter_blocked;
@@ -209,26 +214,27 @@ impl QueueMachine {
     /// Whether a receive would return something. If not, the caller need not propose the receive.
     #[must_use]
     pub fn has_ready(&self, queue: QueueId) -> bool {
-        self.live(queue).is_some_and(|queue| queue.lanes.has_ready())
+        self.live_queue(queue).is_some_and(|queue| queue.lanes.has_ready())
     }
 
-    /// How many messages one receive could return now. `None`: the queue was deleted or migrated.
+    /// How many messages one receive could return now. Returns `None` if the queue was deleted or
+    /// migrated.
     #[must_use]
     pub fn ready(&self, queue: QueueId) -> Option<u64> {
-        self.live(queue).map(|queue| queue.lanes.ready())
+        self.live_queue(queue).map(|queue| queue.lanes.ready())
     }
 
     /// Whether visible messages wait for the ack of an earlier one of their message group.
     #[must_use]
     pub fn has_messages_waiting_for_acks(&self, queue: QueueId) -> bool {
-        self.live(queue).is_some_and(|queue| queue.lanes.visible() > queue.lanes.ready())
+        self.live_queue(queue).is_some_and(|queue| queue.lanes.visible() > queue.lanes.ready())
     }
 
-    /// When [`machine::Machine::due`] has to be called next; `TimestampMs(0)`: now. `None`: nothing
-    /// will be due.
+    /// When [`machine::Machine::due`] has to be called next. `TimestampMs(0)` means now, and `None`
+    /// means that no work is scheduled.
     ///
-    /// It is never late, but for a delayed message it may be about a second early. So if `due`
-    /// returns nothing, the caller waits a little.
+    /// The time is never late, but for a delayed message it may be about a second early. So if
+    /// `due` returns nothing, the caller waits a little.
     #[must_use]
     pub fn next_due(&self) -> Option<TimestampMs> {
         let redrives = self.redrives.values().filter_map(RedriveJob::due);
@@ -238,8 +244,8 @@ impl QueueMachine {
         queues.into_iter().chain(redrives).chain(migrations).min()
     }
 
-    /// The message at `seq`: visible, leased or retained. One that was removed may still be
-    /// returned. Errors: the store failed, or the row is damaged.
+    /// The message at `seq`: visible, leased or retained. A message that was removed may still be
+    /// returned, if it shared its row with others. Errors: the store failed, or the row is damaged.
     pub fn message(
         &self,
         rows: &dyn RowSource,
@@ -259,17 +265,17 @@ impl QueueMachine {
     ) -> Result<Vec<Option<MessageRow>>, StoreFailure> {
         let Some(queue) = self.queues.get(&queue) else { return Ok(vec![None; seqs.len()]) };
         let is_packed = |seq: &u64| queue.index.is_packed(*seq);
-        let share_a_row = |one: &u64, other: &u64| {
-            pack_of(*one) == pack_of(*other) && is_packed(one) && is_packed(other)
+        let share_a_row = |seq: &u64, next_seq: &u64| {
+            pack_of(*seq) == pack_of(*next_seq) && is_packed(seq) && is_packed(next_seq)
         };
         let key = |seq: &u64| match is_packed(seq) {
             true => keys::pack(queue.id, pack_of(*seq)),
             false => Key::copy_from_slice(&keys::message(queue.id, *seq)),
         };
-        let neighbours: Vec<&[u64]> = seqs.chunk_by(share_a_row).collect();
-        let keys: Vec<Key> = neighbours.iter().filter_map(|seqs| seqs.first().map(key)).collect();
+        let seqs_by_row: Vec<&[u64]> = seqs.chunk_by(share_a_row).collect();
+        let keys: Vec<Key> = seqs_by_row.iter().filter_map(|seqs| seqs.first().map(key)).collect();
         let mut messages = Vec::with_capacity(seqs.len());
-        for ((seqs, key), value) in neighbours.iter().zip(&keys).zip(rows.get_many(&keys)?) {
+        for ((seqs, key), value) in seqs_by_row.iter().zip(&keys).zip(rows.get_many(&keys)?) {
             let damaged = |error| row_error(key, error);
             if seqs.iter().all(is_packed) {
                 let pack = value.map(|value| MessagePack::from_bytes(&value)).transpose();
@@ -283,8 +289,8 @@ impl QueueMachine {
         Ok(messages)
     }
 
-    /// The messages of these deliveries with their stored bodies, in order. `None`: the message was
-    /// removed since, or the delivery is unknown. Errors: as [`Self::message`].
+    /// The messages of these deliveries with their stored bodies, in order. An element is `None` if
+    /// the message was removed since, or the delivery is unknown. Errors: as [`Self::message`].
     pub fn delivered(
         &self,
         rows: &dyn RowSource,
@@ -301,8 +307,8 @@ impl QueueMachine {
                 || queue.index.is_ready(delivery.seq)
                 || queue.retained.contains(delivery.seq)
         };
-        let found = deliveries.iter().zip(messages);
-        Ok(found
+        let pairs = deliveries.iter().zip(messages);
+        Ok(pairs
             .map(|(delivery, (message, body))| message.zip(body).filter(|_| exists(delivery)))
             .collect())
     }
@@ -317,7 +323,7 @@ impl QueueMachine {
         rows: &dyn RowSource,
         queue: QueueId,
     ) -> Result<Option<TimestampMs>, StoreFailure> {
-        let Some(queue) = self.live(queue) else { return Ok(None) };
+        let Some(queue) = self.live_queue(queue) else { return Ok(None) };
         let mut first_leased: BTreeMap<u32, u64> = BTreeMap::new();
         let leased = queue.leases.iter().map(|(_, lease)| lease.seq);
         for seq in leased.filter(|seq| !queue.is_dropped(*seq)) {
@@ -327,7 +333,7 @@ impl QueueMachine {
         let seqs: Vec<u64> = first_leased.into_values().take(MAX_SEARCH_ROWS).collect();
         let leased = self.messages(rows, queue.id, &seqs)?;
         let oldest = leased.into_iter().flatten().map(|row| row.enqueued).min();
-        self.older_visible(rows, queue, (oldest, usize::MAX))
+        self.min_with_oldest_visible(rows, queue, oldest, usize::MAX)
     }
 
     /// When the oldest visible message was enqueued: how far consumers are behind. Errors: as
@@ -337,17 +343,19 @@ impl QueueMachine {
         rows: &dyn RowSource,
         queue: QueueId,
     ) -> Result<Option<TimestampMs>, StoreFailure> {
-        let Some(queue) = self.live(queue) else { return Ok(None) };
-        self.older_visible(rows, queue, (None, MAX_LIST_ITEMS))
+        let Some(queue) = self.live_queue(queue) else { return Ok(None) };
+        self.min_with_oldest_visible(rows, queue, None, MAX_LIST_ITEMS)
     }
 
-    /// The earlier of `oldest` and the time of the oldest visible message in the first `max_lanes`
-    /// lanes by age.
-    fn older_visible(
+    /// Returns the enqueue time of the oldest visible message, or `oldest` if that is earlier.
+    /// Looks at no more than `max_lanes` lanes, starting with the one that may have the oldest
+    /// message.
+    fn min_with_oldest_visible(
         &self,
         rows: &dyn RowSource,
         queue: &Queue,
-        (mut oldest, max_lanes): (Option<TimestampMs>, usize),
+        mut oldest: Option<TimestampMs>,
+        max_lanes: usize,
     ) -> Result<Option<TimestampMs>, StoreFailure> {
         for (bound, lane) in queue.lanes.by_age().take(max_lanes) {
             // No message in the remaining lanes is older than this bound.
@@ -364,8 +372,9 @@ impl QueueMachine {
     /// When the next transaction check of `queue` is due.
     #[must_use]
     pub fn next_transaction_check(&self, queue: QueueId) -> Option<TimestampMs> {
-        let queue =
-            self.live(queue).filter(|queue| queue.definition.attributes.transaction.is_some())?;
+        let queue = self
+            .live_queue(queue)
+            .filter(|queue| queue.definition.attributes.transaction.is_some())?;
         queue.half_messages.next_check()
     }
 }
@@ -383,7 +392,7 @@ impl Queue {
     fn message_counts(&self) -> MessageCounts {
         MessageCounts {
             visible: self.lanes.visible(),
-            leased: self.leases.held(),
+            leased: self.leases.held_by_consumers(),
             delayed: self.delays.count().saturating_add(self.leases.parked()),
             half: self.half_messages.len(),
             rewindable: self.retained.len(),

@@ -8,8 +8,9 @@
 //!               └──a target is missing──> Failed, if the options request it
 //! ```
 //!
-//! Only messages that were enqueued before the start are moved, or a message that fails again would
-//! be redriven forever.
+//! This module has the options and the state of a redrive, and `redrive_job` runs it. Only messages
+//! that were enqueued before the start are moved. Otherwise a message that fails again would be
+//! redriven forever.
 
 use machine::{GroupId, Layout, TimestampMs};
 
@@ -24,19 +25,19 @@ use crate::refusal::Refusal;
 /// What a redrive does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
 pub struct RedriveOptions {
-    /// The target queue. `None`: each message returns to the queue it came from; a message without
-    /// origin stays.
+    /// The target queue. If it is `None`, each message returns to the queue it came from, and a
+    /// message that was sent directly to this queue stays.
     pub to: Option<QueueAddress>,
     /// Which messages are moved.
     pub filter: RedriveFilter,
-    /// Maximum number of messages to move. `None`: all that match.
+    /// Maximum number of messages to move. `None` moves all that match.
     pub max_messages: Option<u64>,
-    /// Messages per second. `None`: not limited.
+    /// Maximum number of messages per second, or `None` for no limit.
     pub rate: Option<u32>,
     /// Only count the messages that match.
     pub is_dry_run: bool,
-    /// Chosen by the caller; empty: none. Starting a redrive with the id of a remembered one does
-    /// nothing.
+    /// An optional id that the caller chooses, to make the start idempotent. Starting a redrive
+    /// with the id of a remembered one does nothing.
     pub id: String,
     /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
     pub fail_if_target_missing: bool,
@@ -100,10 +101,11 @@ pub struct RedriveJob {
     pub blocked_messages: u64,
     /// Why the last of them could not move.
     pub blocked: Option<BlockedReason>,
-    /// All lower positions were scanned.
+    /// The position in the queue at which the next step continues. All lower positions were
+    /// scanned.
     pub(crate) cursor: u64,
     /// When the next step is due.
-    pub(crate) next: TimestampMs,
+    pub(crate) next_step_at: TimestampMs,
     /// The replication group of the queue.
     pub(crate) home: GroupId,
 }
@@ -147,14 +149,14 @@ impl RedriveJob {
             blocked_messages: 0,
             blocked: None,
             cursor: 0,
-            next: now,
+            next_step_at: now,
             home,
         }
     }
 
-    /// When the next step is due. `None`: the job has ended.
+    /// When the next step is due. Returns `None` if the job has ended.
     pub(crate) fn due(&self) -> Option<TimestampMs> {
-        (self.state == RedriveState::Running).then_some(self.next)
+        (self.state == RedriveState::Running).then_some(self.next_step_at)
     }
 
     /// Fails the job if a target is missing and the options forbid waiting for it.
@@ -166,13 +168,13 @@ impl RedriveJob {
     }
 
     /// How many messages may still be moved.
-    pub(crate) fn left(&self) -> u64 {
+    pub(crate) fn remaining_moves(&self) -> u64 {
         let max =
             self.options.max_messages.filter(|_| !self.options.is_dry_run).unwrap_or(u64::MAX);
         max.saturating_sub(self.moved)
     }
 
-    /// The target of a message of `queue`. `None`: it stays.
+    /// The queue to which a message of `queue` moves, or `None` if the message stays.
     pub(crate) fn target<'a>(
         &'a self,
         queue: QueueId,

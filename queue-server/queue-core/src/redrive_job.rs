@@ -1,4 +1,6 @@
-//! How a redrive works: it is started and stopped by commands, and continued by ticks.
+//! Runs redrives: jobs that move messages out of a queue, normally dead letters back to where they
+//! came from (see `redrive`). Commands start and stop a job, and ticks continue it in steps. Its
+//! *cursor* is the position in the queue up to which it has scanned.
 //!
 //! The leader scans from the cursor and puts the matching messages into the tick. `apply` checks
 //! each message again, moves it, and advances the cursor. With an explicit target, the job waits at
@@ -32,7 +34,7 @@ enum CandidateOutcome {
     Skipped { is_match: bool },
     /// It was moved. Contains the target queue if that is in this group.
     Moved(Option<QueueId>),
-    /// The job has to wait at this message.
+    /// The job has to wait at this message. Contains the reason if the target is missing or full.
     Wait(Option<BlockedReason>),
     /// The target of this message is missing or full. The job continues with the next message.
     Blocked(BlockedReason),
@@ -48,7 +50,8 @@ impl WorkFinder<'_> {
         let mut jobs: Vec<_> = machine.redrives.iter().filter_map(is_due).collect();
         jobs.sort_unstable();
         for (_, id) in jobs.into_iter().take(MAX_TICK_REDRIVES) {
-            let (Some(queue), Some(job)) = (machine.live(id), machine.redrives.get(&id)) else {
+            let (Some(queue), Some(job)) = (machine.live_queue(id), machine.redrives.get(&id))
+            else {
                 continue;
             };
             if let Some(batch) = self.redrive_batch(queue, job)? {
@@ -59,16 +62,18 @@ impl WorkFinder<'_> {
     }
 
     /// The matching messages after the cursor, at most as many as the job may move in a second.
-    /// `None`: the tick has no room for the first one.
+    /// Returns `None` if the tick has no room for the first one.
     fn redrive_batch(
         &mut self,
         queue: &Queue,
         job: &RedriveJob,
     ) -> Result<Option<RedriveBatch>, StoreFailure> {
         let seqs = queue.visible_from(job.cursor, MAX_REDRIVE_SCAN);
-        let is_last = seqs.len() < MAX_REDRIVE_SCAN;
-        let end = seqs.last().filter(|_| !is_last).map_or(u64::MAX, |last| last.saturating_add(1));
-        let max_candidates = job.left().min(job.options.rate.map_or(u64::MAX, u64::from));
+        let reaches_end = seqs.len() < MAX_REDRIVE_SCAN;
+        let end =
+            seqs.last().filter(|_| !reaches_end).map_or(u64::MAX, |last| last.saturating_add(1));
+        let max_candidates =
+            job.remaining_moves().min(job.options.rate.map_or(u64::MAX, u64::from));
         let max_candidates =
             usize::try_from(max_candidates).unwrap_or(usize::MAX).min(MAX_REDRIVE_CANDIDATES);
         let mut batch = RedriveBatch { from: job.cursor, to: end, candidates: Vec::new() };
@@ -106,7 +111,7 @@ impl QueueMachine {
         options: RedriveOptions,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let queue = self.live(id).ok_or_else(|| self.missing(id))?;
+        let queue = self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
         options.check()?;
         if !options.id.is_empty() && self.redrives_of(id).any(|job| job.options.id == options.id) {
             return Ok(Reply::Done);
@@ -151,7 +156,7 @@ impl QueueMachine {
         job_id: &str,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        self.live(id).ok_or_else(|| self.missing(id))?;
+        self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
         let running = self.redrives.get(&id).filter(|job| job.state == RedriveState::Running);
         let running = running.filter(|job| job_id.is_empty() || job.options.id == job_id);
         let job = running.cloned().ok_or(Refusal::RedriveMissing)?;
@@ -166,7 +171,7 @@ impl QueueMachine {
     }
 
     /// Removes the jobs of a queue that is deleted or migrated.
-    pub(crate) fn forget_redrive(&mut self, id: QueueId, rows: &mut Rows) {
+    pub(crate) fn forget_redrives(&mut self, id: QueueId, rows: &mut Rows) {
         if self.redrives.remove(&id).is_some() {
             rows.delete(keys::redrive(id));
         }
@@ -183,16 +188,18 @@ impl QueueMachine {
         batch: RedriveBatch,
         rows: &mut Rows,
     ) -> Vec<WorkOutcome> {
-        let is_next = |job: &&RedriveJob| {
+        let expects_batch = |job: &&RedriveJob| {
             job.cursor == batch.from && job.due().is_some_and(|due| due <= context.now)
         };
-        let Some(mut job) = self.redrives.get(&id).filter(is_next).cloned() else {
+        let Some(mut job) = self.redrives.get(&id).filter(expects_batch).cloned() else {
             return vec![WorkOutcome::NotDue];
         };
-        let before = self.count_visible(id, batch.from, batch.to);
+        let visible_before = self.count_visible(id, batch.from, batch.to);
         let mut outcomes = vec![WorkOutcome::Done];
         let mut end = batch.to.max(batch.from);
-        let mut count: u64 = 0;
+        let mut moved_now: u64 = 0;
+        // With an explicit target, each step retries the blocked message. Without one, the blocked
+        // messages are counted anew in each scan of the queue.
         if job.options.to.is_some() || job.cursor == 0 {
             (job.blocked, job.blocked_messages) = (None, 0);
         }
@@ -201,7 +208,7 @@ impl QueueMachine {
             if seq < job.cursor || seq >= end {
                 continue;
             }
-            let outcome = self.redrive_one(context, id, (&job, candidate), rows);
+            let outcome = self.redrive_one(context, id, &job, &candidate, rows);
             if let CandidateOutcome::Wait(reason) = outcome {
                 (job.blocked, end) = (reason.or(job.blocked), seq);
                 break;
@@ -211,7 +218,7 @@ impl QueueMachine {
             match outcome {
                 CandidateOutcome::Moved(target) => {
                     outcomes.extend(target.map(WorkOutcome::Readied));
-                    count = count.saturating_add(1);
+                    moved_now = moved_now.saturating_add(1);
                     job.moved = job.moved.saturating_add(1);
                 }
                 CandidateOutcome::Blocked(reason) => {
@@ -222,44 +229,51 @@ impl QueueMachine {
             }
             job.cursor = seq.saturating_add(1);
         }
-        // `before` was counted before any message moved. Subtract the part of the range that this
-        // step did not reach.
+        // `visible_before` was counted before any message moved. Subtract the part of the range
+        // that this step did not reach.
         let not_scanned = self.count_visible(id, end, batch.to);
-        job.scanned = job.scanned.saturating_add(before.saturating_sub(not_scanned));
-        self.end_redrive_step(context.now, (id, job), (end, count), rows);
+        job.scanned = job.scanned.saturating_add(visible_before.saturating_sub(not_scanned));
+        self.end_redrive_step(context.now, id, job, end, moved_now, rows);
         outcomes
     }
 
-    /// Stores the job after a step that scanned up to `end` and moved `count` messages.
+    /// Stores the job after a step that scanned up to `end` and moved `moved_now` messages.
     fn end_redrive_step(
         &mut self,
         now: TimestampMs,
-        (id, mut job): (QueueId, RedriveJob),
-        (end, count): (u64, u64),
+        id: QueueId,
+        mut job: RedriveJob,
+        end: u64,
+        moved_now: u64,
         rows: &mut Rows,
     ) {
         let pause_ms = job
             .options
             .rate
-            .and_then(|rate| count.saturating_mul(1_000).checked_div(u64::from(rate)));
+            .and_then(|rate| moved_now.saturating_mul(1_000).checked_div(u64::from(rate)));
         let is_at_end = end == u64::MAX;
         // Another replication group may still reject messages in transit.
         let has_transfers = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
         let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
         let retry_ms = if must_wait { REDRIVE_RETRY_MS } else { 0 };
         (job.cursor, job.changed) = (end, now);
-        job.next = now.plus(pause_ms.unwrap_or(0).max(retry_ms));
-        let is_last = job.left() == 0 || is_at_end;
+        job.next_step_at = now.plus(pause_ms.unwrap_or(0).max(retry_ms));
+        let is_scan_over = job.remaining_moves() == 0 || is_at_end;
         job.fail_if_target_missing();
         if job.state == RedriveState::Failed {
             return self.put_redrive(id, job, rows);
         }
-        if is_last && !has_transfers && (job.left() == 0 || job.blocked_messages == 0) {
+        if is_scan_over
+            && !has_transfers
+            && (job.remaining_moves() == 0 || job.blocked_messages == 0)
+        {
             job.state = RedriveState::Done;
-        } else if is_last {
-            // The next scan counts the remaining messages again.
+        } else if is_scan_over {
+            // Some messages were blocked or are still in transit, so scan the queue again. That
+            // scan counts the remaining messages anew, so the counters go back to the number of
+            // moved messages.
             (job.cursor, job.scanned, job.matched) = (0, job.moved, job.moved);
-            job.next = job.next.max(now.plus(REDRIVE_POLL_MS));
+            job.next_step_at = job.next_step_at.max(now.plus(REDRIVE_POLL_MS));
         }
         self.put_redrive(id, job, rows);
     }
@@ -269,12 +283,13 @@ impl QueueMachine {
         &mut self,
         now: TimestampMs,
         id: QueueId,
-        (seq, reason): (u64, BlockedReason),
+        seq: u64,
+        reason: BlockedReason,
         rows: &mut Rows,
     ) {
         // Messages that were in transit when the job failed come back, too.
         let is_affected =
-            |it: &&RedriveJob| matches!(it.state, RedriveState::Running | RedriveState::Failed);
+            |job: &&RedriveJob| matches!(job.state, RedriveState::Running | RedriveState::Failed);
         let Some(mut job) = self.redrives.get(&id).filter(is_affected).cloned() else { return };
         job.moved = job.moved.saturating_sub(1);
         job.matched = job.matched.saturating_sub(1);
@@ -282,24 +297,26 @@ impl QueueMachine {
         job.blocked_messages = job.blocked_messages.saturating_add(1);
         job.blocked = Some(reason);
         job.cursor = job.cursor.min(seq);
-        (job.changed, job.next) = (now, now.plus(REDRIVE_RETRY_MS));
+        (job.changed, job.next_step_at) = (now, now.plus(REDRIVE_RETRY_MS));
         job.fail_if_target_missing();
         self.put_redrive(id, job, rows);
     }
 
     fn count_visible(&self, id: QueueId, from: u64, to: u64) -> u64 {
-        self.live(id).map_or(0, |queue| queue.count_visible(from, to))
+        self.live_queue(id).map_or(0, |queue| queue.count_visible(from, to))
     }
 
+    /// Checks one message of a batch again, and moves it if it still matches.
     fn redrive_one(
         &mut self,
         context: &Context,
         id: QueueId,
-        (job, candidate): (&RedriveJob, RedriveCandidate),
+        job: &RedriveJob,
+        candidate: &RedriveCandidate,
         rows: &mut Rows,
     ) -> CandidateOutcome {
         let seq = candidate.seq;
-        let queue = self.live(id).filter(|queue| queue.is_visible(seq));
+        let queue = self.live_queue(id).filter(|queue| queue.is_visible(seq));
         let Some((queue, row)) = queue.and_then(|queue| Some((queue, queue.message(seq, rows)?)))
         else {
             return CandidateOutcome::Skipped { is_match: false };
@@ -310,13 +327,11 @@ impl QueueMachine {
         if job.options.is_dry_run {
             return CandidateOutcome::Skipped { is_match: true };
         }
-        if job.left() == 0 {
+        if job.remaining_moves() == 0 {
             return CandidateOutcome::Wait(None);
         }
-        let origin = row
-            .origin
-            .clone()
-            .unwrap_or_else(|| queue.origin(context.group, &row, (attempts, None)));
+        let origin =
+            row.origin.clone().unwrap_or_else(|| queue.origin(context.group, &row, attempts, None));
         let redriven = origin.redriven.saturating_add(1);
         let origin = Some(Origin { redriven, is_redriven: true, ..origin });
         let row = MessageRow { origin, ..row.clone() };

@@ -17,7 +17,7 @@ macro_rules! refusals {
         }
 
         impl Refusal {
-            /// All refusals, in order of precedence.
+            /// All refusals in the order of their numbers, which is also their order of precedence.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             const fn text(self) -> &'static str {
@@ -117,8 +117,8 @@ impl Refusal {
     }
 
     /// Returns this refusal as an error unless the condition holds.
-    pub(crate) const fn unless(self, holds: bool) -> Result<(), Self> {
-        if holds { Ok(()) } else { Err(self) }
+    pub(crate) const fn unless(self, condition: bool) -> Result<(), Self> {
+        if condition { Ok(()) } else { Err(self) }
     }
 }
 

@@ -1,4 +1,6 @@
-//! Transfers to queues of other replication groups.
+//! Transfers to queues of other replication groups. A *transfer* moves one message to another queue
+//! (see `transfer`). To another group it goes as an outbox record, and it is *in transit* until
+//! that group has accepted or rejected it. Meanwhile a lease without a consumer keeps it invisible.
 //!
 //! ```text
 //!  own queue: visible or leased ──> in transit ──record──> other group ──accepted──> removed
@@ -6,10 +8,10 @@
 //!                  └────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The message keeps its position until the other replication group has answered: its queue still
-//! counts it, records the reason if it cannot move, and uses the current policy for the next
-//! attempt. The body is stored in one group at a time; it travels with the record and comes back
-//! with a rejection.
+//! The message keeps its position until the other replication group has answered. So its queue
+//! still counts it, can record why it was rejected, and can retry it under the policy that is
+//! current then. The body is stored in one group at a time; it travels with the record and comes
+//! back with a rejection.
 //!
 //! While the target rejects messages, only one is sent at a time.
 
@@ -63,11 +65,13 @@ impl QueueMachine {
         }
         let to = Destination { group: source.group, stream: outbox_stream(name) };
         // Consecutive acceptances are batched into one outbox record.
-        if let Some(last) = rows.last_post(to).filter(|last| last.first() == Some(&ACCEPTED)) {
-            let mut longer = Writer::with_capacity(last.len().saturating_add(32));
-            longer.raw(last);
-            source.encode(&mut longer);
-            *last = longer.finish();
+        if let Some(last_record) =
+            rows.last_post(to).filter(|last_record| last_record.first() == Some(&ACCEPTED))
+        {
+            let mut extended = Writer::with_capacity(last_record.len().saturating_add(32));
+            extended.raw(last_record);
+            source.encode(&mut extended);
+            *last_record = extended.finish();
             return;
         }
         rows.post(to, OutboxRecord::Accepted(vec![source]).to_bytes());
@@ -79,11 +83,12 @@ impl QueueMachine {
         context: &Context,
         name: &str,
         source: TransferSource,
-        (reason, body): (BlockedReason, Bytes),
+        reason: BlockedReason,
+        body: Bytes,
         rows: &mut Rows,
     ) {
         if source.group == context.group {
-            return self.undo_transfer(context, source, (reason, body), rows);
+            return self.undo_transfer(context, source, reason, body, rows);
         }
         let to = Destination { group: source.group, stream: outbox_stream(name) };
         rows.post(to, OutboxRecord::Rejected { source, reason, body }.to_bytes());
@@ -97,7 +102,7 @@ impl QueueMachine {
         source: TransferSource,
         rows: &mut Rows,
     ) {
-        self.change(source.queue, |queue| queue.finish_transfer(context, source, rows));
+        self.change_queue(source.queue, |queue| queue.finish_transfer(context, source, rows));
         self.forget_if_erased(source.queue, rows);
     }
 
@@ -106,16 +111,17 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         source: TransferSource,
-        (reason, body): (BlockedReason, Bytes),
+        reason: BlockedReason,
+        body: Bytes,
         rows: &mut Rows,
     ) {
-        let returned = self.change(source.queue, |queue| {
-            queue.undo_transfer(context.now, source, (reason, body), rows)
+        let returned = self.change_queue(source.queue, |queue| {
+            queue.undo_transfer(context.now, source, reason, body, rows)
         });
         if let Some(seq) = returned.flatten()
             && source.cause == TransferCause::Redrive
         {
-            self.resume_redrive(context.now, source.queue, (seq, reason), rows);
+            self.resume_redrive(context.now, source.queue, seq, reason, rows);
         }
     }
 
@@ -128,14 +134,15 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// Whether one more message may be in transit. `is_rejecting`: the target rejected the last
-    /// one.
+    /// Whether one more message may be in transit. `is_rejecting` is true if the target rejected
+    /// the last one, which limits the messages in transit to one.
     pub(crate) fn has_transit_capacity(&self, is_rejecting: bool) -> bool {
         self.in_transit.len() < if is_rejecting { 1 } else { MAX_IN_TRANSIT }
     }
 
-    /// Puts the message at `seq` in transit. `lease`: its present lease and attempts; `None`: it is
-    /// visible. Returns its lease from now on, or `None` if all delivery numbers are used up.
+    /// Puts the message at `seq` in transit. `lease` is its current delivery with its attempts, or
+    /// `None` if the message is visible. Returns the delivery number of the lease that holds it in
+    /// transit, or `None` if all delivery numbers are used up.
     pub(crate) fn begin_transfer(
         &mut self,
         seq: u64,
@@ -148,8 +155,8 @@ impl Queue {
             None => {
                 let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
                 self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
-                let taken = self.index.take_ready((seq, seq.saturating_add(1)), 1);
-                assert!(taken == [seq], "only a visible message is sent to another group");
+                let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
+                assert!(seqs == [seq], "only a visible message is sent to another group");
                 self.lanes.lease_without_delivery(seq);
                 (delivery, self.take_attempts(seq, rows))
             }
@@ -171,7 +178,7 @@ impl Queue {
         let Some(lease) = self.transit_lease(source) else { return };
         let id = self.index.id(lease.seq);
         self.end_lease(source.delivery);
-        self.count_transfer(context.now, (id, source.cause), QueueId::default(), rows);
+        self.count_transfer(context.now, id, source.cause, QueueId::default(), rows);
         self.erase(lease.seq, rows);
     }
 
@@ -180,7 +187,8 @@ impl Queue {
         &mut self,
         now: TimestampMs,
         source: TransferSource,
-        (reason, body): (BlockedReason, Bytes),
+        reason: BlockedReason,
+        body: Bytes,
         rows: &mut Rows,
     ) -> Option<u64> {
         let lease = self.transit_lease(source).filter(|_| !self.definition.is_deleted)?;
@@ -188,35 +196,42 @@ impl Queue {
         let id = self.index.id(seq);
         self.in_transit.remove(&seq);
         rows.keep_body(id.body(), body);
-        let retry = now.plus(DEAD_LETTER_RETRY_MS);
+        let retry_at = now.plus(DEAD_LETTER_RETRY_MS);
         match source.cause {
             TransferCause::DeadLetter(_) => {
-                self.note_dead_letter_blocked(now, reason);
-                self.record(NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry.0), rows);
+                self.record_dead_letter_blocked(now, reason);
+                self.record_event(
+                    NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0),
+                    rows,
+                );
                 if self.has_exhausted_attempts(&lease.attempts) {
-                    let lease = Lease { deadline: retry, is_in_transit: false, ..lease };
+                    let lease = Lease { deadline: retry_at, is_in_transit: false, ..lease };
                     self.leases.put(source.delivery, lease);
                     return Some(seq);
                 }
-                self.counters.age_retry_at = retry;
+                self.counters.age_retry_at = retry_at;
             }
             // All messages that were in transit at the first rejection come back, too. Together
             // they count as one failure.
-            TransferCause::Forward if self.counters.failing.is_none_or(|it| it.retry <= now) => {
-                self.note_forward_failure(now, reason);
+            TransferCause::Forward
+                if self.counters.failing.is_none_or(|failure| failure.retry <= now) =>
+            {
+                self.record_forward_failure(now, reason);
             }
             TransferCause::Forward | TransferCause::Redrive => {}
         }
         self.end_lease(source.delivery);
-        self.make_visible((seq, lease.attempts), None, now, rows);
+        self.make_visible(seq, lease.attempts, None, now, rows);
         Some(seq)
     }
 
-    /// Counts a message that was transferred. `target`: the queue, if it is in this group.
+    /// Counts a message that was transferred. `target` is the queue that it moved to, or 0 if that
+    /// is in another replication group.
     pub(crate) fn count_transfer(
         &mut self,
         now: TimestampMs,
-        (id, cause): (MessageId, TransferCause),
+        id: MessageId,
+        cause: TransferCause,
         target: QueueId,
         rows: &mut Rows,
     ) {
@@ -226,7 +241,7 @@ impl Queue {
                 totals.dead_lettered = totals.dead_lettered.saturating_add(1);
                 self.counters.dead_letter_blocked = None;
                 let event = NewEvent::new(now, id, EventKind::DeadLettered, reason as u64);
-                self.record(event.with_other(target), rows);
+                self.record_event(event.with_other(target), rows);
             }
             TransferCause::Forward => {
                 totals.forwarded = totals.forwarded.saturating_add(1);
@@ -235,7 +250,7 @@ impl Queue {
             TransferCause::Redrive => {
                 totals.redriven = totals.redriven.saturating_add(1);
                 let event = NewEvent::new(now, id, EventKind::Redriven, 0);
-                self.record(event.with_other(target), rows);
+                self.record_event(event.with_other(target), rows);
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::refusal::Refusal;
 /// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum Reply {
-    /// Nothing was changed.
+    /// The command was refused, and changed nothing.
     #[layout(tag = 0)]
     Refused(Refusal),
     /// The queue was created.
@@ -27,7 +27,7 @@ pub enum Reply {
     Sent {
         /// Their ids, in the order of the send.
         ids: Vec<MessageId>,
-        /// The position of the first message that became visible at once; 0 if none did.
+        /// The position of the first message that became visible at once, or 0 if none did.
         first_seq: u64,
         /// Indexes of duplicates. They were not stored, and have the ids of the messages that they
         /// repeat.
@@ -45,13 +45,15 @@ pub enum Reply {
     /// Nothing is ready.
     #[layout(tag = 5)]
     Empty,
-    /// Results for each receipt or id, in order. `None`: success.
+    /// The result of an ack, release or commit for each receipt or id, in order: `None` for
+    /// success, or the refusal.
     #[layout(tag = 6)]
     Settled {
         /// The results.
         results: Vec<Option<Refusal>>,
     },
-    /// Results for each receipt, in order. `None`: the lease ends at the deadline.
+    /// The result of an extension for each receipt, in order: `None` if the lease now ends at
+    /// `deadline`, or the refusal.
     #[layout(tag = 7)]
     Extended {
         /// The new deadline.
@@ -94,7 +96,7 @@ pub enum Reply {
     /// The subscription was created.
     #[layout(tag = 13)]
     Subscribed {
-        /// Its id: that of the queue which holds its copies.
+        /// The id of the queue that buffers its messages, which also identifies the subscription.
         queue: QueueId,
     },
     /// The messages wait in the queues of the subscriptions that they match.
@@ -102,14 +104,15 @@ pub enum Reply {
     Published {
         /// Their ids, in the order of the publish.
         ids: Vec<MessageId>,
-        /// Number of copies.
+        /// The number of copies that were stored: one for each message and matching subscription.
         copies: u32,
-        /// The queues of the subscriptions.
+        /// The queues of the subscriptions that got a copy.
         readied: Vec<QueueId>,
     },
 }
 
-/// A half message to check with its producer: commit or roll back?
+/// A half message (an undecided transactional message) that its producer should now commit or roll
+/// back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct TransactionCheck {
     /// The message.
@@ -129,7 +132,8 @@ pub struct LeasedMessage {
     pub seq: u64,
     /// Its id, by which its body is read.
     pub id: MessageId,
-    /// The receipt, and a fencing token.
+    /// The receipt, with which the consumer acks the message. Receipts only grow, so it can also
+    /// serve as a fencing token.
     pub receipt: DeliveryNumber,
     /// When the lease ends.
     pub deadline: TimestampMs,

@@ -7,9 +7,11 @@
 //!  ─────────────────┼─────────────────────────────────────────────────────────────┤    one lane
 //! ```
 //!
-//! Their rows and bodies stay unchanged, and they do not count as messages of the queue. Disabling
-//! the rewind, a purge and the age limit drop any number of them at once by raising the floor; the
-//! messages below are erased later in small steps.
+//! Their rows and bodies stay unchanged, and they do not count as messages of the queue. They are
+//! tracked for each *lane*, an ordered list of messages (see `lanes`). Each lane has a *floor*, a
+//! position below which its retained messages count as deleted. Disabling the rewind, a purge and
+//! the age limit drop any number of them at once by raising the floor. The messages below it are
+//! *stale*, and are erased later in small steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,21 +44,22 @@ pub(crate) struct RetainedLane {
 /// The retained messages of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RetainedMessages {
-    set: RangeSet,
+    /// The positions of all retained messages, including stale ones.
+    positions: RangeSet,
     /// Lanes with retained messages.
     lanes: BTreeMap<u32, RetainedLane>,
     /// Lanes with messages that can be restored, by the lower bound of when these were enqueued.
     by_age: BTreeSet<(TimestampMs, u32)>,
     stale_lanes: BTreeSet<u32>,
     stale: u64,
-    dirty: BTreeSet<u64>,
+    dirty_pages: BTreeSet<u64>,
     dirty_lanes: BTreeSet<u32>,
 }
 
 impl RetainedMessages {
     /// Messages that can be restored.
     pub(crate) const fn len(&self) -> u64 {
-        self.set.len().saturating_sub(self.stale)
+        self.positions.len().saturating_sub(self.stale)
     }
 
     /// Messages below the floors that have not been erased yet.
@@ -64,9 +67,9 @@ impl RetainedMessages {
         self.stale
     }
 
-    /// Ranges in memory.
+    /// The number of position ranges in memory.
     pub(crate) fn ranges(&self) -> usize {
-        self.set.ranges()
+        self.positions.ranges()
     }
 
     /// Lanes with messages that can be restored, by the lower bound of when these were enqueued.
@@ -89,12 +92,12 @@ impl RetainedMessages {
     }
 
     /// The first message of `lane` from `seq` on that can be restored.
-    pub(crate) fn first(&self, lane: u32, seq: u64) -> Option<u64> {
-        self.set.first_from(seq.max(self.floor(lane))).filter(|seq| *seq < lane_end(lane))
+    pub(crate) fn first_from(&self, lane: u32, seq: u64) -> Option<u64> {
+        self.positions.first_from(seq.max(self.floor(lane))).filter(|seq| *seq < lane_end(lane))
     }
 
     pub(crate) fn contains(&self, seq: u64) -> bool {
-        seq >= self.floor(lane_of(seq)) && self.set.contains(seq)
+        seq >= self.floor(lane_of(seq)) && self.positions.contains(seq)
     }
 
     /// Up to `count` messages that can be restored, from `seq` on, lane by lane.
@@ -102,7 +105,7 @@ impl RetainedMessages {
         let mut listed = Vec::new();
         for lane in self.lanes.range(lane_of(seq)..).map(|(lane, _)| *lane) {
             let span = (seq.max(self.floor(lane)), lane_end(lane));
-            listed.append(&mut self.set.list(span, count.saturating_sub(listed.len())));
+            listed.append(&mut self.positions.list(span, count.saturating_sub(listed.len())));
         }
         listed
     }
@@ -117,8 +120,8 @@ impl RetainedMessages {
         }
         let oldest = OldestMessage { seq, enqueued: TimestampMs(0) };
         self.lanes.entry(lane).or_insert(RetainedLane { floor, oldest, len: 0, stale: 0 });
-        self.set.insert(seq, seq.saturating_add(1));
-        self.dirty.insert(page_of(seq));
+        self.positions.insert(seq, seq.saturating_add(1));
+        self.dirty_pages.insert(page_of(seq));
         self.change(lane, |lane| {
             if lane.len == 0 || seq < lane.oldest.seq {
                 lane.oldest = oldest;
@@ -131,10 +134,10 @@ impl RetainedMessages {
     /// Removes all messages of a lane from `seq` on that can be restored. Returns their ranges.
     pub(crate) fn take(&mut self, seq: u64) -> Vec<(u64, u64)> {
         let lane = lane_of(seq);
-        let ranges = self.set.take_ranges(seq.max(self.floor(lane)), lane_end(lane));
+        let ranges = self.positions.take_ranges(seq.max(self.floor(lane)), lane_end(lane));
         let mut count: u64 = 0;
         for (start, end) in &ranges {
-            self.dirty.extend(page_of(*start)..=page_of(end.saturating_sub(1)));
+            self.dirty_pages.extend(page_of(*start)..=page_of(end.saturating_sub(1)));
             count = count.saturating_add(end.saturating_sub(*start));
         }
         self.change(lane, |lane| lane.len = lane.len.saturating_sub(count));
@@ -143,16 +146,16 @@ impl RetainedMessages {
 
     /// Removes up to `count` stale messages.
     pub(crate) fn take_stale(&mut self, count: usize) -> Vec<u64> {
-        let mut taken = Vec::new();
-        while let Some(lane) = self.stale_lanes.first().copied().filter(|_| taken.len() < count) {
-            let room = count.saturating_sub(taken.len());
-            let stale = self.set.take(lane_start(lane), self.floor(lane), room);
-            self.dirty.extend(stale.iter().map(|seq| page_of(*seq)));
+        let mut seqs = Vec::new();
+        while let Some(lane) = self.stale_lanes.first().copied().filter(|_| seqs.len() < count) {
+            let remaining = count.saturating_sub(seqs.len());
+            let stale = self.positions.take(lane_start(lane), self.floor(lane), remaining);
+            self.dirty_pages.extend(stale.iter().map(|seq| page_of(*seq)));
             let removed = u64::try_from(stale.len()).unwrap_or(u64::MAX);
             self.change(lane, |lane| lane.stale = lane.stale.saturating_sub(removed));
-            taken.extend(stale);
+            seqs.extend(stale);
         }
-        taken
+        seqs
     }
 
     /// Sets the oldest message of a lane after its row was read.
@@ -162,7 +165,7 @@ impl RetainedMessages {
 
     /// Drops the messages of a lane below `floor`.
     pub(crate) fn raise_floor(&mut self, lane: u32, floor: u64) {
-        let dropped = self.set.count_within(self.floor(lane), floor);
+        let dropped = self.positions.count_within(self.floor(lane), floor);
         self.change(lane, |lane| {
             lane.floor = lane.floor.max(floor);
             lane.len = lane.len.saturating_sub(dropped);
@@ -176,17 +179,17 @@ impl RetainedMessages {
         for lane in lanes {
             // Raise the floor only above the last retained message, not to the end of the lane, so
             // that later messages can still be retained when they are acked.
-            let last = self.set.last_below(lane_end(lane));
+            let last = self.positions.last_below(lane_end(lane));
             self.raise_floor(lane, last.unwrap_or_default().saturating_add(1));
         }
     }
 
     /// Changes a lane, and updates sums and indexes.
     fn change(&mut self, lane: u32, change: impl FnOnce(&mut RetainedLane)) {
-        let Some(it) = self.lanes.get_mut(&lane) else { return };
-        let before = *it;
-        change(it);
-        let after = *it;
+        let Some(state) = self.lanes.get_mut(&lane) else { return };
+        let before = *state;
+        change(state);
+        let after = *state;
         self.by_age.remove(&(before.oldest.enqueued, lane));
         if after.len > 0 {
             self.by_age.insert((after.oldest.enqueued, lane));
@@ -208,22 +211,22 @@ impl RetainedMessages {
 
     /// Writes the changed pages and lanes.
     pub(crate) fn write(&mut self, queue: QueueId, rows: &mut Rows) {
-        for page in std::mem::take(&mut self.dirty) {
-            write_ranges(&self.set, page, keys::retained(queue, page), rows);
+        for page in std::mem::take(&mut self.dirty_pages) {
+            write_ranges(&self.positions, page, keys::retained(queue, page), rows);
         }
         for lane in std::mem::take(&mut self.dirty_lanes) {
             let key = keys::retained_lane(queue, u64::from(lane));
             match self.lanes.get(&lane) {
-                Some(it) => rows.put(key, it.to_bytes()),
+                Some(state) => rows.put(key, state.to_bytes()),
                 None => rows.delete(key),
             }
         }
     }
 
     /// Loads the row of a lane.
-    pub(crate) fn load_lane(&mut self, lane: u64, it: RetainedLane) -> Result<(), DecodeError> {
+    pub(crate) fn load_lane(&mut self, lane: u64, state: RetainedLane) -> Result<(), DecodeError> {
         let lane = u32::try_from(lane).map_err(|_| DecodeError::Invalid("lane"))?;
-        self.lanes.insert(lane, it);
+        self.lanes.insert(lane, state);
         Ok(())
     }
 
@@ -236,7 +239,7 @@ impl RetainedMessages {
             .map(|lane| lane.floor)
             .ok_or(DecodeError::Invalid("lane of a retained message"))?;
         let stale = floor.clamp(from, to).saturating_sub(from);
-        self.set.insert(from, to);
+        self.positions.insert(from, to);
         self.change(lane, |lane| {
             lane.stale = lane.stale.saturating_add(stale);
             lane.len = lane.len.saturating_add(to.saturating_sub(from).saturating_sub(stale));

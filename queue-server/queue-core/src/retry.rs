@@ -1,4 +1,5 @@
-//! When a failed push is repeated. The server that pushes supplies the random number.
+//! The schedule on which a failed push of a message to a subscriber's URL is retried. This crate
+//! uses no randomness, so the caller supplies the random number for the jitter.
 //!
 //! Source: CMQ documentation 406/4552.
 
@@ -9,9 +10,9 @@ use crate::limits::{BACKOFF_MS, BACKOFF_RETRIES, DECAY_RETRIES, MAX_DECAY_DELAY_
 /// How failed pushes are repeated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub enum RetryStrategy {
-    /// 3 times, after 10 to 20 s.
+    /// Retries 3 times, each after a random delay of 10 to 20 s.
     Backoff = 1,
-    /// 176 times in about a day, after 1, 2, 4 ... 512, 512 ... s.
+    /// Retries 176 times in about a day. The delay starts at 1 s and doubles up to 512 s.
     #[default]
     ExponentialDecay = 2,
 }
@@ -32,8 +33,8 @@ impl RetryStrategy {
     }
 }
 
-/// Time until a push is repeated that has failed `times_failed` times. `None`: the message is given
-/// up. Units: milliseconds.
+/// The delay before the next attempt of a push that has failed `times_failed` times. Returns `None`
+/// if no retry is left. Units: milliseconds.
 #[must_use]
 pub fn next_retry(strategy: RetryStrategy, times_failed: u32, random: u64) -> Option<u64> {
     let retries = times_failed.checked_sub(1)?;
@@ -80,8 +81,8 @@ mod tests {
 
     #[test]
     fn exponential_decay_ends_within_a_day() {
-        let all: u64 =
+        let total_ms: u64 =
             (1..).map_while(|failed| next_retry(RetryStrategy::ExponentialDecay, failed, 0)).sum();
-        assert!((82_800_000..86_400_000).contains(&all), "{all} ms");
+        assert!((82_800_000..86_400_000).contains(&total_ms), "{total_ms} ms");
     }
 }

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! A client rewinds to a time, but the command contains positions: the API server first looks up,
-//! in each lane, the first position that was enqueued at that time or later. A binary search finds
-//! it, because enqueue times never decrease within a lane.
+//! in each lane (an ordered list of messages, see `lanes`), the first position that was enqueued at
+//! that time or later. A binary search finds it, because enqueue times never decrease within a
+//! lane.
 
 use bytes::Bytes;
 use machine::{Layout, RowSource, Rows, StoreFailure, TimestampMs};
@@ -41,31 +42,31 @@ impl Queue {
             let row = self.message(*seq, rows);
             Refusal::RewindPositionChanged.unless(row.is_some_and(|row| row.enqueued >= to))?;
         }
-        let mut messages: u64 = 0;
+        let mut restored: u64 = 0;
         for seq in positions {
-            let Some(first) = self.retained.first(lane_of(*seq), *seq) else { continue };
-            messages = messages.saturating_add(self.restore_retained(first));
-            self.record(NewEvent::of_queue(now, EventKind::Rewound, first), rows);
+            let Some(first) = self.retained.first_from(lane_of(*seq), *seq) else { continue };
+            restored = restored.saturating_add(self.restore_retained(first));
+            self.record_event(NewEvent::of_queue(now, EventKind::Rewound, first), rows);
         }
-        self.counters.totals.rewound = self.counters.totals.rewound.saturating_add(messages);
-        Ok(Reply::Rewound { messages })
+        self.counters.totals.rewound = self.counters.totals.rewound.saturating_add(restored);
+        Ok(Reply::Rewound { messages: restored })
     }
 
     /// Makes the retained messages of a lane from `seq` on visible. Returns their number.
     fn restore_retained(&mut self, seq: u64) -> u64 {
-        let mut messages: u64 = 0;
+        let mut restored: u64 = 0;
         for (start, end) in self.retained.take(seq) {
             let count = end.saturating_sub(start);
             self.index.make_ready(start, end);
             self.lanes.make_visible(start, count, None);
-            messages = messages.saturating_add(count);
+            restored = restored.saturating_add(count);
         }
-        messages
+        restored
     }
 
     /// Drops the retained message at `seq` and all before it in its lane. If the message has not
-    /// expired yet, nothing is dropped. If it is then the first retained message of its lane, its
-    /// enqueue time is stored, which determines when a tick visits the lane next.
+    /// expired yet, nothing is dropped. But if such a message is the first retained one of its
+    /// lane, its enqueue time is stored, and determines when a tick visits the lane next.
     pub(crate) fn expire_retained(
         &mut self,
         seq: u64,
@@ -77,7 +78,7 @@ impl Queue {
         }
         let is_expired = enqueued.plus(self.definition.attributes.rewind_ms()) <= now;
         let lane = lane_of(seq);
-        if !is_expired && self.retained.first(lane, 0) != Some(seq) {
+        if !is_expired && self.retained.first_from(lane, 0) != Some(seq) {
             return WorkOutcome::NotDue;
         }
         self.retained.set_oldest(OldestMessage { seq, enqueued });
@@ -105,12 +106,13 @@ impl QueueMachine {
         to: TimestampMs,
         after: Option<u64>,
     ) -> Result<Vec<u64>, StoreFailure> {
-        let Some(queue) = self.live(queue) else { return Ok(Vec::new()) };
+        let Some(queue) = self.live_queue(queue) else { return Ok(Vec::new()) };
         let mut positions = Vec::new();
         let is_after = |lane: &u32| after.is_none_or(|seq| lane_of(seq) < *lane);
         for lane in queue.retained.lanes().filter(is_after) {
-            let first = first_since(rows, queue, lane, to)?;
-            positions.extend(first.filter(|first| queue.retained.first(lane, *first).is_some()));
+            let first = first_enqueued_since(rows, queue, lane, to)?;
+            positions
+                .extend(first.filter(|first| queue.retained.first_from(lane, *first).is_some()));
             if positions.len() == MAX_REWIND_POSITIONS {
                 break;
             }
@@ -120,7 +122,7 @@ impl QueueMachine {
 }
 
 /// The first message of a lane that was enqueued at `to` or later.
-fn first_since(
+fn first_enqueued_since(
     rows: &dyn RowSource,
     queue: &Queue,
     lane: u32,
@@ -128,17 +130,17 @@ fn first_since(
 ) -> Result<Option<u64>, StoreFailure> {
     // Binary search. Messages below `low` were enqueued before `to`. Messages from `high` on were
     // enqueued at `to` or later.
-    let (mut low, mut found) = (queue.retained.floor(lane), None);
-    let mut high = queue.lanes.get(lane).map_or(low, |lane| lane.marks.next);
+    let (mut low, mut earliest_match) = (queue.retained.floor(lane), None);
+    let mut high = queue.lanes.get(lane).map_or(low, |lane| lane.watermarks.next);
     while low < high {
         let middle = low.midpoint(high);
         match first_message(rows, queue.id, middle, high)? {
             Some((seq, enqueued)) if enqueued < to => low = seq.saturating_add(1),
-            Some((seq, _)) => (high, found) = (middle, Some(seq)),
+            Some((seq, _)) => (high, earliest_match) = (middle, Some(seq)),
             None => high = middle,
         }
     }
-    Ok(found)
+    Ok(earliest_match)
 }
 
 /// The position and time of the first message within `from..to` that has a row.
@@ -153,6 +155,7 @@ fn first_message(
     Ok(unpacked.into_iter().chain(packed).min())
 }
 
+/// As [`first_message`], among the messages that share rows (see `packed_messages`).
 fn first_packed(
     rows: &dyn RowSource,
     queue: QueueId,
@@ -162,10 +165,10 @@ fn first_packed(
     let end = keys::pack(queue, pack_of(to.saturating_sub(1)).saturating_add(1));
     rows.scan(&keys::pack(queue, pack_of(from)), &end, &mut |key, value| {
         let pack = MessagePack::from_bytes(&Bytes::copy_from_slice(value));
-        let found = pack
+        let candidate = pack
             .and_then(|pack| Ok(pack.first_from(from.max(pack_start(keys::read_number(key)?)))));
-        match found {
-            Ok(found) => first = found.filter(|(seq, _)| *seq < to),
+        match candidate {
+            Ok(candidate) => first = candidate.filter(|(seq, _)| *seq < to),
             Err(error) => failure = Some(row_error(key, error)),
         }
         // All messages of the first pack may be before `from`.
@@ -174,6 +177,7 @@ fn first_packed(
     failure.map_or(Ok(first), Err)
 }
 
+/// As [`first_message`], among the messages that have a row of their own.
 fn first_unpacked(
     rows: &dyn RowSource,
     queue: QueueId,
@@ -182,8 +186,8 @@ fn first_unpacked(
     let mut first = Ok(None);
     rows.scan(&keys::message(queue, from), &keys::message(queue, to), &mut |key, value| {
         let row = MessageRow::from_bytes(&Bytes::copy_from_slice(value));
-        let found = row.and_then(|row| Ok(Some((keys::read_number(key)?, row.enqueued))));
-        first = found.map_err(|error| row_error(key, error));
+        let decoded = row.and_then(|row| Ok(Some((keys::read_number(key)?, row.enqueued))));
+        first = decoded.map_err(|error| row_error(key, error));
         false
     })?;
     first

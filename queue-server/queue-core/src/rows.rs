@@ -26,7 +26,7 @@ pub(crate) struct QueueDefinition {
     pub(crate) attributes: Attributes,
     pub(crate) created: TimestampMs,
     pub(crate) modified: TimestampMs,
-    /// Deleted, but not all messages are erased yet.
+    /// Whether the queue was deleted. Its rows stay until all its messages are erased.
     pub(crate) is_deleted: bool,
 }
 
@@ -43,7 +43,8 @@ pub(crate) struct DedupSummary {
     pub(crate) purged_below: u64,
 }
 
-/// The row that changes with almost every command: the counters, and the default lane.
+/// The row that changes with almost every command: the counters, and the state of the default lane
+/// (see `lanes`).
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct CountersRow {
@@ -56,19 +57,23 @@ pub(crate) struct CountersRow {
 /// Counters over all lanes of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct QueueCounters {
+    /// The counter from which the next message id is built.
     pub(crate) next_message: u64,
+    /// The counter from which the next receipt is built.
     pub(crate) next_delivery: u64,
     /// When to try again to move messages that are dead letters because of their age, after an
     /// attempt was blocked.
     pub(crate) age_retry_at: TimestampMs,
-    /// Number of purges that dropped delayed messages.
+    /// The number of purges that dropped delayed messages. It is part of the key of a delayed
+    /// message, so a message with a lower epoch was purged.
     pub(crate) delay_epoch: u32,
     /// Delayed messages of earlier epochs that have not been erased yet.
     pub(crate) stale_delays: u64,
-    /// Why the last dead letter could not move.
+    /// Set if the dead-letter queue was missing or full at the last attempt.
     pub(crate) dead_letter_blocked: Option<BlockedReason>,
     /// Since when dead letters cannot move.
     pub(crate) dead_letter_blocked_since: TimestampMs,
+    /// For the queue of a subscription: its failed deliveries since the last successful one.
     pub(crate) failing: Option<DeliveryFailure>,
     pub(crate) dedup_ids: DedupSummary,
     pub(crate) totals: QueueTotals,

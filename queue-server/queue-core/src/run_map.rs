@@ -1,4 +1,5 @@
-//! A map from positions to message ids, stored as runs in which both increase by one.
+//! A map from the positions of messages in a queue to their ids. It is stored as *runs*: ranges in
+//! which both the position and the id increase by one.
 //!
 //! Consecutively sent messages have consecutive ids, so most queues need one entry. An ack deletes
 //! the body by the message id, which the map gives without reading a row.
@@ -34,11 +35,11 @@ impl RunMap {
     /// Adds a run at unused positions. It is merged with the preceding run only, so the caller must
     /// ensure that no existing run continues it.
     pub(crate) fn push(&mut self, seq: u64, run: MessageRun) {
-        if let Some((first, last)) = self.runs.range_mut(..=seq).next_back() {
-            let end = first.saturating_add(last.count);
+        if let Some((previous_start, previous)) = self.runs.range_mut(..=seq).next_back() {
+            let end = previous_start.saturating_add(previous.count);
             assert!(end <= seq, "a position is used twice");
-            if end == seq && last.id.plus(last.count) == run.id {
-                last.count = last.count.saturating_add(run.count);
+            if end == seq && previous.id.plus(previous.count) == run.id {
+                previous.count = previous.count.saturating_add(run.count);
                 return;
             }
         }
@@ -74,16 +75,16 @@ impl RunMap {
     /// The first and the last position within `from..to`.
     pub(crate) fn ends(&self, from: u64, to: u64) -> Option<(u64, u64)> {
         let (first, _) = self.within(from, to).next()?;
-        let (last, run) = self.runs.range(..to).next_back()?;
-        Some((first, last.saturating_add(run.count).min(to).saturating_sub(1)))
+        let (last_run_start, run) = self.runs.range(..to).next_back()?;
+        Some((first, last_run_start.saturating_add(run.count).min(to).saturating_sub(1)))
     }
 
     /// Removes `from..to`.
     pub(crate) fn cut(&mut self, from: u64, to: u64) {
         let start = self.runs.range(..=from).next_back().map_or(from, |(first, _)| *first).min(to);
-        let cut: Vec<(u64, MessageRun)> =
+        let overlapping: Vec<(u64, MessageRun)> =
             self.runs.range(start..to).map(|(first, run)| (*first, *run)).collect();
-        for (first, run) in cut {
+        for (first, run) in overlapping {
             let end = first.saturating_add(run.count);
             if end <= from {
                 continue;
@@ -115,9 +116,10 @@ mod tests {
         )) {
             let (mut map, mut model) = (RunMap::default(), BTreeMap::new());
             let (mut next_seq, mut next_id) = (0_u64, 1_u64);
-            for (adds, gap, from, to) in steps {
-                if adds {
-                    // Three of four additions continue the last one.
+            for (is_push, gap, from, to) in steps {
+                if is_push {
+                    // Most additions continue the last run. Two of the twelve values of `gap` skip
+                    // a position or some ids.
                     next_seq = next_seq.saturating_add(if gap == 10 { 1 } else { 0 });
                     next_id = next_id.saturating_add(if gap == 11 { 3 } else { 0 });
                     map.push(next_seq, MessageRun { id: MessageId(next_id), count: 1 });
@@ -152,17 +154,20 @@ mod tests {
             .within(from, to)
             .flat_map(|(seq, run)| (seq..seq.saturating_add(run.count)).zip(run.id.0..))
             .collect();
-        let wanted: Vec<(u64, u64)> = model
+        let expected: Vec<(u64, u64)> = model
             .iter()
             .filter(|(seq, _)| **seq >= from && **seq < to)
             .map(|(seq, id)| (*seq, *id))
             .collect();
-        assert_eq!(listed, wanted);
+        assert_eq!(listed, expected);
         for id in 0..64 {
-            let found: Vec<u64> = map.positions_of(MessageId(id)).collect();
-            let positions: Vec<u64> =
-                model.iter().filter(|(_, at)| **at == id).map(|(seq, _)| *seq).collect();
-            assert_eq!(found, positions, "{id}");
+            let actual: Vec<u64> = map.positions_of(MessageId(id)).collect();
+            let positions: Vec<u64> = model
+                .iter()
+                .filter(|(_, stored_id)| **stored_id == id)
+                .map(|(seq, _)| *seq)
+                .collect();
+            assert_eq!(actual, positions, "{id}");
         }
     }
 }

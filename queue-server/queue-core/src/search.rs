@@ -3,6 +3,10 @@
 //!
 //! One call looks at no more than 1,000 messages and 16 MiB of bodies, and returns a cursor for the
 //! next call.
+//!
+//! A search has two phases. The first reads the rows of the candidates, and needs the state
+//! machine. The second reads their bodies, and can run while the state machine applies further
+//! entries.
 
 use bytes::Bytes;
 use machine::{RowSource, StoreFailure, TimestampMs};
@@ -11,6 +15,7 @@ use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
+use crate::leases::Lease;
 use crate::limits::{
     MAX_LIST_ITEMS, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_ROWS, MAX_SEARCH_TEXT_BYTES,
 };
@@ -67,7 +72,8 @@ pub enum SearchCursor {
 /// The messages that a search looks at, before their bodies are read.
 #[derive(Debug, Default)]
 pub struct SearchCandidates {
-    /// `None`: the row does not exist any more, or does not match.
+    /// Each message with its cursor. The message is `None` if its row no longer exists, or if it
+    /// does not match the filter.
     messages: Vec<(SearchCursor, Option<MessageView>)>,
     /// Whether there may be more messages.
     has_more: bool,
@@ -78,12 +84,29 @@ pub struct SearchCandidates {
 pub struct SearchPage {
     /// The messages that match.
     pub messages: Vec<MessageView>,
-    /// Where to continue. `None`: there are no more messages.
+    /// The cursor for the next page, or `None` if there are no more messages.
     pub next: Option<SearchCursor>,
 }
 
-/// The in-memory state of a message: its position, its attempts, and the deadline of its lease.
-pub(crate) type MessageState = (u64, DeliveryAttempts, Option<TimestampMs>);
+/// The state of a message that is in memory, not in its row.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MessageState {
+    seq: u64,
+    attempts: DeliveryAttempts,
+    /// The deadline of its lease, if it has one.
+    until: Option<TimestampMs>,
+}
+
+impl MessageState {
+    /// The state of the visible or retained message at the position `seq`.
+    pub(crate) fn without_lease(queue: &Queue, seq: u64) -> Self {
+        Self { seq, attempts: queue.attempts(seq), until: None }
+    }
+
+    pub(crate) const fn of_lease(lease: &Lease) -> Self {
+        Self { seq: lease.seq, attempts: lease.attempts, until: Some(lease.deadline) }
+    }
+}
 
 impl SearchCandidates {
     /// The second phase of [`QueueMachine::search`]: reads bodies, and does not need the state
@@ -96,12 +119,12 @@ impl SearchCandidates {
         filter: &SearchFilter,
         limit: usize,
     ) -> Result<SearchPage, StoreFailure> {
-        let (mut messages, mut bytes, mut last) = (Vec::new(), 0_usize, None);
+        let (mut messages, mut bytes, mut last_cursor) = (Vec::new(), 0_usize, None);
         for (cursor, view) in self.messages {
             if messages.len() >= limit.min(MAX_LIST_ITEMS) || bytes >= MAX_SEARCH_BODY_BYTES {
-                return Ok(SearchPage { messages, next: last });
+                return Ok(SearchPage { messages, next: last_cursor });
             }
-            last = Some(cursor);
+            last_cursor = Some(cursor);
             let Some(view) = view else { continue };
             // Count the body even if the filter does not read it, because the caller reads the body
             // of each result.
@@ -115,7 +138,7 @@ impl SearchCandidates {
             }
             messages.push(view);
         }
-        Ok(SearchPage { messages, next: last.filter(|_| self.has_more) })
+        Ok(SearchPage { messages, next: last_cursor.filter(|_| self.has_more) })
     }
 }
 
@@ -150,16 +173,16 @@ impl QueueMachine {
         candidates: &mut SearchCandidates,
     ) -> Result<bool, StoreFailure> {
         candidates.has_more = false;
-        let Some(queue) = self.live(queue) else { return Ok(false) };
+        let Some(queue) = self.live_queue(queue) else { return Ok(false) };
         let matches_all = *filter == SearchFilter::default();
         let max_rows = if matches_all { limit.clamp(1, MAX_LIST_ITEMS) } else { MAX_SEARCH_ROWS };
-        let step = max_rows.saturating_sub(candidates.messages.len()).min(MAX_LIST_ITEMS);
+        let step_rows = max_rows.saturating_sub(candidates.messages.len()).min(MAX_LIST_ITEMS);
         let after = candidates.messages.last().map(|(cursor, _)| *cursor).or(after);
-        let mut messages = self.read_after(rows, queue, (state, after), step)?;
+        let mut messages = self.read_after(rows, queue, state, after, step_rows)?;
         for (_, view) in &mut messages {
             view.take_if(|view| !filter.matches(view));
         }
-        candidates.has_more = messages.len() >= step;
+        candidates.has_more = messages.len() >= step_rows;
         candidates.messages.append(&mut messages);
         Ok(candidates.has_more && candidates.messages.len() < max_rows)
     }
@@ -169,7 +192,8 @@ impl QueueMachine {
         &self,
         rows: &dyn RowSource,
         queue: &Queue,
-        (state, after): (PeekState, Option<SearchCursor>),
+        state: PeekState,
+        after: Option<SearchCursor>,
         max_rows: usize,
     ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
         let next_position = match after {
@@ -177,17 +201,19 @@ impl QueueMachine {
             _ => 0,
         };
         let at_positions = |seqs: Vec<u64>| {
-            let found = seqs
+            let states = seqs
                 .into_iter()
-                .map(|seq| (SearchCursor::Position(seq), (seq, queue.attempts(seq), None)));
-            self.read_views(rows, queue.id, found.collect())
+                .map(|seq| (SearchCursor::Position(seq), MessageState::without_lease(queue, seq)));
+            self.read_views(rows, queue.id, states.collect())
         };
         match state {
             PeekState::Visible => at_positions(queue.visible_from(next_position, max_rows)),
             PeekState::Rewindable => at_positions(queue.retained.list(next_position, max_rows)),
-            PeekState::Leased => {
-                self.read_views(rows, queue.id, list_leases(queue, after, false, max_rows))
-            }
+            PeekState::Leased => self.read_views(
+                rows,
+                queue.id,
+                list_leases(queue, after, |lease| !lease.is_parked, max_rows),
+            ),
             PeekState::Half => {
                 let first = match after {
                     Some(SearchCursor::Half(id)) => id.plus(1),
@@ -197,7 +223,7 @@ impl QueueMachine {
                 let views = self.read_half_messages(
                     rows,
                     queue.id,
-                    half_messages.map(|(id, half)| (id, half.next)),
+                    half_messages.map(|(id, half)| (id, half.deadline)),
                 )?;
                 let cursor = |view: &MessageView| SearchCursor::Half(view.message.id);
                 Ok(views.into_iter().map(|view| (cursor(&view), Some(view))).collect())
@@ -206,8 +232,8 @@ impl QueueMachine {
         }
     }
 
-    /// Delayed messages: first those that were received before, which are parked leases, then those
-    /// that were sent with a delay.
+    /// Delayed messages: first those that were received before, which have a lease without a
+    /// consumer (a *parked* lease), then those that were sent with a delay.
     fn read_delayed_after(
         &self,
         rows: &dyn RowSource,
@@ -220,49 +246,53 @@ impl QueueMachine {
             Some(SearchCursor::Delayed { due, id }) => {
                 (Vec::new(), keys::delayed(queue.id, epoch, due, id.plus(1)))
             }
-            _ => (list_leases(queue, after, true, max_rows), keys::delayed_epoch(queue.id, epoch)),
+            _ => (
+                list_leases(queue, after, |lease| lease.is_parked, max_rows),
+                keys::delayed_epoch(queue.id, epoch),
+            ),
         };
         let mut messages = self.read_views(rows, queue.id, parked)?;
-        let room = max_rows.saturating_sub(messages.len());
-        for view in read_delayed_from(rows, queue, &from, room)? {
+        let remaining = max_rows.saturating_sub(messages.len());
+        for view in read_delayed_from(rows, queue, &from, remaining)? {
             let (due, id) = (view.message.enqueued, view.message.id);
             messages.push((SearchCursor::Delayed { due, id }, Some(view)));
         }
         Ok(messages)
     }
 
-    /// Reads the rows of messages with positions. The caller's tag `T` is passed through.
+    /// Reads the rows of messages with positions. Each result keeps the value `T` that the caller
+    /// passed with the message.
     pub(crate) fn read_views<T>(
         &self,
         rows: &dyn RowSource,
         queue: QueueId,
-        found: Vec<(T, MessageState)>,
+        states: Vec<(T, MessageState)>,
     ) -> Result<Vec<(T, Option<MessageView>)>, StoreFailure> {
-        let seqs: Vec<u64> = found.iter().map(|(_, (seq, ..))| *seq).collect();
+        let seqs: Vec<u64> = states.iter().map(|(_, state)| state.seq).collect();
         let messages = self.messages(rows, queue, &seqs)?;
-        let view = |((tag, (_, attempts, until)), message): ((T, MessageState), Option<_>)| {
+        let view = |((tag, state), message): ((T, MessageState), Option<_>)| {
+            let MessageState { attempts, until, .. } = state;
             (tag, message.map(|message| MessageView { message, attempts, until }))
         };
-        Ok(found.into_iter().zip(messages).map(view).collect())
+        Ok(states.into_iter().zip(messages).map(view).collect())
     }
 }
 
-/// Held or parked leases after `after`, in the order of their deliveries.
+/// The leases that match, after the cursor `after`, in the order of their deliveries.
 fn list_leases(
     queue: &Queue,
     after: Option<SearchCursor>,
-    is_parked: bool,
+    matches: fn(&Lease) -> bool,
     max_rows: usize,
 ) -> Vec<(SearchCursor, MessageState)> {
     let last = match after {
         Some(SearchCursor::Delivery(delivery)) => delivery,
         _ => DeliveryNumber(0),
     };
-    let leases = queue.leases.after(last).filter(|(_, lease)| lease.is_parked == is_parked);
-    let found = leases.map(|(delivery, lease)| {
-        (SearchCursor::Delivery(delivery), (lease.seq, lease.attempts, Some(lease.deadline)))
-    });
-    found.take(max_rows).collect()
+    let leases = queue.leases.after(last).filter(|(_, lease)| matches(lease));
+    let states = leases
+        .map(|(delivery, lease)| (SearchCursor::Delivery(delivery), MessageState::of_lease(lease)));
+    states.take(max_rows).collect()
 }
 
 impl SearchFilter {

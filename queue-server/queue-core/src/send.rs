@@ -1,4 +1,9 @@
-//! Sends: messages enter a queue, either all of a batch or none.
+//! Applies a send. All checks run before the first change, so either all messages of a batch are
+//! stored or none.
+//!
+//! A stored message becomes visible at once, or is delayed, or is a *half message*, which stays
+//! invisible until its transaction is committed. It belongs to the *lane* for its priority, tenant
+//! and message group (see `lanes`). A duplicate is not stored (see `dedup`).
 
 use std::collections::BTreeSet;
 
@@ -23,7 +28,7 @@ use crate::reply::Reply;
 /// The remaining capacity of the state machine, over all queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendCapacity {
-    /// How many more messages may become unsettled.
+    /// How many more half messages may be stored. They share a limit with unacked deliveries.
     pub(crate) unsettled: u64,
     /// How many more lanes may be created.
     pub(crate) lanes: u64,
@@ -39,23 +44,25 @@ impl Queue {
         capacity: SendCapacity,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let first = key.as_ref().and_then(|key| self.first_result(key, context.now, rows));
-        if let Some(FirstResult::Send(reply)) = first {
-            let is_same = matches!(&reply, Reply::Sent { ids, .. } if ids.len() == messages.len());
-            return Refusal::IdempotencyKeyReused.unless(is_same).map(|()| reply);
+        let first_result = key.as_ref().and_then(|key| self.first_result(key, context.now, rows));
+        if let Some(FirstResult::Send(reply)) = first_result {
+            let has_same_count =
+                matches!(&reply, Reply::Sent { ids, .. } if ids.len() == messages.len());
+            return Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply);
         }
         let duplicate_checks = self.find_duplicates(context.now, &messages, rows);
-        let is_new =
-            |index: &usize| duplicate_checks.get(*index).is_none_or(|it| *it == Duplicate::No);
-        let new = messages.iter().enumerate().filter(|(index, _)| is_new(index));
-        let new: Vec<&NewMessage> = new.map(|(_, message)| message).collect();
-        self.check_send(context, &messages, &new)?;
-        self.check_lanes_and_dedup(key.as_ref(), &messages, &new, capacity.lanes)?;
-        self.check_half_messages(&new, capacity.unsettled)?;
+        let is_new = |index: &usize| {
+            duplicate_checks.get(*index).is_none_or(|check| *check == Duplicate::No)
+        };
+        let new_messages = messages.iter().enumerate().filter(|(index, _)| is_new(index));
+        let new_messages: Vec<&NewMessage> = new_messages.map(|(_, message)| message).collect();
+        self.check_send(context, &messages, &new_messages)?;
+        self.check_lanes_and_dedup(key.as_ref(), &messages, &new_messages, capacity.lanes)?;
+        self.check_half_messages(&new_messages, capacity.unsettled)?;
         let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
         if let Some(key) = key {
             let result = FirstResult::Send(reply.clone());
-            self.remember(DedupEntry { key, result }, context.now, rows);
+            self.remember_result(DedupEntry { key, result }, context.now, rows);
         }
         Ok(reply)
     }
@@ -76,15 +83,17 @@ impl Queue {
             let (id, sequence) = match duplicate {
                 Duplicate::No => self.store(context, message, &mut first_seq, rows)?,
                 Duplicate::OfMessage(id, sequence) => (id, sequence),
-                Duplicate::InBatch(first) => (
-                    ids.get(first).copied().unwrap_or_default(),
-                    sequences.get(first).copied().unwrap_or(0),
+                Duplicate::InBatch(original_index) => (
+                    ids.get(original_index).copied().unwrap_or_default(),
+                    sequences.get(original_index).copied().unwrap_or(0),
                 ),
             };
             if duplicate != Duplicate::No {
-                self.record(NewEvent::new(context.now, id, EventKind::Duplicate, 0), rows);
+                self.record_event(NewEvent::new(context.now, id, EventKind::Duplicate, 0), rows);
                 duplicates.push(u32::try_from(index).unwrap_or(u32::MAX));
             }
+            // `sequences` stays empty unless a message has a sequence number. Then the messages
+            // without one get 0.
             if sequence > 0 {
                 sequences.resize(index, 0);
                 sequences.push(sequence);
@@ -119,7 +128,7 @@ impl Queue {
         let sequence = if has_group { totals.sent } else { 0 };
         if let Some(key) = self.dedup_key(&message) {
             let result = FirstResult::Message { id, sequence };
-            self.remember(DedupEntry { key, result }, context.now, rows);
+            self.remember_result(DedupEntry { key, result }, context.now, rows);
         }
         let delay_ms = self.delay_ms(&message);
         let row = MessageRow {
@@ -136,16 +145,18 @@ impl Queue {
             self.add_half_message(&row, rows);
         } else if let Some(due) = self.due_time(&row, delay_ms) {
             self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
-            self.record(NewEvent::new(context.now, id, EventKind::Sent, 0), rows);
-            self.record(NewEvent::new(context.now, id, EventKind::Delayed, due.0), rows);
+            self.record_event(NewEvent::new(context.now, id, EventKind::Sent, 0), rows);
+            self.record_event(NewEvent::new(context.now, id, EventKind::Delayed, due.0), rows);
         } else {
             let seq = if row.is_plain() {
                 self.append_packed(&row, rows)
             } else {
                 self.append(&row, rows)
             };
-            self.record(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
-            *first_seq = if *first_seq == 0 { seq } else { *first_seq };
+            self.record_event(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
+            if *first_seq == 0 {
+                *first_seq = seq;
+            }
         }
         rows.keep_body(id.body(), message.body);
         Ok((id, sequence))
@@ -156,12 +167,13 @@ impl Queue {
         message.delay_ms.unwrap_or(default_ms)
     }
 
-    /// When a new message becomes visible. `None`: at once. With group batches it does not overtake
-    /// a delayed message of its message group, even if its own delay is shorter.
+    /// When a new message becomes visible. Returns `None` if it is visible at once. With group
+    /// batches it does not overtake a delayed message of its message group, even if its own delay
+    /// is shorter.
     fn due_time(&mut self, row: &MessageRow, delay_ms: u64) -> Option<TimestampMs> {
         let mut last_due = TimestampMs(0);
         if self.lanes.has_batches() && !row.group.is_empty() {
-            let lane = self.lane_for(row);
+            let lane = self.get_or_create_lane_for(row);
             last_due = self.lanes.get(lane).map_or(last_due, |lane| lane.last_due);
         }
         (delay_ms > 0 || last_due.0 > 0).then(|| row.sent.plus(delay_ms).max(last_due))
@@ -172,68 +184,71 @@ impl Queue {
         let key = keys::delayed(self.id, self.counters.delay_epoch, row.enqueued, row.id);
         rows.put(key, row.to_bytes());
         self.delays.add(row.enqueued);
-        let lane = self.lane_for(row);
+        let lane = self.get_or_create_lane_for(row);
         self.lanes.reserve_for_delayed(lane, row.enqueued);
     }
 
-    /// `new`: those of `messages` that are not duplicates.
+    /// Checks the sizes of the messages and the capacity of the queue. `new_messages` are those of
+    /// `messages` that are not duplicates.
     fn check_send(
         &self,
         context: &Context,
         messages: &[NewMessage],
-        new: &[&NewMessage],
+        new_messages: &[&NewMessage],
     ) -> Result<(), Refusal> {
         let refusals = messages.iter().filter_map(|message| self.check_message(message).err());
         refusals.min().map_or(Ok(()), Err)?;
         let bytes = messages.iter().map(|message| size(&message.body, &message.headers));
         Refusal::SendTooLarge.unless(bytes.fold(0, usize::saturating_add) <= MAX_SEND_BYTES)?;
-        let count = u64::try_from(new.len()).unwrap_or(u64::MAX);
-        let after = self.count().saturating_add(count);
+        let count = u64::try_from(new_messages.len()).unwrap_or(u64::MAX);
+        let total = self.count().saturating_add(count);
         Refusal::QueueFull
-            .unless(count == 0 || after <= self.definition.attributes.max_messages)?;
-        let delayed = new.iter().filter(|message| self.delay_ms(message) > 0).count();
-        let delayed_after =
+            .unless(count == 0 || total <= self.definition.attributes.max_messages)?;
+        let delayed = new_messages.iter().filter(|message| self.delay_ms(message) > 0).count();
+        let delayed_total =
             self.delays.count().saturating_add(u64::try_from(delayed).unwrap_or(u64::MAX));
-        Refusal::TooManyDelayed.unless(delayed == 0 || delayed_after <= MAX_DELAYED_PER_QUEUE)?;
-        let last = self.counters.next_message.saturating_add(count.saturating_sub(1));
+        Refusal::TooManyDelayed.unless(delayed == 0 || delayed_total <= MAX_DELAYED_PER_QUEUE)?;
+        let last_count = self.counters.next_message.saturating_add(count.saturating_sub(1));
         Refusal::NumbersExhausted
-            .unless(count == 0 || MessageId::new(context.group, self.id, last).is_some())
+            .unless(count == 0 || MessageId::new(context.group, self.id, last_count).is_some())
     }
 
-    /// Checks priorities, tenants, message groups and deduplication ids. `new`: messages that are
-    /// not duplicates. `room`: how many lanes the state machine may create.
+    /// Checks priorities, tenants, message groups and deduplication ids. `new_messages` are those
+    /// that are not duplicates, and `free_lanes` is how many lanes the state machine may still
+    /// create.
     fn check_lanes_and_dedup(
         &self,
         key: Option<&DedupKey>,
         messages: &[NewMessage],
-        new: &[&NewMessage],
-        room: u64,
+        new_messages: &[&NewMessage],
+        free_lanes: u64,
     ) -> Result<(), Refusal> {
-        let all = |rule: fn(&NewMessage) -> bool| messages.iter().all(rule);
-        Refusal::PriorityOutOfRange.unless(all(|message| message.priority <= MAX_PRIORITY))?;
+        let all_satisfy = |rule: fn(&NewMessage) -> bool| messages.iter().all(rule);
+        Refusal::PriorityOutOfRange
+            .unless(all_satisfy(|message| message.priority <= MAX_PRIORITY))?;
         Refusal::TenantOutOfRange
-            .unless(all(|message| message.tenant.len() <= MAX_TENANT_BYTES))?;
+            .unless(all_satisfy(|message| message.tenant.len() <= MAX_TENANT_BYTES))?;
         Refusal::MessageGroupOutOfRange
-            .unless(all(|message| message.group.len() <= MAX_MESSAGE_GROUP_BYTES))?;
-        let ids_fit = all(|message| message.dedup_id.len() <= MAX_DEDUP_ID_BYTES);
+            .unless(all_satisfy(|message| message.group.len() <= MAX_MESSAGE_GROUP_BYTES))?;
+        let ids_fit = all_satisfy(|message| message.dedup_id.len() <= MAX_DEDUP_ID_BYTES);
         Refusal::DedupIdOutOfRange.unless(ids_fit && key.is_none_or(DedupKey::is_valid))?;
-        let has_lane_name = |message: &&&NewMessage| {
+        let needs_own_lane = |message: &&&NewMessage| {
             message.priority != PRIORITY_DEFAULT
                 || !message.tenant.is_empty()
                 || !message.group.is_empty()
         };
-        let names = new.iter().filter(has_lane_name).map(|message| {
+        let names = new_messages.iter().filter(needs_own_lane).map(|message| {
             let name = LaneName::new(message.priority, &message.tenant, &message.group);
             self.lanes.lane_for_new(name)
         });
-        let lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();
+        let new_lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();
         Refusal::TooManyLanes
-            .unless(lanes.is_empty() || self.has_lane_capacity(lanes.len(), room))?;
-        let ids = new.iter().filter(|message| self.is_deduplicated(message)).count();
-        self.check_dedup_room(ids.saturating_add(usize::from(key.is_some())))
+            .unless(new_lanes.is_empty() || self.has_lane_capacity(new_lanes.len(), free_lanes))?;
+        let new_ids = new_messages.iter().filter(|message| self.is_deduplicated(message)).count();
+        self.check_dedup_capacity(new_ids.saturating_add(usize::from(key.is_some())))
     }
 
-    fn check_half_messages(&self, messages: &[&NewMessage], room: u64) -> Result<(), Refusal> {
+    fn check_half_messages(&self, messages: &[&NewMessage], capacity: u64) -> Result<(), Refusal> {
         let is_transactional = self.definition.attributes.transaction.is_some();
         let half_count = messages.iter().filter(|message| message.is_half).count();
         let half_count = u64::try_from(half_count).unwrap_or(u64::MAX);
@@ -241,8 +256,9 @@ impl Queue {
             !is_transactional || messages.iter().all(|message| self.delay_ms(message) == 0),
         )?;
         Refusal::NotTransactional.unless(half_count == 0 || is_transactional)?;
-        let room = room.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.half_messages.len()));
-        Refusal::TooManyHalfMessages.unless(half_count <= room)
+        let capacity =
+            capacity.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.half_messages.len()));
+        Refusal::TooManyHalfMessages.unless(half_count <= capacity)
     }
 
     fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {

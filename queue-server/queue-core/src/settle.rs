@@ -1,5 +1,5 @@
-//! Settles deliveries: ack, extend, release, and the return of messages that never reached a
-//! client.
+//! Applies the commands with which a consumer *settles* a delivery: it acks the message, extends
+//! its lease, or releases it. The server also returns messages here that never reached a client.
 //!
 //! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
 //! regardless of ticks. After the deadline, only `SettleAction::AckLate` can still ack the message,
@@ -27,10 +27,10 @@ pub(crate) struct ReleaseOptions {
 
 impl Queue {
     fn valid_lease(&self, context: &Context, receipt: DeliveryNumber) -> Result<Lease, Refusal> {
-        self.leases.valid(receipt, context.now).copied().ok_or(Refusal::StaleReceipt)
+        self.leases.get_valid(receipt, context.now).copied().ok_or(Refusal::StaleReceipt)
     }
 
-    /// Each receipt has its own result.
+    /// See [`crate::Command::Ack`]. Each receipt has its own result.
     pub(crate) fn ack(
         &mut self,
         context: &Context,
@@ -49,19 +49,19 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let lease = self.valid_lease(context, receipt)?;
         self.end_lease(receipt);
-        self.consume(context, lease.seq, rows);
+        self.finish_ack(context, lease.seq, rows);
         Ok(())
     }
 
     /// Retains or erases an acked message, which is neither ready nor leased any more.
-    fn consume(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
+    fn finish_ack(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
         let id = self.index.id(seq);
-        let is_retained = self.retain(seq);
+        let is_retained = self.try_retain(seq);
         if !is_retained {
             self.erase(seq, rows);
         }
         let event = NewEvent::new(context.now, id, EventKind::Acked, u64::from(is_retained));
-        self.record(event, rows);
+        self.record_event(event, rows);
         if matches!(self.kind, QueueKind::Pushed { .. }) {
             self.counters.failing = None;
         }
@@ -69,7 +69,7 @@ impl Queue {
     }
 
     /// Keeps an acked message for a rewind. Returns false if it has to be erased.
-    fn retain(&mut self, seq: u64) -> bool {
+    fn try_retain(&mut self, seq: u64) -> bool {
         let lane = lane_of(seq);
         self.definition.attributes.rewind_s > 0
             && !self.lanes.blocks_deferred_lane(lane)
@@ -88,7 +88,7 @@ impl Queue {
         let deadline = context.now.plus(lease_ms);
         let mut extend_one = |receipt: DeliveryNumber| {
             let lease = self.valid_lease(context, receipt)?;
-            self.set_lease(context, receipt, lease.until(deadline), rows);
+            self.set_lease(context, receipt, lease.with_deadline(deadline), rows);
             Ok(())
         };
         let results = receipts.iter().map(|receipt| extend_one(*receipt).err()).collect();
@@ -105,7 +105,10 @@ impl Queue {
     ) {
         self.leases.put(receipt, lease);
         let id = self.index.id(lease.seq);
-        self.record(NewEvent::new(context.now, id, EventKind::Extended, lease.deadline.0), rows);
+        self.record_event(
+            NewEvent::new(context.now, id, EventKind::Extended, lease.deadline.0),
+            rows,
+        );
     }
 
     /// Refuses: see [`crate::Command::Release`]. Each receipt has its own result.
@@ -132,11 +135,14 @@ impl Queue {
         let lease = self.valid_lease(context, receipt)?;
         let attempts = if failed { lease.attempts.fail() } else { lease.attempts };
         if failed {
-            self.note_push_failure(context.now);
+            self.record_push_failure(context.now);
         }
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
-        self.record(NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms), rows);
-        self.requeue(context, (receipt, Lease { attempts, ..lease }), delay_ms, rows);
+        self.record_event(
+            NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms),
+            rows,
+        );
+        self.requeue(context, receipt, Lease { attempts, ..lease }, delay_ms, rows);
         Ok(())
     }
 
@@ -149,18 +155,22 @@ impl Queue {
     ) {
         let Some(lease) = self.leases.get(receipt).copied() else { return };
         let id = self.index.id(lease.seq);
-        self.record(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
+        self.record_event(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
         let lease = Lease { attempts: lease.attempts.fail(), ..lease };
-        self.requeue(context, (receipt, lease), 0, rows);
+        self.requeue(context, receipt, lease, 0, rows);
     }
 
-    /// Makes a leased message visible after `delay_ms`. A message that has used up its attempts is
-    /// a dead letter. Moving it needs its row, which this command has not prefetched, so its lease
-    /// is parked with the deadline now, and the next tick moves it.
+    /// Makes a leased message visible after `delay_ms`. Until then its lease is *parked*: it stays,
+    /// but no consumer holds it.
+    ///
+    /// A message that has used up its attempts is a dead letter instead. Moving it needs its row,
+    /// which this command has not prefetched. So its lease is parked with the current time as its
+    /// deadline, and the next tick moves the message.
     fn requeue(
         &mut self,
         context: &Context,
-        (receipt, lease): (DeliveryNumber, Lease),
+        receipt: DeliveryNumber,
+        lease: Lease,
         delay_ms: u64,
         rows: &mut Rows,
     ) {
@@ -171,7 +181,7 @@ impl Queue {
             self.leases.put(receipt, Lease { deadline, is_parked: true, ..lease });
         } else {
             self.end_lease(receipt);
-            self.make_visible((lease.seq, lease.attempts), None, context.now, rows);
+            self.make_visible(lease.seq, lease.attempts, None, context.now, rows);
         }
     }
 
@@ -182,7 +192,8 @@ impl Queue {
         settlements: &[Settlement],
         rows: &mut Rows,
     ) -> Reply {
-        let results = settlements.iter().map(|it| self.settle_one(context, *it, rows).err());
+        let results =
+            settlements.iter().map(|settlement| self.settle_one(context, *settlement, rows).err());
         Reply::Settled { results: results.collect() }
     }
 
@@ -196,7 +207,7 @@ impl Queue {
         if let SettleAction::SetLease(lease_ms) = action {
             Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS)?;
         }
-        let lease = self.leases.valid(receipt, context.now).copied();
+        let lease = self.leases.get_valid(receipt, context.now).copied();
         let Some(lease) = lease.filter(|lease| self.index.id(lease.seq) == message) else {
             return self.settle_late(context, settlement, rows);
         };
@@ -207,7 +218,7 @@ impl Queue {
                 self.release_one(context, receipt, options, rows)
             }
             SettleAction::SetLease(lease_ms) => {
-                let lease = lease.until(context.now.plus(lease_ms));
+                let lease = lease.with_deadline(context.now.plus(lease_ms));
                 Refusal::LeaseTooLong.unless(u64::from(lease.length_ms) <= MAX_LEASE_MS)?;
                 self.set_lease(context, receipt, lease, rows);
                 Ok(())
@@ -225,21 +236,24 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<(), Refusal> {
         // The lease still exists if it is parked, or if no tick has ended it yet.
-        let own = self.leases.get(receipt).map(|lease| lease.seq);
-        let own = own.filter(|seq| self.index.id(*seq) == message);
+        let receipt_seq = self.leases.get(receipt).map(|lease| lease.seq);
+        let receipt_seq = receipt_seq.filter(|seq| self.index.id(*seq) == message);
         let redeliveries =
             self.redeliveries.range((message, 0)..=(message, u64::MAX)).map(|(_, seq)| *seq);
-        let is_here = |seq: &u64| !self.is_dropped(*seq) && !self.in_transit.contains(seq);
-        let seq =
-            own.into_iter().chain(redeliveries).find(is_here).ok_or(Refusal::MessageMissing)?;
-        Refusal::ReceivedAgain.unless(own == Some(seq) || self.index.is_ready(seq))?;
+        let is_in_queue = |seq: &u64| !self.is_dropped(*seq) && !self.in_transit.contains(seq);
+        let seq = receipt_seq
+            .into_iter()
+            .chain(redeliveries)
+            .find(is_in_queue)
+            .ok_or(Refusal::MessageMissing)?;
+        Refusal::ReceivedAgain.unless(receipt_seq == Some(seq) || self.index.is_ready(seq))?;
         Refusal::LeaseExpired.unless(action == SettleAction::AckLate)?;
-        if own == Some(seq) {
+        if receipt_seq == Some(seq) {
             self.end_lease(receipt);
         } else {
             self.withdraw(seq, rows);
         }
-        self.consume(context, seq, rows);
+        self.finish_ack(context, seq, rows);
         Ok(())
     }
 
@@ -254,14 +268,16 @@ impl Queue {
             let lease = self.valid_lease(context, receipt)?;
             let event =
                 NewEvent::new(context.now, self.index.id(lease.seq), EventKind::Released, 0);
-            self.record(event, rows);
+            self.record_event(event, rows);
             self.end_lease(receipt);
             // No dead-letter check is needed: the message returns to the attempts that it had while
             // it was visible.
             let attempts = lease.attempts.undo_receive();
-            self.make_visible((lease.seq, attempts), None, context.now, rows);
+            self.make_visible(lease.seq, attempts, None, context.now, rows);
             Ok(())
         };
-        Reply::Settled { results: receipts.iter().map(|it| return_one(*it).err()).collect() }
+        Reply::Settled {
+            results: receipts.iter().map(|receipt| return_one(*receipt).err()).collect(),
+        }
     }
 }

@@ -1,4 +1,6 @@
-//! Creates, changes and deletes subscriptions, each together with the queue for its copies.
+//! Creates, changes and deletes subscriptions. Each subscription has a queue of its own, which
+//! buffers its copies of the published messages. That queue is created, changed and deleted
+//! together with it.
 
 use machine::{Context, Layout, Rows};
 
@@ -22,7 +24,8 @@ impl QueueMachine {
     pub(crate) fn subscribe(
         &mut self,
         context: &Context,
-        (topic_name, name): (&str, String),
+        topic_name: &str,
+        name: String,
         attributes: SubscriptionAttributes,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
@@ -31,25 +34,25 @@ impl QueueMachine {
         self.check_dead_letter_address(attributes.dead_letter.as_ref())?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         attributes.check_groups()?;
-        let id = self.topic_id(topic_name).ok_or(Refusal::TopicMissing)?;
-        let topic = self.topics.by_id.get(&id).ok_or(Refusal::TopicMissing)?;
+        let topic_id = self.topic_id(topic_name).ok_or(Refusal::TopicMissing)?;
+        let topic = self.topics.by_id.get(&topic_id).ok_or(Refusal::TopicMissing)?;
         Refusal::SubscriptionExists.unless(!topic.subscriptions.contains_key(&name))?;
         attributes.check(topic.definition.attributes.filter)?;
         self.check_endpoint(&attributes.endpoint)?;
-        let has_room = topic.subscriptions.len() < MAX_SUBSCRIPTIONS_PER_TOPIC
+        let has_capacity = topic.subscriptions.len() < MAX_SUBSCRIPTIONS_PER_TOPIC
             && self.topics.subscriptions.len() < MAX_SUBSCRIPTIONS
             && self.queues.len() < MAX_QUEUE_SLOTS;
-        Refusal::TooManySubscriptions.unless(has_room)?;
+        Refusal::TooManySubscriptions.unless(has_capacity)?;
         let queue_attributes = attributes.queue_attributes(&topic.definition.attributes);
         let queue_name = format!("{}/{name}", topic.definition.name);
         let queue = self.assign_id(rows)?;
-        self.add_queue(context, (queue, queue_name), queue_attributes, rows);
-        self.change(queue, |queue| queue.kind = attributes.queue_kind());
-        if let Some(topic) = self.topics.by_id.get_mut(&id) {
+        self.add_queue(context, queue, queue_name, queue_attributes, rows);
+        self.change_queue(queue, |queue| queue.kind = attributes.queue_kind());
+        if let Some(topic) = self.topics.by_id.get_mut(&topic_id) {
             topic.subscriptions.insert(name.clone(), queue);
         }
         let subscription = Subscription {
-            topic: id,
+            topic: topic_id,
             name,
             attributes,
             former_secret: None,
@@ -65,38 +68,40 @@ impl QueueMachine {
     pub(crate) fn set_subscription(
         &mut self,
         context: &Context,
-        (topic_name, name): (&str, &str),
+        topic_name: &str,
+        name: &str,
         changes: SubscriptionChanges,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(topic_name) && is_queue_name(name))?;
-        let found = self.find_subscription(topic_name, name);
+        let lookup = self.find_subscription(topic_name, name);
         let (sets_endpoint, sets_dead_letter) =
             (changes.endpoint.is_some(), changes.dead_letter.is_some());
         // These refusals take precedence over a missing topic or subscription, so the error in
-        // `found` is returned only afterwards.
+        // `lookup` is returned only afterwards.
         let dead_letter =
-            changes.dead_letter.clone().flatten().map(|it| it.relative_to(context.group));
+            changes.dead_letter.clone().flatten().map(|address| address.relative_to(context.group));
         self.check_dead_letter_address(dead_letter.as_ref())?;
         changes.check_groups()?;
-        let (topic, queue) = found?;
+        let (topic, queue) = lookup?;
         let topic = self.topics.by_id.get(&topic).ok_or(Refusal::TopicMissing)?;
-        let former = self.topics.subscriptions.get(&queue).ok_or(Refusal::SubscriptionMissing)?;
-        let attributes = former.attributes.changed(changes).relative_to(context.group);
+        let current = self.topics.subscriptions.get(&queue).ok_or(Refusal::SubscriptionMissing)?;
+        let attributes = current.attributes.changed(changes).relative_to(context.group);
         attributes.check(topic.definition.attributes.filter)?;
         if sets_endpoint {
             self.check_endpoint(&attributes.endpoint)?;
         }
         if let Some(subscription) = self.topics.subscriptions.get_mut(&queue) {
-            let former = core::mem::replace(&mut subscription.attributes, attributes).secret;
-            if former != subscription.attributes.secret {
+            let previous_secret =
+                core::mem::replace(&mut subscription.attributes, attributes).secret;
+            if previous_secret != subscription.attributes.secret {
                 let until = context.now.plus(SECRET_OVERLAP_MS);
-                subscription.former_secret = Some((former, until));
+                subscription.former_secret = Some((previous_secret, until));
             }
             subscription.modified = context.now;
             rows.put(keys::subscription(queue), subscription.to_bytes());
         }
-        self.change(queue, |queue| {
+        self.change_queue(queue, |queue| {
             // Clear the blocked state: the new dead-letter queue or endpoint may accept messages.
             let counters = &mut queue.counters;
             counters.dead_letter_blocked =
@@ -111,7 +116,8 @@ impl QueueMachine {
     pub(crate) fn unsubscribe(
         &mut self,
         context: &Context,
-        (topic_name, name): (&str, &str),
+        topic_name: &str,
+        name: &str,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(topic_name) && is_queue_name(name))?;
@@ -121,7 +127,7 @@ impl QueueMachine {
         }
         self.topics.subscriptions.remove(&queue);
         rows.delete(keys::subscription(queue));
-        self.change(queue, |queue| queue.kind = QueueKind::Named);
+        self.change_queue(queue, |queue| queue.kind = QueueKind::Named);
         self.remove_queue(context.now, queue, rows);
         Ok(Reply::Done)
     }
@@ -137,7 +143,7 @@ impl QueueMachine {
         let Some(topic) = self.topics.by_id.get(&subscription.topic) else { return };
         let attributes = subscription.attributes.queue_attributes(&topic.definition.attributes);
         let kind = subscription.attributes.queue_kind();
-        self.change(id, |queue| {
+        self.change_queue(id, |queue| {
             queue.kind = kind;
             queue.definition.attributes = attributes;
             queue.definition.modified = context.now;
@@ -152,8 +158,8 @@ impl QueueMachine {
         Ok((topic, queue))
     }
 
-    /// Refuses: `DeadLetterQueueMissing`. Queues of other replication groups cannot be checked
-    /// here.
+    /// Checks that the dead-letter queue exists, unless it is in another replication group.
+    /// Refuses: `DeadLetterQueueMissing`.
     fn check_dead_letter_address(&self, address: Option<&QueueAddress>) -> Result<(), Refusal> {
         let exists = |address: &QueueAddress| {
             address.group.is_some() || self.queue_id(&address.queue).is_some()
@@ -162,7 +168,8 @@ impl QueueMachine {
             .unless(address.is_none_or(|address| address.is_valid() && exists(address)))
     }
 
-    /// Refuses: `EndpointQueueMissing`. Queues of other replication groups cannot be checked here.
+    /// Checks that an endpoint queue exists, unless it is in another replication group. Refuses:
+    /// `EndpointQueueMissing`.
     fn check_endpoint(&self, endpoint: &SubscriptionEndpoint) -> Result<(), Refusal> {
         let SubscriptionEndpoint::Queue(address) = endpoint else { return Ok(()) };
         Refusal::EndpointQueueMissing

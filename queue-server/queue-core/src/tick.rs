@@ -1,5 +1,9 @@
-//! Applies a tick: ends expired leases and delays, moves dead letters, drops messages that have
-//! outlived the retention, and erases dropped messages.
+//! Applies a *tick*: the command that does all work that depends on time. It ends expired leases
+//! and delays, moves dead letters, drops messages that have outlived the retention, and erases the
+//! rows of dropped messages.
+//!
+//! The leader selects the items (see `work_finder`). Other commands may be applied before the tick,
+//! so each item is checked again here, and does nothing if it is no longer due.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +54,8 @@ impl QueueMachine {
                     readied.insert(*queue);
                 }
             }
-            let has_changed = outcomes.iter().any(|it| !matches!(it, WorkOutcome::NotDue));
+            let has_changed =
+                outcomes.iter().any(|outcome| !matches!(outcome, WorkOutcome::NotDue));
             applied = applied.saturating_add(u32::from(has_changed));
         }
         Ok(Reply::Ticked { applied, readied: readied.into_iter().collect() })
@@ -82,30 +87,30 @@ impl QueueMachine {
             }
             (DueWork::Delay { queue, epoch, due, .. }, Some(row)) => {
                 let message = DelayedMessage { epoch, due, row };
-                let outcome = self.change(queue, |queue| queue.end_delay(message, now, rows));
+                let outcome = self.change_queue(queue, |queue| queue.end_delay(message, now, rows));
                 self.forget_if_erased(queue, rows);
                 outcome
             }
             (DueWork::Expire { queue, seq }, Some(row)) => {
-                self.change(queue, |queue| queue.expire(seq, row.enqueued, now, rows))
+                self.change_queue(queue, |queue| queue.expire(seq, row.enqueued, now, rows))
             }
             (DueWork::ExpireRetained { queue, seq }, Some(row)) => {
-                self.change(queue, |queue| queue.expire_retained(seq, row.enqueued, now))
+                self.change_queue(queue, |queue| queue.expire_retained(seq, row.enqueued, now))
             }
             (DueWork::DeadLetterByAge { queue, seq, body }, Some(row)) => Some(
                 self.dead_letter_by_age(context, queue, WaitingMessage { seq, row, body }, rows),
             ),
             (DueWork::HalfMessage { queue, id }, _) => {
-                self.change(queue, |queue| queue.expire_half(id, now, rows))
+                self.change_queue(queue, |queue| queue.expire_half(id, now, rows))
             }
             (DueWork::Events { queue, from, to }, _) => {
                 let erase = |queue: &mut Queue| queue.events.erase(queue.id, (from, to), now, rows);
-                let outcome = self.change(queue, erase);
+                let outcome = self.change_queue(queue, erase);
                 self.forget_if_erased(queue, rows);
                 outcome
             }
             (DueWork::Erase { queue }, _) => {
-                let outcome = self.change(queue, |queue| queue.erase_batch(rows));
+                let outcome = self.change_queue(queue, |queue| queue.erase_batch(rows));
                 self.forget_if_erased(queue, rows);
                 outcome
             }
@@ -122,7 +127,7 @@ impl QueueMachine {
         (row, body): (MessageRow, Option<Bytes>),
         rows: &mut Rows,
     ) -> Option<WorkOutcome> {
-        let lease = self.live(queue).and_then(|queue| queue.leases.get(delivery)).copied();
+        let lease = self.live_queue(queue).and_then(|queue| queue.leases.get(delivery)).copied();
         let lease = lease.filter(|lease| lease.seq == seq && lease.deadline <= context.now)?;
         Some(self.end_lease(context, queue, EndedLease { delivery, lease, row, body }, rows))
     }
@@ -136,8 +141,9 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let now = context.now;
-        let Some(queue) = self.live(id) else { return WorkOutcome::NotDue };
-        // The failure of a parked message was counted when it was released.
+        let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
+        // A parked lease has no consumer, so its end is not a failed delivery. If the message was
+        // released as failed, that was counted at the release.
         let was_held_by_consumer = !ended.lease.is_parked;
         if was_held_by_consumer {
             ended.lease.attempts = ended.lease.attempts.fail();
@@ -151,27 +157,27 @@ impl QueueMachine {
         if ended.lease.is_in_transit && !is_expired {
             // The retention was extended while the message was in transit.
             let lease = Lease { deadline: expiry, ..ended.lease };
-            self.change(id, |queue| queue.leases.put(ended.delivery, lease));
+            self.change_queue(id, |queue| queue.leases.put(ended.delivery, lease));
             return WorkOutcome::Done;
         }
         if was_held_by_consumer {
             let event = NewEvent::new(now, ended.row.id, EventKind::LeaseEnded, ended.delivery.0);
-            self.change(id, |queue| queue.record(event, rows));
+            self.change_queue(id, |queue| queue.record_event(event, rows));
         }
         if !is_expired && is_dead_letter {
             return self.dead_letter(context, id, ended, rows);
         }
-        let is_ready = self.change(id, |queue| {
+        let became_visible = self.change_queue(id, |queue| {
             if was_held_by_consumer {
-                queue.note_push_failure(now);
+                queue.record_push_failure(now);
             }
             queue.end_lease(ended.delivery);
             if is_expired {
                 queue.drop_message(seq, now, rows);
             }
-            !is_expired && queue.make_visible((seq, attempts), Some(enqueued), now, rows)
+            !is_expired && queue.make_visible(seq, attempts, Some(enqueued), now, rows)
         });
-        if is_ready == Some(true) { WorkOutcome::Readied(id) } else { WorkOutcome::Done }
+        if became_visible == Some(true) { WorkOutcome::Readied(id) } else { WorkOutcome::Done }
     }
 }
 
@@ -185,9 +191,10 @@ impl Queue {
     ) -> WorkOutcome {
         let DelayedMessage { epoch, due, row } = message;
         let key = keys::delayed(self.id, epoch, due, row.id);
+        // A purge starts a new epoch, so a message of an older epoch was purged.
         if epoch < self.counters.delay_epoch {
             self.counters.stale_delays = self.counters.stale_delays.saturating_sub(1);
-            self.delays.note_erased(due);
+            self.delays.mark_span_changed(due);
             rows.delete(key);
             rows.drop_body(row.id.body());
             return WorkOutcome::Done;
@@ -200,13 +207,13 @@ impl Queue {
         let id = row.id;
         let seq = self.append(&MessageRow { enqueued: now, ..row }, rows);
         self.lanes.release_reservation(lane_of(seq));
-        self.record(NewEvent::new(now, id, EventKind::Visible, seq), rows);
+        self.record_event(NewEvent::new(now, id, EventKind::Visible, seq), rows);
         WorkOutcome::Readied(self.id)
     }
 
     /// Expires the visible message at `seq` and all before it in its lane. If the message has not
-    /// expired yet, nothing is dropped. If it is then the first visible message of its lane, its
-    /// enqueue time is stored, which determines when a tick visits the lane next.
+    /// expired yet, nothing is dropped. But if such a message is the first visible one of its lane
+    /// (see `lanes`), its enqueue time is stored, and determines when a tick visits the lane next.
     fn expire(
         &mut self,
         seq: u64,
@@ -226,10 +233,10 @@ impl Queue {
         if is_expired {
             let floor = seq.saturating_add(1);
             let expired = self.index.count_ready((self.lanes.floor(lane), floor));
-            self.lanes.raise_floor(lane, expired, |marks| marks.expired_below = floor);
+            self.lanes.raise_floor(lane, expired, |watermarks| watermarks.expired_below = floor);
             self.retained.raise_floor(lane, floor);
             self.counters.totals.expired = self.counters.totals.expired.saturating_add(expired);
-            self.record(NewEvent::of_queue(now, EventKind::Expired, floor), rows);
+            self.record_event(NewEvent::of_queue(now, EventKind::Expired, floor), rows);
         }
         WorkOutcome::Done
     }

@@ -28,11 +28,11 @@ pub struct TopicAttributes {
     pub retention_s: u32,
     /// How subscriptions select messages. Cannot be changed.
     pub filter: FilterKind,
-    /// Whether the queues of its subscriptions are traced.
+    /// Whether the queues of its subscriptions record the events of their messages.
     pub trace: bool,
 }
 
-/// Changes of attributes; `None` leaves one as it is.
+/// Changes to the attributes of a topic. A field that is `None` leaves its attribute unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct TopicChanges {
     /// See [`TopicAttributes::max_message_bytes`].
@@ -58,10 +58,11 @@ pub(crate) struct TopicDefinition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct TopicCounters {
+    /// The counter from which the next message id is built.
     pub(crate) next_message: u64,
     /// Copies made for subscriptions.
     pub(crate) copies: u64,
-    /// Message numbers that were skipped, see `advance_ids`.
+    /// How far `next_message` was advanced without a publish, after a restore (see `advance_ids`).
     pub(crate) skipped: u64,
 }
 
@@ -88,9 +89,9 @@ impl Default for TopicAttributes {
 impl TopicAttributes {
     /// Refuses, in this order: `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`.
     pub fn check(&self) -> Result<(), Refusal> {
-        let message_bytes = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
+        let message_bytes_range = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
         Refusal::MaxMessageBytesOutOfRange
-            .unless(message_bytes.contains(&self.max_message_bytes))?;
+            .unless(message_bytes_range.contains(&self.max_message_bytes))?;
         Refusal::RetentionOutOfRange
             .unless((MIN_RETENTION_S..=MAX_TOPIC_RETENTION_S).contains(&self.retention_s))
     }

@@ -1,4 +1,5 @@
-//! Creates, changes and deletes topics.
+//! Creates, changes and deletes topics, and dispatches the commands for subscriptions, publishes
+//! and redrives to their modules.
 
 use machine::{Context, Layout, Rows};
 
@@ -27,19 +28,19 @@ impl QueueMachine {
             TopicCommand::Set { name, changes } => self.set_topic(context, &name, changes, rows),
             TopicCommand::Delete { name } => self.delete_topic(&name, rows),
             TopicCommand::Subscribe { topic, name, attributes } => {
-                self.subscribe(context, (&topic, name), attributes, rows)
+                self.subscribe(context, &topic, name, attributes, rows)
             }
             TopicCommand::SetSubscription { topic, name, changes } => {
-                self.set_subscription(context, (&topic, &name), changes, rows)
+                self.set_subscription(context, &topic, &name, changes, rows)
             }
             TopicCommand::Unsubscribe { topic, name } => {
-                self.unsubscribe(context, (&topic, &name), rows)
+                self.unsubscribe(context, &topic, &name, rows)
             }
             TopicCommand::Publish { topic, messages } => {
                 self.publish(context, topic, &messages, rows)
             }
             TopicCommand::PublishWithKey { topic, key, messages } => {
-                self.publish_with_key(context, (topic, key), &messages, rows)
+                self.publish_with_key(context, topic, key, &messages, rows)
             }
             TopicCommand::Redrive { queue, options } => {
                 self.start_redrive(context, queue, options, rows)
@@ -80,11 +81,13 @@ impl QueueMachine {
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(name))?;
         let id = self.topic_id(name);
-        let found = id.and_then(|id| self.topics.by_id.get_mut(&id).map(|topic| (id, topic)));
-        let former = found.as_ref().map(|(_, topic)| topic.definition.attributes);
-        let attributes = former.unwrap_or_default().changed(changes);
+        let entry = id.and_then(|id| self.topics.by_id.get_mut(&id).map(|topic| (id, topic)));
+        // An attribute out of range takes precedence over a missing topic, so the changes are
+        // checked first, against the defaults if there is no topic.
+        let current = entry.as_ref().map(|(_, topic)| topic.definition.attributes);
+        let attributes = current.unwrap_or_default().changed(changes);
         attributes.check()?;
-        let (id, topic) = found.ok_or(Refusal::TopicMissing)?;
+        let (id, topic) = entry.ok_or(Refusal::TopicMissing)?;
         topic.definition.attributes = attributes;
         topic.definition.modified = context.now;
         rows.put(keys::topic(id), topic.definition.to_bytes());

@@ -1,5 +1,7 @@
 //! Commands for topics and redrives. Topics and subscriptions are managed by name; a topic is
-//! published to by its id.
+//! published to by its id. A *redrive* is a job that moves messages out of a queue, normally dead
+//! letters back to where they came from. "Refuses" lists the variants of [`crate::Refusal`] that a
+//! command can return.
 
 use bytes::Bytes;
 use machine::Layout;
@@ -20,7 +22,7 @@ pub enum TopicCommand {
     /// `NumbersExhausted`, `TopicExists`, `TooManyTopics`.
     #[layout(tag = 20)]
     Create {
-        /// Its name. A queue may have the same.
+        /// Its name. A queue may have the same name.
         name: String,
         /// Its attributes.
         attributes: TopicAttributes,
@@ -116,11 +118,12 @@ pub enum TopicCommand {
     StopRedrive {
         /// The queue.
         queue: QueueId,
-        /// The id of the redrive; empty: the running one.
+        /// The id of the redrive. If it is empty, the running redrive is stopped.
         id: String,
     },
     /// As `Publish`, unless a publish to the topic with this key is remembered: then the reply has
-    /// the original ids. The oldest subscription holds the key, and forgets it when it is deleted.
+    /// the original ids. The key is stored with the topic's oldest subscription, so it is forgotten
+    /// if that subscription is deleted.
     ///
     /// Refuses: `DedupIdOutOfRange`, `TooManyDedupIds`, then as `Publish`. If the key is
     /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.

@@ -1,4 +1,6 @@
-//! Reads of topics, subscriptions and redrives. They read no rows.
+//! Queries for topics, subscriptions and redrives. They are answered from memory, without reading
+//! rows. Each subscription has a queue that buffers its copies of the published messages, and is
+//! identified by the id of that queue.
 
 use machine::TimestampMs;
 
@@ -78,9 +80,10 @@ pub struct SubscriptionStatus {
     pub counts: MessageCounts,
     /// The cumulative counters of its queue.
     pub totals: QueueTotals,
-    /// Since when, and why, deliveries fail. `None`: the last one succeeded.
+    /// Since when and why deliveries fail, or `None` if no delivery has failed since the last
+    /// successful one.
     pub failing: Option<DeliveryFailure>,
-    /// Why its last dead letter could not move.
+    /// Set if its dead-letter queue was missing or full at the last attempt.
     pub dead_letter_blocked: Option<BlockedReason>,
 }
 
@@ -103,16 +106,17 @@ impl QueueMachine {
     /// Topics with `search` in their names, skipping the first `offset`.
     #[must_use]
     pub fn topics(&self, search: &str, offset: usize, limit: usize) -> TopicList {
-        let found: Vec<TopicId> = self
+        let matching: Vec<TopicId> = self
             .topics
             .names
             .iter()
             .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
-        let named = |id: &TopicId| Some((*id, self.topics.by_id.get(id)?.definition.name.clone()));
-        let page = found.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
-        TopicList { total: found.len(), topics: page.filter_map(named).collect() }
+        let with_name =
+            |id: &TopicId| Some((*id, self.topics.by_id.get(id)?.definition.name.clone()));
+        let page = matching.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
+        TopicList { total: matching.len(), topics: page.filter_map(with_name).collect() }
     }
 
     /// Subscriptions of a topic with `search` in their names, skipping the first `offset`.
@@ -125,15 +129,18 @@ impl QueueMachine {
         limit: usize,
     ) -> SubscriptionList {
         let Some(topic) = self.topics.by_id.get(&topic) else { return SubscriptionList::default() };
-        let found: Vec<QueueId> = topic
+        let matching: Vec<QueueId> = topic
             .subscriptions
             .iter()
             .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
-        let named = |id: &QueueId| Some((*id, self.topics.subscriptions.get(id)?.name.clone()));
-        let page = found.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
-        SubscriptionList { total: found.len(), subscriptions: page.filter_map(named).collect() }
+        let with_name = |id: &QueueId| Some((*id, self.topics.subscriptions.get(id)?.name.clone()));
+        let page = matching.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
+        SubscriptionList {
+            total: matching.len(),
+            subscriptions: page.filter_map(with_name).collect(),
+        }
     }
 
     /// The queue that holds the messages of a subscription.
@@ -147,7 +154,7 @@ impl QueueMachine {
     pub fn topic_status(&self, id: TopicId) -> Option<TopicStatus> {
         let Topic { definition, counters, subscriptions } = self.topics.by_id.get(&id)?;
         let waiting =
-            subscriptions.values().filter_map(|queue| self.live(*queue)).map(Queue::count);
+            subscriptions.values().filter_map(|queue| self.live_queue(*queue)).map(Queue::count);
         Some(TopicStatus {
             topic: id,
             name: definition.name.clone(),
@@ -177,7 +184,7 @@ impl QueueMachine {
             former_secret: subscription.former_secret.clone(),
             counts: status.counts,
             totals: status.totals,
-            failing: self.live(queue).and_then(|queue| queue.counters.failing),
+            failing: self.live_queue(queue).and_then(|queue| queue.counters.failing),
             dead_letter_blocked: status.dead_letter_blocked,
         })
     }
@@ -185,13 +192,13 @@ impl QueueMachine {
     /// The subscriptions with messages that can be pushed now.
     #[must_use]
     pub fn pushable(&self) -> Vec<PushBacklog> {
-        let pushed = |id: &QueueId| {
-            self.live(*id).filter(|queue| matches!(queue.kind, QueueKind::Pushed { .. }))
+        let push_queue = |id: &QueueId| {
+            self.live_queue(*id).filter(|queue| matches!(queue.kind, QueueKind::Pushed { .. }))
         };
-        let pushable =
+        let to_backlog =
             |queue: &Queue| PushBacklog { queue: queue.id, ready: queue.lanes.visible() };
-        let all = self.topics.subscriptions.keys().filter_map(pushed).map(pushable);
-        all.filter(|pushable| pushable.ready > 0).collect()
+        let backlogs = self.topics.subscriptions.keys().filter_map(push_queue).map(to_backlog);
+        backlogs.filter(|backlog| backlog.ready > 0).collect()
     }
 
     /// The last redrive of a queue, running or finished.

@@ -1,4 +1,5 @@
-//! The cumulative counters of a queue.
+//! The cumulative counters of a queue, for its status and its metrics. A *half message* is a
+//! transactional message that is neither committed nor rolled back yet.
 
 use machine::Layout;
 
@@ -26,7 +27,8 @@ macro_rules! totals {
 }
 
 totals! {
-    /// Sent by producers, including delayed ones. For a subscription: copies of published messages.
+    /// Sent by producers, including delayed ones. For the queue of a subscription, these are its
+    /// copies of published messages.
     sent,
     /// Came from other queues as dead letters, forwarded or redriven messages.
     arrived,
@@ -34,7 +36,7 @@ totals! {
     received,
     /// Deliveries that were not a message's first in this queue.
     redelivered,
-    /// Consumed.
+    /// Acked by consumers.
     acked,
     /// Outlived the retention.
     expired,

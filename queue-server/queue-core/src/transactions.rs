@@ -1,5 +1,6 @@
-//! Transactional messages: a half message is stored until its producer commits it or rolls it back.
-//! An undecided one is checked with the producer.
+//! Transactional messages. A producer sends a *half message*, which stays invisible until the
+//! producer commits it or rolls it back. While it is undecided, the queue issues *checks*: requests
+//! to the producer to decide. `half_messages` holds the state in memory.
 //!
 //! A half message has no position in the queue until it is committed. It counts as expired as soon
 //! as the timestamp of a log entry reaches its deadline, even if no tick has rolled it back yet.
@@ -17,7 +18,8 @@ use crate::queue::Queue;
 use crate::refusal::Refusal;
 use crate::reply::{Reply, TransactionCheck};
 
-/// Time until the next check after `checks` of them. Units: milliseconds.
+/// The time until the next check, after `checks` checks were made. It doubles with each check.
+/// Units: milliseconds.
 fn check_interval_ms(first_check_s: u32, checks: u32) -> u64 {
     let first_ms = u64::from(first_check_s).saturating_mul(1_000);
     let factor = 1_u64.checked_shl(checks).unwrap_or(u64::MAX);
@@ -29,15 +31,15 @@ impl Queue {
     pub(crate) fn add_half_message(&mut self, row: &MessageRow, rows: &mut Rows) {
         let first_check_s =
             self.definition.attributes.transaction.map_or(0, |policy| policy.first_check_s);
-        let next = row.sent.plus(check_interval_ms(first_check_s, 0));
+        let deadline = row.sent.plus(check_interval_ms(first_check_s, 0));
         rows.put(keys::half(self.id, row.id), row.to_bytes());
-        let lane = self.lane_for(row);
+        let lane = self.get_or_create_lane_for(row);
         self.lanes.reserve(lane);
         let half =
-            HalfMessage { sent: row.sent, next, checks: 0, has_exhausted_checks: false, lane };
+            HalfMessage { sent: row.sent, deadline, checks: 0, has_exhausted_checks: false, lane };
         self.put_half(row.id, half, rows);
         self.counters.totals.half_sent = self.counters.totals.half_sent.saturating_add(1);
-        self.record(NewEvent::new(row.sent, row.id, EventKind::HalfSent, next.0), rows);
+        self.record_event(NewEvent::new(row.sent, row.id, EventKind::HalfSent, deadline.0), rows);
     }
 
     pub(crate) fn put_half(&mut self, id: MessageId, half: HalfMessage, rows: &mut Rows) {
@@ -54,16 +56,16 @@ impl Queue {
     }
 
     fn remember_outcome(&mut self, outcome: TransactionOutcome, rows: &mut Rows) {
-        let (number, dropped) = self.half_messages.add_outcome(outcome);
+        let (number, evicted) = self.half_messages.add_outcome(outcome);
         rows.put(keys::transaction_outcome(self.id, number), outcome.to_bytes());
-        if let Some(number) = dropped {
+        if let Some(number) = evicted {
             rows.delete(keys::transaction_outcome(self.id, number));
         }
     }
 
     fn is_half_expired(&self, half: &HalfMessage, now: TimestampMs) -> bool {
-        let is_old = half.sent.plus(self.definition.attributes.retention_ms()) <= now;
-        is_old || (half.has_exhausted_checks && half.next <= now)
+        let is_past_retention = half.sent.plus(self.definition.attributes.retention_ms()) <= now;
+        is_past_retention || (half.has_exhausted_checks && half.deadline <= now)
     }
 
     /// Commits half messages, or rolls them back. See [`crate::Command::Confirm`].
@@ -87,8 +89,8 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<(), Refusal> {
         let TransactionOutcome { id, is_commit } = outcome;
-        if let Some(former) = self.half_messages.outcome(id) {
-            return Refusal::HalfSettled.unless(former == is_commit);
+        if let Some(was_committed) = self.half_messages.outcome(id) {
+            return Refusal::HalfSettled.unless(was_committed == is_commit);
         }
         let count = id.count_in(context.group, self.id);
         let was_sent = count.is_some_and(|count| (1..self.counters.next_message).contains(&count));
@@ -105,18 +107,19 @@ impl Queue {
             // Append first: `remove_half` releases the message's reservation of its lane, which
             // would remove the lane if it is empty.
             let seq = self.append(&MessageRow { enqueued: context.now, ..row }, rows);
-            self.record(NewEvent::new(context.now, id, EventKind::Committed, seq), rows);
+            self.record_event(NewEvent::new(context.now, id, EventKind::Committed, seq), rows);
         } else {
             totals.half_rolled_back = totals.half_rolled_back.saturating_add(1);
             rows.drop_body(id.body());
-            self.record(NewEvent::new(context.now, id, EventKind::RolledBack, 0), rows);
+            self.record_event(NewEvent::new(context.now, id, EventKind::RolledBack, 0), rows);
         }
         self.remove_half(id, rows);
         self.remember_outcome(outcome, rows);
         Ok(())
     }
 
-    /// Takes due checks. Refuses: see [`crate::Command::TakeTransactionChecks`].
+    /// Returns up to `count` checks that are due, and schedules the next check of each message.
+    /// Refuses: see [`crate::Command::TakeTransactionChecks`].
     pub(crate) fn take_transaction_checks(
         &mut self,
         now: TimestampMs,
@@ -130,15 +133,20 @@ impl Queue {
             let half = self.half_messages.get(id).copied();
             let Some(half) = half.filter(|half| !self.is_half_expired(half, now)) else { continue };
             let count = half.checks.saturating_add(1);
-            let next = now.plus(check_interval_ms(policy.first_check_s, count));
+            let deadline = now.plus(check_interval_ms(policy.first_check_s, count));
             let has_exhausted_checks = count >= policy.max_checks;
             self.put_half(
                 id,
-                HalfMessage { next, checks: count, has_exhausted_checks, ..half },
+                HalfMessage { deadline, checks: count, has_exhausted_checks, ..half },
                 rows,
             );
-            self.record(NewEvent::new(now, id, EventKind::Checked, u64::from(count)), rows);
-            checks.push(TransactionCheck { id, sent: half.sent, check_count: count, next });
+            self.record_event(NewEvent::new(now, id, EventKind::Checked, u64::from(count)), rows);
+            checks.push(TransactionCheck {
+                id,
+                sent: half.sent,
+                check_count: count,
+                next: deadline,
+            });
         }
         Ok(if checks.is_empty() { Reply::Empty } else { Reply::TransactionChecks { checks } })
     }
@@ -155,7 +163,7 @@ impl Queue {
         let Some(half) = half.filter(|half| self.is_half_expired(half, now)) else {
             return WorkOutcome::NotDue;
         };
-        let is_unanswered = half.has_exhausted_checks && half.next <= now;
+        let is_unanswered = half.has_exhausted_checks && half.deadline <= now;
         self.remove_half(id, rows);
         self.remember_outcome(TransactionOutcome { id, is_commit: false }, rows);
         rows.drop_body(id.body());
@@ -163,7 +171,7 @@ impl Queue {
         let total = if is_unanswered { &mut totals.half_expired } else { &mut totals.expired };
         *total = total.saturating_add(1);
         let kind = if is_unanswered { EventKind::HalfExpired } else { EventKind::Expired };
-        self.record(NewEvent::new(now, id, kind, 0), rows);
+        self.record_event(NewEvent::new(now, id, kind, 0), rows);
         WorkOutcome::Done
     }
 

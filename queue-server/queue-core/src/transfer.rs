@@ -32,7 +32,7 @@ pub(crate) enum TransferRoute {
     Local(QueueId),
     Remote {
         to: Destination,
-        /// The queue's id in its group; 0: found by name.
+        /// The id of the queue in its group, or 0 to look it up by name.
         id: QueueId,
         name: String,
         body: Bytes,
@@ -44,22 +44,25 @@ pub(crate) enum TransferRoute {
 pub(crate) struct LeavingMessage {
     pub(crate) queue: QueueId,
     pub(crate) seq: u64,
-    /// The lease that ends with the transfer, and the attempts so far. `None`: the message is
-    /// visible.
+    /// The lease that ends with the transfer, and the attempts so far. It is `None` if the message
+    /// is visible.
     pub(crate) lease: Option<(DeliveryNumber, DeliveryAttempts)>,
     /// The row for the target.
     pub(crate) row: MessageRow,
     pub(crate) cause: TransferCause,
 }
 
-/// The outbox stream for a queue. A missing or full queue delays only its own stream. The number of
-/// streams is limited, so queues share one if their names have the same hash.
+/// The outbox stream for records about the queue `name`. Records of one stream are delivered in
+/// order, and streams do not delay each other. The number of streams is limited, so queues share
+/// one if their names have the same hash.
 ///
 /// Source: FNV-1a (Fowler, Noll, Vo), 32 bits, folded to 16.
 pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
+    const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const FNV_PRIME: u32 = 0x0100_0193;
     let hash = stored_name(name)
         .bytes()
-        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        .fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
     let [a, b, c, d] = hash.to_be_bytes();
     OutboxStream(u16::from_be_bytes([a ^ c, b ^ d]))
 }
@@ -67,7 +70,7 @@ pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
 impl QueueMachine {
     /// The queue of this group that a target refers to.
     fn local_queue(&self, target: &TransferTarget) -> Option<QueueId> {
-        self.live(target.id).map(|queue| queue.id).or_else(|| self.queue_id(target.name))
+        self.live_queue(target.id).map(|queue| queue.id).or_else(|| self.queue_id(target.name))
     }
 
     /// The local queue that a target refers to, if it accepts a message now.
@@ -77,10 +80,10 @@ impl QueueMachine {
         row: &MessageRow,
     ) -> Result<QueueId, BlockedReason> {
         let id = self.local_queue(target).ok_or(BlockedReason::QueueMissing)?;
-        let queue = self.live(id).ok_or(BlockedReason::QueueMissing)?;
-        let has_room = queue.count() < queue.definition.attributes.max_messages
-            && queue.has_lane_for(row, self.lane_room());
-        if has_room { Ok(id) } else { Err(BlockedReason::QueueFull) }
+        let queue = self.live_queue(id).ok_or(BlockedReason::QueueMissing)?;
+        let has_capacity = queue.count() < queue.definition.attributes.max_messages
+            && queue.has_lane_for(row, self.free_lanes());
+        if has_capacity { Ok(id) } else { Err(BlockedReason::QueueFull) }
     }
 
     /// The target, or the group to which its queue was migrated.
@@ -99,8 +102,8 @@ impl QueueMachine {
         self.follow_redirect(target).group.is_some()
     }
 
-    /// How a message reaches its target now. `Ok(None)`: the transfer is remote, and needs the
-    /// body.
+    /// How a message reaches its target now. Returns `Ok(None)` if the target is in another
+    /// replication group and `body` is missing or has the wrong size.
     pub(crate) fn route(
         &self,
         target: &TransferTarget,
@@ -111,9 +114,9 @@ impl QueueMachine {
         let Some(group) = target.group else {
             return self.accepting_queue(target, row).map(TransferRoute::Local).map(Some);
         };
-        let has_size = |body: &&Bytes| u32::try_from(body.len()) == Ok(row.body_bytes);
+        let has_expected_size = |body: &&Bytes| u32::try_from(body.len()) == Ok(row.body_bytes);
         let to = Destination { group, stream: outbox_stream(target.name) };
-        Ok(body.filter(has_size).map(|body| TransferRoute::Remote {
+        Ok(body.filter(has_expected_size).map(|body| TransferRoute::Remote {
             to,
             id: target.id,
             name: target.name.to_owned(),
@@ -121,6 +124,7 @@ impl QueueMachine {
         }))
     }
 
+    /// Moves a message along the route that [`Self::route`] returned.
     pub(crate) fn transfer(
         &mut self,
         context: &Context,
@@ -131,21 +135,21 @@ impl QueueMachine {
         let LeavingMessage { queue, seq, lease, row, cause } = message;
         match route {
             TransferRoute::Local(target) => {
-                self.change(queue, |queue| {
+                self.change_queue(queue, |queue| {
                     match lease {
                         Some((delivery, _)) => queue.end_lease(delivery),
                         None => queue.withdraw(seq, rows),
                     }
-                    queue.count_transfer(context.now, (row.id, cause), target, rows);
+                    queue.count_transfer(context.now, row.id, cause, target, rows);
                     queue.remove_without_body(seq, rows);
                 });
-                self.add_transferred(context.now, (queue, target), row, rows);
+                self.add_transferred(context.now, queue, target, row, rows);
                 WorkOutcome::Readied(target)
             }
             TransferRoute::Remote { to, id, name, body } => {
                 let begin =
                     |queue: &mut Queue| queue.begin_transfer(seq, lease, row.enqueued, rows);
-                let Some(delivery) = self.change(queue, begin).flatten() else {
+                let Some(delivery) = self.change_queue(queue, begin).flatten() else {
                     return WorkOutcome::NotDue;
                 };
                 let source = TransferSource { group: context.group, queue, delivery, cause };
@@ -161,16 +165,17 @@ impl QueueMachine {
     fn add_transferred(
         &mut self,
         now: TimestampMs,
-        (source, target): (QueueId, QueueId),
+        source: QueueId,
+        target: QueueId,
         row: MessageRow,
         rows: &mut Rows,
     ) {
-        self.change(target, |queue| {
+        self.change_queue(target, |queue| {
             let id = row.id;
             let seq = queue.append(&MessageRow { enqueued: now, ..row }, rows);
             queue.counters.totals.arrived = queue.counters.totals.arrived.saturating_add(1);
             let event = NewEvent::new(now, id, EventKind::Arrived, seq).with_other(source);
-            queue.record(event, rows);
+            queue.record_event(event, rows);
         });
     }
 
@@ -191,20 +196,20 @@ impl QueueMachine {
             rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
             return;
         }
-        let accepting = match (local, self.incoming_queue_id(&record.name)) {
-            (Some(id), _) if self.accepts_from_migration_source((from, id), &record.row) => Ok(id),
-            (None, Some(id)) if self.accepts_before_opening((from, id), &record.row) => Ok(id),
+        let admission = match (local, self.incoming_queue_id(&record.name)) {
+            (Some(id), _) if self.accepts_from_migration_source(from, id, &record.row) => Ok(id),
+            (None, Some(id)) if self.accepts_before_opening(from, id, &record.row) => Ok(id),
             (None, Some(_)) => Err(BlockedReason::QueueFull),
             _ => self.accepting_queue(&target, &record.row),
         };
         let TransferRecord { source, name, row, body, .. } = record;
-        match accepting {
+        match admission {
             Ok(id) => {
                 rows.keep_body(row.id.body(), body);
-                self.add_transferred(context.now, (QueueId::default(), id), row, rows);
+                self.add_transferred(context.now, QueueId::default(), id, row, rows);
                 self.accept_transfer(context, &name, source, rows);
             }
-            Err(blocked) => self.reject_transfer(context, &name, source, (blocked, body), rows),
+            Err(blocked) => self.reject_transfer(context, &name, source, blocked, body, rows),
         }
     }
 }

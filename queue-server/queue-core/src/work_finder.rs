@@ -1,4 +1,6 @@
-//! Finds due work: on the leader, the items of the next tick.
+//! Runs on the leader, and selects the items of the next *tick*: the command that does all work
+//! that depends on time (see `due_work`). This only reads the state; `tick` applies the items. A
+//! *lane* is an ordered list of messages within a queue (see `lanes`).
 //!
 //! The queue that has been due longest is visited first. Erasing comes last, so that a large purge
 //! never delays a lease or a delayed message. A tick that is lost or repeated does no harm.
@@ -21,6 +23,9 @@ use crate::load::row_error;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
 
+/// The most items that [`WorkFinder::expired_in_lane`] returns.
+const EXPIRY_ITEMS_PER_LANE: usize = 2;
+
 /// The items that are due at `now`, at most as many as fit into a tick.
 pub(crate) fn find_due_work(
     machine: &QueueMachine,
@@ -36,12 +41,12 @@ pub(crate) fn find_due_work(
         .filter_map(|queue| Some((queue.next_timer().filter(|due| *due <= now)?, queue)))
         .collect();
     due.sort_unstable_by_key(|(due, queue)| (*due, queue.id));
-    let mut finder = WorkFinder { machine, rows, now, items: Vec::new(), bytes: 0 };
+    let mut finder = WorkFinder { machine, rows, now, items: Vec::new(), body_bytes: 0 };
     finder.add_redrives()?;
     finder.add_migrations()?;
     // The bodies of redrives and migrations do not count towards the byte limit of the remaining
     // items, so that they cannot delay expired leases.
-    finder.bytes = 0;
+    finder.body_bytes = 0;
     for (_, queue) in due {
         finder.add_leases(queue)?;
         finder.add_delays(queue)?;
@@ -69,7 +74,7 @@ pub(crate) struct WorkFinder<'a> {
     pub(crate) now: TimestampMs,
     pub(crate) items: Vec<DueWork>,
     /// Bytes of bodies in the items.
-    bytes: usize,
+    body_bytes: usize,
 }
 
 /// The body of a message for an item.
@@ -85,11 +90,11 @@ pub(crate) enum BodyForTick<T> {
 impl WorkFinder<'_> {
     /// Reads the body of a message if the tick may contain more bytes.
     pub(crate) fn read_body(&mut self, id: MessageId) -> Result<BodyForTick<Bytes>, StoreFailure> {
-        if self.bytes >= MAX_TICK_BYTES {
+        if self.body_bytes >= MAX_TICK_BYTES {
             return Ok(BodyForTick::TickFull);
         }
         let Some(body) = self.rows.body(id.body())? else { return Ok(BodyForTick::Missing) };
-        self.bytes = self.bytes.saturating_add(body.len());
+        self.body_bytes = self.body_bytes.saturating_add(body.len());
         Ok(BodyForTick::Found(body))
     }
 
@@ -104,7 +109,7 @@ impl WorkFinder<'_> {
         if !is_remote {
             return Ok(BodyForTick::Found(None));
         }
-        if self.bytes >= MAX_TICK_BYTES / 2 {
+        if self.body_bytes >= MAX_TICK_BYTES / 2 {
             return Ok(BodyForTick::TickFull);
         }
         Ok(match self.read_body(id)? {
@@ -115,7 +120,7 @@ impl WorkFinder<'_> {
     }
 
     /// How many items may still be added.
-    fn room(&self) -> usize {
+    fn free_items(&self) -> usize {
         MAX_TICK_ITEMS.saturating_sub(self.items.len())
     }
 
@@ -130,11 +135,12 @@ impl WorkFinder<'_> {
 
     fn add_leases(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let now = self.now;
+        // Computed on first use, because it scans the migrations.
         let mut can_transfer = None;
         for (delivery, lease) in
             queue.leases.by_deadline().take_while(|(_, lease)| lease.deadline <= now)
         {
-            if self.room() == 0 {
+            if self.free_items() == 0 {
                 break;
             }
             let (id, seq) = (queue.id, lease.seq);
@@ -149,6 +155,7 @@ impl WorkFinder<'_> {
                 BodyForTick::Found(body) => {
                     let body = Some(body);
                     self.items.push(DueWork::Lease { queue: id, delivery, seq, body });
+                    // While the dead-letter queue rejects messages, only one is sent at a time.
                     can_transfer = Some(queue.counters.dead_letter_blocked.is_none());
                 }
                 BodyForTick::TickFull => break,
@@ -181,8 +188,8 @@ impl WorkFinder<'_> {
         // After a rejection, one message is enough to see whether the endpoint accepts messages
         // again.
         let limit = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
-        let room = self.room().min(limit.saturating_sub(forwards));
-        for seq in queue.visible_from(0, room) {
+        let max_items = self.free_items().min(limit.saturating_sub(forwards));
+        for seq in queue.visible_from(0, max_items) {
             match self.read_body_if(is_remote, queue.index.id(seq))? {
                 BodyForTick::Found(body) => {
                     self.items.push(DueWork::Forward { queue: queue.id, seq, body });
@@ -195,7 +202,7 @@ impl WorkFinder<'_> {
     }
 
     fn add_delays(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
-        if queue.delays.first().is_none_or(|first| first > self.now) {
+        if queue.delays.next_due().is_none_or(|next_due| next_due > self.now) {
             return Ok(());
         }
         let epoch = queue.counters.delay_epoch;
@@ -205,12 +212,13 @@ impl WorkFinder<'_> {
     fn add_expired(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let retention_ms = queue.definition.attributes.retention_ms();
         for (oldest, lane) in queue.lanes.by_age() {
-            if self.room() < 2 || oldest.plus(retention_ms) > self.now {
+            if self.free_items() < EXPIRY_ITEMS_PER_LANE || oldest.plus(retention_ms) > self.now {
                 break;
             }
             let items = self.expired_in_lane(
                 queue,
-                (lane, retention_ms),
+                lane,
+                retention_ms,
                 |seq| queue.first_visible(lane, seq),
                 |seq| DueWork::Expire { queue: queue.id, seq },
             )?;
@@ -222,13 +230,14 @@ impl WorkFinder<'_> {
     fn add_expired_retained(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let rewind_ms = queue.definition.attributes.rewind_ms();
         for (oldest, lane) in queue.retained.by_age() {
-            if self.room() < 2 || oldest.plus(rewind_ms) > self.now {
+            if self.free_items() < EXPIRY_ITEMS_PER_LANE || oldest.plus(rewind_ms) > self.now {
                 break;
             }
             let items = self.expired_in_lane(
                 queue,
-                (lane, rewind_ms),
-                |seq| queue.retained.first(lane, seq),
+                lane,
+                rewind_ms,
+                |seq| queue.retained.first_from(lane, seq),
                 |seq| DueWork::ExpireRetained { queue: queue.id, seq },
             )?;
             self.items.extend(items);
@@ -236,37 +245,42 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// Returns up to two items for a lane. One is for the last message that is older than `ms`, and
-    /// expires all messages up to it. The second is for the first younger message, and sets when a
-    /// tick visits the lane next. `next` finds the first message from a position on.
+    /// Returns up to two items for a lane. One is for the last message that is older than `age_ms`,
+    /// and expires all messages up to it. The second is for the first younger message, and sets
+    /// when a tick visits the lane next. `first_from` finds the first message from a position on.
     fn expired_in_lane(
         &self,
         queue: &Queue,
-        (lane, ms): (u32, u64),
-        next: impl Fn(u64) -> Option<u64>,
-        item: impl Fn(u64) -> DueWork,
+        lane: u32,
+        age_ms: u64,
+        first_from: impl Fn(u64) -> Option<u64>,
+        make_item: impl Fn(u64) -> DueWork,
     ) -> Result<Vec<DueWork>, StoreFailure> {
-        let Some(first) = next(0) else { return Ok(Vec::new()) };
-        if !self.is_older(queue, first, ms)? {
-            return Ok(vec![item(first)]);
+        let Some(first) = first_from(0) else { return Ok(Vec::new()) };
+        if !self.is_older(queue, first, age_ms)? {
+            return Ok(vec![make_item(first)]);
         }
         let span = (first, queue.next_position(lane));
-        let last = last_match(span, &next, |seq| self.is_older(queue, seq, ms))?;
-        Ok([Some(last), next(last.saturating_add(1))].into_iter().flatten().map(item).collect())
+        let last = last_match(span, &first_from, |seq| self.is_older(queue, seq, age_ms))?;
+        Ok([Some(last), first_from(last.saturating_add(1))]
+            .into_iter()
+            .flatten()
+            .map(make_item)
+            .collect())
     }
 
-    /// Whether the message at `seq` was enqueued at least `ms` ago.
-    fn is_older(&self, queue: &Queue, seq: u64, ms: u64) -> Result<bool, StoreFailure> {
+    /// Whether the message at `seq` was enqueued at least `age_ms` ago.
+    fn is_older(&self, queue: &Queue, seq: u64, age_ms: u64) -> Result<bool, StoreFailure> {
         let row = self.machine.message(self.rows, queue.id, seq)?;
-        Ok(row.is_some_and(|row| row.enqueued.plus(ms) <= self.now))
+        Ok(row.is_some_and(|row| row.enqueued.plus(age_ms) <= self.now))
     }
 
     fn add_half_messages(&mut self, queue: &Queue) {
         let expired =
             queue.half_messages.expired(queue.definition.attributes.retention_ms(), self.now);
         let items = expired.map(|id| DueWork::HalfMessage { queue: queue.id, id });
-        let room = self.room();
-        self.items.extend(items.take(room));
+        let max_items = self.free_items();
+        self.items.extend(items.take(max_items));
     }
 
     /// Adds the visible messages that are dead letters because of their age. For each lane it also
@@ -278,10 +292,10 @@ impl WorkFinder<'_> {
         }
         let is_remote = self.has_remote_dead_letter_queue(queue);
         for (oldest, lane) in queue.lanes.by_age() {
-            if self.room() == 0 || oldest.plus(age_ms) > self.now {
+            if self.free_items() == 0 || oldest.plus(age_ms) > self.now {
                 break;
             }
-            for seq in queue.index.list_ready(queue.visible_span(lane, 0), self.room()) {
+            for seq in queue.index.list_ready(queue.visible_span(lane, 0), self.free_items()) {
                 if !self.is_older(queue, seq, age_ms)? {
                     self.items.push(DueWork::Expire { queue: queue.id, seq });
                     break;
@@ -308,8 +322,8 @@ impl WorkFinder<'_> {
 
     /// Adds the first events that are dropped or too old, and the first that stays.
     fn add_events(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
-        let events = self.count_items(|item| matches!(item, DueWork::Events { .. }));
-        if self.room() == 0 || events >= MAX_TICK_EVENT_ERASES {
+        let event_items = self.count_items(|item| matches!(item, DueWork::Events { .. }));
+        if self.free_items() == 0 || event_items >= MAX_TICK_EVENT_ERASES {
             return Ok(());
         }
         let (from, floor) = (queue.events.erased, queue.events.floor);
@@ -337,19 +351,19 @@ impl WorkFinder<'_> {
     /// queue's next due time.
     fn add_dedup_windows(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let is_deleted = queue.definition.is_deleted;
-        let is_due = |first: TimestampMs| first <= self.now || is_deleted;
-        if self.room() == 0 || !queue.next_window_end().is_some_and(is_due) {
+        let is_due = |window_end: TimestampMs| window_end <= self.now || is_deleted;
+        if self.free_items() == 0 || !queue.next_window_end().is_some_and(is_due) {
             return Ok(());
         }
         let from = keys::dedup_windows(queue.id);
-        let (mut failure, room, mut items) = (None, self.room(), Vec::new());
+        let (mut failure, max_items, mut items) = (None, self.free_items(), Vec::new());
         self.rows.scan(
             &from,
             &prefix_end(&from),
             &mut |key, _| match keys::read_dedup_window(key) {
                 Ok((until, number)) => {
                     items.push(DueWork::DedupWindow { queue: queue.id, until, number });
-                    items.len() < room && is_due(until)
+                    items.len() < max_items && is_due(until)
                 }
                 Err(error) => {
                     failure = Some(row_error(key, error));
@@ -361,6 +375,7 @@ impl WorkFinder<'_> {
         failure.map_or(Ok(()), Err)
     }
 
+    /// Adds the items that erase the rows of purged and expired messages, and of a deleted queue.
     fn add_erasing(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         if queue.definition.is_deleted {
             self.add_dedup_windows(queue)?;
@@ -369,15 +384,17 @@ impl WorkFinder<'_> {
             self.scan_delays(queue, (0, queue.counters.delay_epoch), TimestampMs(u64::MAX))?;
         }
         let erases = self.count_items(|item| matches!(item, DueWork::Erase { .. }));
-        let is_stale = queue.lanes.stale() > 0 || queue.retained.stale() > 0;
-        let has_more = is_stale || (queue.definition.is_deleted && queue.leases.len() > 0);
-        if has_more && erases < MAX_TICK_ERASES && self.room() > 0 {
+        let has_stale = queue.lanes.stale() > 0 || queue.retained.stale() > 0;
+        let has_messages_to_erase =
+            has_stale || (queue.definition.is_deleted && queue.leases.len() > 0);
+        if has_messages_to_erase && erases < MAX_TICK_ERASES && self.free_items() > 0 {
             self.items.push(DueWork::Erase { queue: queue.id });
         }
         Ok(())
     }
 
-    /// Adds the delayed messages of some epochs that are due by `until`.
+    /// Adds the delayed messages that are due by `until`, from the delay epochs
+    /// `epochs.0..epochs.1`. Epochs before the current one contain purged messages (see `delays`).
     fn scan_delays(
         &mut self,
         queue: &Queue,
@@ -386,10 +403,10 @@ impl WorkFinder<'_> {
     ) -> Result<(), StoreFailure> {
         let (from, to) =
             (keys::delayed_epoch(queue.id, epochs.0), keys::delayed_epoch(queue.id, epochs.1));
-        let (mut failure, room, mut items) = (None, self.room(), Vec::new());
+        let (mut failure, max_items, mut items) = (None, self.free_items(), Vec::new());
         self.rows.scan(&from, &to, &mut |key, _| {
             match keys::read_delayed(key) {
-                Ok((epoch, due, id)) if due <= until && items.len() < room => {
+                Ok((epoch, due, id)) if due <= until && items.len() < max_items => {
                     items.push(DueWork::Delay { queue: queue.id, epoch, due, id });
                     return true;
                 }
@@ -405,16 +422,16 @@ impl WorkFinder<'_> {
 
 impl Queue {
     /// Updates the entry of this queue in [`QueueMachine::due_queues`].
-    pub(crate) fn index_due(&mut self, due_queues: &mut BTreeSet<(TimestampMs, QueueId)>) {
+    pub(crate) fn update_due_index(&mut self, due_queues: &mut BTreeSet<(TimestampMs, QueueId)>) {
         let due = self.next_due();
         if due != self.indexed_due {
-            self.indexed_due.map(|former| due_queues.remove(&(former, self.id)));
+            self.indexed_due.map(|previous| due_queues.remove(&(previous, self.id)));
             due_queues.extend(due.map(|due| (due, self.id)));
             self.indexed_due = due;
         }
     }
 
-    /// When the queue has to be visited next. `TimestampMs(0)`: now.
+    /// When a tick has to visit the queue next. `TimestampMs(0)` means now.
     fn next_due(&self) -> Option<TimestampMs> {
         let next = self.next_timer().into_iter().chain(self.events.next_due()).min();
         if self.needs_erasing() { Some(TimestampMs(0)) } else { next }
@@ -425,7 +442,7 @@ impl Queue {
         let attributes = &self.definition.attributes;
         let timers = [
             self.leases.first_deadline(),
-            self.delays.first(),
+            self.delays.next_due(),
             self.half_messages.next_expiry(attributes.retention_ms()),
             self.next_forward(),
             self.lanes.oldest().map(|oldest| oldest.plus(attributes.retention_ms())),
@@ -443,17 +460,17 @@ impl Queue {
 }
 
 /// Binary search for the last position within `first..end` that matches. `first` must match, and
-/// all matching positions must precede the others. `next` finds the first message from a position
-/// on.
+/// all matching positions must precede the others. `first_from` finds the first message from a
+/// position on.
 fn last_match(
     (first, mut end): (u64, u64),
-    next: impl Fn(u64) -> Option<u64>,
+    first_from: impl Fn(u64) -> Option<u64>,
     matches: impl Fn(u64) -> Result<bool, StoreFailure>,
 ) -> Result<u64, StoreFailure> {
     let mut last = first;
     while last.saturating_add(1) < end {
         let middle = last.midpoint(end);
-        match next(middle).filter(|seq| *seq < end) {
+        match first_from(middle).filter(|seq| *seq < end) {
             Some(seq) if matches(seq)? => last = seq,
             _ => end = middle,
         }

@@ -5,7 +5,7 @@
 //! already, so the rows and bodies of the store do not count.
 #![expect(unsafe_code, reason = "an allocator that counts is an unsafe trait")]
 
-use std::alloc::{GlobalAlloc, Layout as Shape, System};
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -13,33 +13,34 @@ use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
 use queue_core::limits::{MAX_BATCH, MAX_QUEUES};
 use queue_core::{Attributes, Command, NewMessage, QueueId, QueueMachine};
 
-struct Counting;
+struct CountingAllocator;
 
-static HELD: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 // SAFETY: every call is passed on to the system allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, shape: Shape) -> *mut u8 {
-        HELD.fetch_add(shape.size(), Ordering::Relaxed);
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATED_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller guarantees the requirements.
-        unsafe { System.alloc(shape) }
+        unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, shape: Shape) {
-        HELD.fetch_sub(shape.size(), Ordering::Relaxed);
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        ALLOCATED_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller guarantees the requirements.
-        unsafe { System.dealloc(at, shape) }
+        unsafe { System.dealloc(pointer, layout) }
     }
 }
 
 const QUEUE: QueueId = QueueId(1);
 const YEAR_MS: u64 = 365 * 86_400_000;
-/// Memory with a tenth of the ready messages. Units: bytes.
+/// The memory limit for the smaller of the two backlogs, which has a tenth of the ready messages.
 const MAX_READY_BYTES: usize = 64 * 1024;
-/// A backlog needs only one count for each page of 4096 messages.
+/// How many more ready messages may cost one more byte. A backlog needs only one count for each
+/// page of 4096 messages.
 const MESSAGES_PER_BYTE: usize = 128;
 /// Memory with a million delayed messages. Units: bytes.
 const MAX_DELAYED_BYTES: usize = 64 * 1024 * 1024;
@@ -73,9 +74,9 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
         left -= batch;
     }
     drop(host);
-    let before = HELD.load(Ordering::Relaxed);
+    let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
     let host: Host<QueueMachine> = store.host(GroupId(7)).expect("rows are valid");
-    let bytes = HELD.load(Ordering::Relaxed) - before;
+    let bytes = ALLOCATED_BYTES.load(Ordering::Relaxed) - before;
     let counts = host.machine().status(QUEUE).expect("the queue exists").counts;
     assert_eq!(counts.visible + counts.delayed, count as u64, "all are counted");
     bytes
@@ -91,25 +92,30 @@ fn bytes_of_queues() -> usize {
         store.run(&mut host, LogIndex(index), TimestampMs(1), &create).expect("it is applied");
     }
     drop(host);
-    let before = HELD.load(Ordering::Relaxed);
+    let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
     let host: Host<QueueMachine> = store.host(GroupId(7)).expect("rows are valid");
     assert_eq!(host.machine().queue_names().count(), MAX_QUEUES, "all were created");
-    HELD.load(Ordering::Relaxed) - before
+    ALLOCATED_BYTES.load(Ordering::Relaxed) - before
 }
 
-fn check(what: &str, count: usize, bytes: usize, most: usize) {
-    eprintln!("{count} {what}: the machine holds {bytes} bytes, at most {most} are allowed");
-    assert!(bytes <= most, "too much memory is used");
+fn check(what: &str, count: usize, bytes: usize, max_bytes: usize) {
+    eprintln!("{count} {what}: the machine holds {bytes} bytes, at most {max_bytes} are allowed");
+    assert!(bytes <= max_bytes, "too much memory is used");
 }
 
 fn main() {
     let has_argument = |word: &str| std::env::args().any(|argument| argument == word);
     let size = if has_argument("full") || has_argument("huge") { MILLION } else { MILLION / 10 };
     let ready = if has_argument("huge") { 10 * MILLION } else { size };
-    let few = bytes_of(ready / 10, || 0);
-    let many = bytes_of(ready, || 0);
-    check("ready messages", ready / 10, few, MAX_READY_BYTES);
-    check("ready messages", ready, many, few + ready / MESSAGES_PER_BYTE);
+    let small_backlog_bytes = bytes_of(ready / 10, || 0);
+    let large_backlog_bytes = bytes_of(ready, || 0);
+    check("ready messages", ready / 10, small_backlog_bytes, MAX_READY_BYTES);
+    check(
+        "ready messages",
+        ready,
+        large_backlog_bytes,
+        small_backlog_bytes + ready / MESSAGES_PER_BYTE,
+    );
     check("queues", MAX_QUEUES, bytes_of_queues(), MAX_QUEUES * MAX_QUEUE_BYTES);
     // A linear congruential generator: the delays must only be spread, and equal in each run.
     let mut seed = 1_u64;

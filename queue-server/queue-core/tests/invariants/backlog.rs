@@ -1,4 +1,6 @@
-//! A large backlog: memory use depends on the gaps in it, not on its length.
+//! A large backlog: memory use depends on the gaps in it, not on its length. Memory holds *ranges*
+//! of consecutive positions and *runs* of consecutive message ids. Rows are grouped into *pages* of
+//! 4096 positions, and 32 plain messages share one row, a *pack*.
 
 use queue_core::limits::MAX_BATCH;
 use queue_core::{Attributes, Command, LeasedMessage};
@@ -12,9 +14,12 @@ fn million_ready_messages_are_one_range_and_one_run() {
     let batch = vec![message("x", 0); MAX_BATCH];
     let sends = 1_000_000_usize.div_ceil(MAX_BATCH);
     for send in 0..sends {
-        test.run_fast(&Command::Send { queue, messages: batch.clone() });
+        test.run_without_reload(&Command::Send { queue, messages: batch.clone() });
         if send % 100 == 0 {
-            test.run_fast(&Command::Send { queue: other, messages: vec![message("y", 0)] });
+            test.run_without_reload(&Command::Send {
+                queue: other,
+                messages: vec![message("y", 0)],
+            });
         }
     }
     let status = test.status(queue);
@@ -25,7 +30,7 @@ fn million_ready_messages_are_one_range_and_one_run() {
         "sends to other queues do not split the run"
     );
     test.check_reload();
-    assert_eq!(test.take(queue, 3, 1_000), ["x", "x", "x"]);
+    assert_eq!(test.receive_bodies(queue, 3, 1_000), ["x", "x", "x"]);
     assert_eq!(test.status(queue).memory.ranges, 1);
 }
 
@@ -33,21 +38,24 @@ fn million_ready_messages_are_one_range_and_one_run() {
 fn acks_in_any_order_leave_no_rows_behind() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..80 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+        test.run_without_reload(&Command::Send {
+            queue,
+            messages: vec![message("x", 0); MAX_BATCH],
+        });
     }
-    let mut all = Vec::new();
+    let mut deliveries = Vec::new();
     for _ in 0..80 {
-        all.extend(test.receive(queue, 128, 60_000));
+        deliveries.extend(test.receive(queue, 128, 60_000));
     }
     let (even, odd): (Vec<LeasedMessage>, Vec<LeasedMessage>) =
-        all.into_iter().partition(|delivery| delivery.seq % 2 == 0);
+        deliveries.into_iter().partition(|delivery| delivery.seq % 2 == 0);
     for half in [even, odd] {
         for receipts in half.chunks(MAX_BATCH) {
             let receipts: Vec<_> = receipts.iter().map(|delivery| delivery.receipt).collect();
             assert!(test.ack(queue, &receipts).iter().all(Option::is_none));
         }
     }
-    assert_eq!(test.remains(), 0, "no row or body is left");
+    assert_eq!(test.leftover_rows(), 0, "no row or body is left");
     let memory = test.status(queue).memory;
     assert_eq!((memory.ranges, memory.runs, memory.unsettled), (0, 0, 0));
 }
@@ -56,34 +64,41 @@ fn acks_in_any_order_leave_no_rows_behind() {
 fn remaining_message_keeps_only_the_rows_of_its_page() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..40 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+        test.run_without_reload(&Command::Send {
+            queue,
+            messages: vec![message("x", 0); MAX_BATCH],
+        });
     }
-    let mut stays = None;
+    let mut unacked = None;
     for _ in 0..40 {
-        let mut taken = test.receive(queue, 128, 60_000);
-        if stays.is_none() {
-            stays = taken.pop();
+        let mut deliveries = test.receive(queue, 128, 60_000);
+        if unacked.is_none() {
+            unacked = deliveries.pop();
         }
-        let receipts: Vec<_> = taken.iter().map(|delivery| delivery.receipt).collect();
+        let receipts: Vec<_> = deliveries.iter().map(|delivery| delivery.receipt).collect();
         assert!(test.ack(queue, &receipts).iter().all(Option::is_none));
     }
-    // Its body, its lease, the ids of its page, and the 128 packs of the page.
-    assert_eq!(test.remains(), 131);
-    test.ack(queue, &[stays.expect("one message is left").receipt]);
-    assert_eq!(test.remains(), 0);
+    // The unacked message keeps its body, its lease, the ids of its page, and the 128 packs of the
+    // page.
+    assert_eq!(test.leftover_rows(), 131);
+    test.ack(queue, &[unacked.expect("one message is left").receipt]);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
 fn purge_takes_effect_at_once_and_erases_in_steps() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..80 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+        test.run_without_reload(&Command::Send {
+            queue,
+            messages: vec![message("x", 0); MAX_BATCH],
+        });
     }
     test.run(&Command::Purge { queue });
     assert_eq!(test.counts(queue), (0, 0, 0));
     assert!(!test.machine().has_ready(queue));
     test.send(queue, &[("new", 0)]);
-    assert_eq!(test.tick(), 3, "4096 messages a part");
-    assert_eq!(test.take(queue, 10, 1_000), ["new"]);
+    assert_eq!(test.tick(), 3, "each item erases 4096 messages");
+    assert_eq!(test.receive_bodies(queue, 10, 1_000), ["new"]);
     assert_eq!(test.status(queue).counts.stale, 0);
 }

@@ -6,28 +6,30 @@ use queue_core::{
     QueueId,
 };
 
-use crate::test_group::{GROUP, START, TestGroup, policy, released};
+use crate::test_group::{GROUP, START, TestGroup, settled_ok, with_dead_letter_queue};
 
-fn groups(count: DeadLetterCount, limit: u32) -> (TestGroup, QueueId, QueueId) {
+/// A group with the queue `orders` and its dead-letter queue `dead`, in this order.
+fn with_policy(count: DeadLetterCount, limit: u32) -> (TestGroup, QueueId, QueueId) {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
-    let queue = test.create("orders", policy("dead", count, limit));
+    let queue = test.create("orders", with_dead_letter_queue("dead", count, limit));
     (test, queue, dead)
 }
 
-/// One delivery that ends in one of four ways.
-fn fail(test: &mut TestGroup, queue: QueueId, how: &str) {
+/// Receives one message, and ends its delivery as `ending` describes: "lease expires", "failed"
+/// (released as failed), "undelivered" (it never reached the client) or "released".
+fn deliver_once(test: &mut TestGroup, queue: QueueId, ending: &str) {
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    match how {
-        "lease expires" => test.pass(1_000),
-        "failed" => assert_eq!(test.release(queue, receipt, 0, true), released()),
-        "unseen" => {
+    match ending {
+        "lease expires" => test.advance_ms(1_000),
+        "failed" => assert_eq!(test.release_failed(queue, receipt, 0), settled_ok()),
+        "undelivered" => {
             assert_eq!(
                 test.run(&Command::ReturnUndelivered { queue, receipts: vec![receipt] }),
-                released()
+                settled_ok()
             );
         }
-        _ => assert_eq!(test.release(queue, receipt, 0, false), released()),
+        _ => assert_eq!(test.release(queue, receipt, 0), settled_ok()),
     }
     test.tick();
 }
@@ -35,24 +37,25 @@ fn fail(test: &mut TestGroup, queue: QueueId, how: &str) {
 #[test]
 fn message_becomes_a_dead_letter_at_the_limit() {
     use DeadLetterCount::{Failed, Received};
+    // What the policy counts, its limit, how each delivery ends, and whether the message moves.
     let table: [(DeadLetterCount, u32, &[&str], bool); 11] = [
         (Received, 2, &["lease expires"], false),
         (Received, 2, &["lease expires", "lease expires"], true),
         (Received, 2, &["failed", "lease expires"], true),
-        (Received, 2, &["undelivered", "undelivered"], true),
-        (Received, 1, &["unseen", "unseen"], false),
-        (Received, 2, &["undelivered", "unseen"], false),
-        (Received, 2, &["undelivered", "unseen", "lease expires"], true),
+        (Received, 2, &["released", "released"], true),
+        (Received, 1, &["undelivered", "undelivered"], false),
+        (Received, 2, &["released", "undelivered"], false),
+        (Received, 2, &["released", "undelivered", "lease expires"], true),
         (Failed, 2, &["failed"], false),
         (Failed, 2, &["failed", "lease expires"], true),
-        (Failed, 2, &["undelivered", "undelivered", "undelivered"], false),
+        (Failed, 2, &["released", "released", "released"], false),
         (Failed, 1, &["failed"], true),
     ];
     for (count, limit, ends, moves) in table {
-        let (mut test, queue, dead) = groups(count, limit);
+        let (mut test, queue, dead) = with_policy(count, limit);
         test.send(queue, &[("a", 0)]);
-        for how in ends {
-            fail(&mut test, queue, how);
+        for ending in ends {
+            deliver_once(&mut test, queue, ending);
         }
         let expected = if moves { ((0, 0, 0), (1, 0, 0)) } else { ((1, 0, 0), (0, 0, 0)) };
         assert_eq!((test.counts(queue), test.counts(dead)), expected, "{count:?} {limit} {ends:?}");
@@ -61,28 +64,28 @@ fn message_becomes_a_dead_letter_at_the_limit() {
 
 #[test]
 fn receive_does_not_return_dead_letters() {
-    let (mut test, queue, dead) = groups(DeadLetterCount::Failed, 1);
+    let (mut test, queue, dead) = with_policy(DeadLetterCount::Failed, 1);
     test.send(queue, &[("a", 0), ("b", 0)]);
-    let taken = test.receive(queue, 2, 1_000);
-    let handed = |test: &TestGroup| {
-        let handed =
-            test.machine().delivered(&test.store, queue, &taken).expect("rows can be read");
-        handed.into_iter().map(|message| message.map(|(_, body)| body)).collect::<Vec<_>>()
+    let deliveries = test.receive(queue, 2, 1_000);
+    let read_bodies = |test: &TestGroup| {
+        let messages =
+            test.machine().delivered(&test.store, queue, &deliveries).expect("rows can be read");
+        messages.into_iter().map(|message| message.map(|(_, body)| body)).collect::<Vec<_>>()
     };
-    assert_eq!(handed(&test), [Some("a".into()), Some("b".into())]);
-    test.release(queue, taken[0].receipt, 0, true);
+    assert_eq!(read_bodies(&test), [Some("a".into()), Some("b".into())]);
+    test.release_failed(queue, deliveries[0].receipt, 0);
     test.tick();
     assert_eq!(test.counts(dead), (1, 0, 0), "the body is stored by message id");
-    assert_eq!(handed(&test), [None, Some("b".into())]);
+    assert_eq!(read_bodies(&test), [None, Some("b".into())]);
 }
 
 #[test]
 fn dead_letter_keeps_id_and_body_and_names_its_origin() {
-    let (mut test, queue, dead) = groups(DeadLetterCount::Failed, 1);
+    let (mut test, queue, dead) = with_policy(DeadLetterCount::Failed, 1);
     let id = test.send(queue, &[("poison", 0)])[0];
-    test.pass(10);
+    test.advance_ms(10);
     let attempts = test.receive(queue, 1, 1_000)[0].attempts;
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
     let moved = test.now;
     let delivery = test.receive(dead, 1, 60_000)[0];
@@ -106,7 +109,11 @@ fn dead_letter_keeps_id_and_body_and_names_its_origin() {
     assert_eq!(row.origin, Some(origin));
     assert_eq!(test.ack(dead, &[delivery.receipt]), [None]);
     assert_eq!(
-        (test.remains(), test.status(queue).totals.dead_lettered, test.status(dead).totals.arrived),
+        (
+            test.leftover_rows(),
+            test.status(queue).totals.dead_lettered,
+            test.status(dead).totals.arrived
+        ),
         (0, 1, 1)
     );
 }
@@ -121,57 +128,57 @@ fn blocked_dead_letter_stays_and_the_queue_shows_the_reason() {
     for (obstacle, blocked) in
         [(delete, BlockedReason::QueueMissing), (shrink, BlockedReason::QueueFull)]
     {
-        let (mut test, queue, dead) = groups(DeadLetterCount::Failed, 1);
+        let (mut test, queue, dead) = with_policy(DeadLetterCount::Failed, 1);
         test.send(dead, &[("old", 0)]);
         test.run(&obstacle);
         test.tick();
         test.send(queue, &[("a", 0)]);
-        fail(&mut test, queue, "failed");
+        deliver_once(&mut test, queue, "failed");
         assert_eq!(
             (test.status(queue).dead_letter_blocked, test.counts(queue)),
             (Some(blocked), (0, 0, 1))
         );
-        test.pass(DEAD_LETTER_RETRY_MS - 1);
+        test.advance_ms(DEAD_LETTER_RETRY_MS - 1);
         assert_eq!(test.tick(), 0, "the transfer is not repeated at once");
         let target = if blocked == BlockedReason::QueueMissing {
             test.create("dead", Attributes::default())
         } else {
-            test.take(dead, 1, 1_000);
+            test.receive_bodies(dead, 1, 1_000);
             test.run(&Command::Purge { queue: dead });
-            test.pass(1_000);
+            test.advance_ms(1_000);
             test.tick();
             dead
         };
-        test.pass(DEAD_LETTER_RETRY_MS);
+        test.advance_ms(DEAD_LETTER_RETRY_MS);
         test.tick();
         assert_eq!((test.status(queue).dead_letter_blocked, test.counts(queue)), (None, (0, 0, 0)));
-        assert_eq!(test.take(target, 9, 1_000), ["a"]);
+        assert_eq!(test.receive_bodies(target, 9, 1_000), ["a"]);
     }
 }
 
 #[test]
 fn blocked_dead_letter_becomes_visible_when_the_policy_is_removed() {
-    let (mut test, queue, _) = groups(DeadLetterCount::Failed, 1);
+    let (mut test, queue, _) = with_policy(DeadLetterCount::Failed, 1);
     test.run(&Command::DeleteQueue { name: "dead".to_owned() });
     test.send(queue, &[("a", 0)]);
-    fail(&mut test, queue, "failed");
+    deliver_once(&mut test, queue, "failed");
     let changes = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
     assert_eq!(test.status(queue).dead_letter_blocked, None);
-    test.pass(DEAD_LETTER_RETRY_MS);
+    test.advance_ms(DEAD_LETTER_RETRY_MS);
     test.tick();
-    assert_eq!(test.take(queue, 1, 1_000), ["a"]);
+    assert_eq!(test.receive_bodies(queue, 1, 1_000), ["a"]);
 }
 
 #[test]
 fn dead_letter_can_become_a_dead_letter_again() {
     let mut test = TestGroup::new();
     let last = test.create("last", Attributes::default());
-    let dead = test.create("dead", policy("last", DeadLetterCount::Failed, 1));
-    let queue = test.create("orders", policy("dead", DeadLetterCount::Failed, 1));
+    let dead = test.create("dead", with_dead_letter_queue("last", DeadLetterCount::Failed, 1));
+    let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     test.send(queue, &[("a", 0)]);
-    fail(&mut test, queue, "lease expires");
-    fail(&mut test, dead, "failed");
+    deliver_once(&mut test, queue, "lease expires");
+    deliver_once(&mut test, dead, "failed");
     let peeked = test.peek(last, PeekState::Visible);
     let origins: Vec<_> = peeked
         .iter()
@@ -179,21 +186,21 @@ fn dead_letter_can_become_a_dead_letter_again() {
         .map(|origin| origin.queue)
         .collect();
     assert_eq!(origins, [dead], "the last transfer is recorded");
-    assert_eq!(test.take(last, 9, 1_000), ["a"]);
+    assert_eq!(test.receive_bodies(last, 9, 1_000), ["a"]);
 }
 
-fn aged() -> (TestGroup, QueueId, QueueId) {
-    groups(DeadLetterCount::Age, 300)
+fn with_age_policy() -> (TestGroup, QueueId, QueueId) {
+    with_policy(DeadLetterCount::Age, 300)
 }
 
 #[test]
 fn message_becomes_a_dead_letter_by_age() {
-    let (mut test, queue, dead) = aged();
+    let (mut test, queue, dead) = with_age_policy();
     test.send(queue, &[("unread", 0), ("tried", 0), ("held", 0), ("late", 10_000)]);
     let deliveries = test.receive(queue, 3, 400_000);
-    test.release(queue, deliveries[0].receipt, 0, false);
-    test.release(queue, deliveries[1].receipt, 0, true);
-    test.pass(10_000);
+    test.release(queue, deliveries[0].receipt, 0);
+    test.release_failed(queue, deliveries[1].receipt, 0);
+    test.advance_ms(10_000);
     test.tick();
     test.send(queue, &[("young", 0)]);
     test.now = START.plus(299_999);
@@ -204,7 +211,7 @@ fn message_becomes_a_dead_letter_by_age() {
         Some(START.plus(300_000)),
         "the age of the oldest message is known"
     );
-    test.pass(1);
+    test.advance_ms(1);
     test.tick();
     assert_eq!(
         (test.counts(queue), test.counts(dead)),
@@ -228,19 +235,19 @@ fn message_becomes_a_dead_letter_by_age() {
         .map(|origin| origin.reason)
         .collect();
     assert_eq!(reasons, [Some(DeadLetterCount::Age); 5]);
-    assert_eq!(test.take(dead, 9, 1_000), ["unread", "tried", "late", "young", "held"]);
+    assert_eq!(test.receive_bodies(dead, 9, 1_000), ["unread", "tried", "late", "young", "held"]);
     assert_eq!(test.status(queue).memory.unsettled, 0);
 }
 
 #[test]
 fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
-    let (mut test, queue, dead) = aged();
+    let (mut test, queue, dead) = with_age_policy();
     let shrink = AttributeChanges { max_messages: Some(1), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "dead".to_owned(), changes: shrink });
     for _ in 0..10 {
         test.send(queue, &[("x", 0); 100]);
     }
-    test.pass(300_000);
+    test.advance_ms(300_000);
     test.tick();
     let status = test.status(queue);
     assert_eq!(
@@ -249,9 +256,9 @@ fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
     );
     assert_eq!((status.memory.unsettled, status.memory.ranges), (0, 1));
     assert_eq!(test.machine().next_due(), Some(test.now.plus(DEAD_LETTER_RETRY_MS)));
-    assert_eq!(test.take(queue, 1, 1_000), ["x"], "it can still be received");
-    let unbind = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
-    test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes: unbind });
+    assert_eq!(test.receive_bodies(queue, 1, 1_000), ["x"], "it can still be received");
+    let remove_policy = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
+    test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes: remove_policy });
     assert_eq!(
         (
             test.status(queue).dead_letter_blocked,
@@ -259,17 +266,17 @@ fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
         ),
         (None, vec![])
     );
-    test.pass(DEAD_LETTER_RETRY_MS);
+    test.advance_ms(DEAD_LETTER_RETRY_MS);
     test.tick();
     assert_eq!(test.counts(queue), (999, 0, 0), "nothing moves without the policy");
     let again = AttributeChanges {
-        dead_letter: policy("dead", DeadLetterCount::Age, 300).dead_letter.into(),
+        dead_letter: with_dead_letter_queue("dead", DeadLetterCount::Age, 300).dead_letter.into(),
         ..AttributeChanges::default()
     };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes: again });
     assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [queue]);
-    let widen = AttributeChanges { max_messages: Some(1_000), ..AttributeChanges::default() };
-    test.run(&Command::SetQueueAttributes { name: "dead".to_owned(), changes: widen });
+    let enlarge = AttributeChanges { max_messages: Some(1_000), ..AttributeChanges::default() };
+    test.run(&Command::SetQueueAttributes { name: "dead".to_owned(), changes: enlarge });
     test.tick();
     assert_eq!((test.counts(queue), test.counts(dead)), ((0, 0, 0), (1_000, 0, 0)));
 }
@@ -284,7 +291,10 @@ fn age_limit_must_be_in_range_and_below_the_retention() {
         (300, 300, false),
     ];
     for (limit, retention_s, fits) in table {
-        let attributes = Attributes { retention_s, ..policy("dead", DeadLetterCount::Age, limit) };
+        let attributes = Attributes {
+            retention_s,
+            ..with_dead_letter_queue("dead", DeadLetterCount::Age, limit)
+        };
         assert_eq!(attributes.check().is_ok(), fits, "{limit} s of {retention_s} s");
     }
 }

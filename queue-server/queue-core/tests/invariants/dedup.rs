@@ -1,4 +1,5 @@
-//! Deduplication: within the window an id is stored only once. It does not depend on ticks.
+//! Deduplication: within the window, only one message with the same id is stored. The window ends
+//! on time, whether or not a tick has deleted the id.
 
 use machine::Machine as _;
 use queue_core::{
@@ -6,10 +7,10 @@ use queue_core::{
     QueueId, Reply,
 };
 
-use crate::migrations::{FAR, carry, phase, settle, start};
+use crate::migrations::{REMOTE, deliver_outbox, phase, run_until_idle, start_migration};
 use crate::test_group::{TestGroup, message};
 
-fn test() -> (TestGroup, QueueId) {
+fn with_dedup_window() -> (TestGroup, QueueId) {
     TestGroup::with_queue(Attributes { dedup_window_s: 60, ..Attributes::default() })
 }
 
@@ -24,18 +25,22 @@ fn send(test: &mut TestGroup, queue: QueueId, ids: &[&str]) -> (Vec<MessageId>, 
 #[test]
 fn duplicate_is_stored_only_after_the_window() {
     for ticks in [false, true] {
-        let (mut test, queue) = test();
+        let (mut test, queue) = with_dedup_window();
         let first = send(&mut test, queue, &["a", "b", "a", ""]);
         assert_eq!((first.0[2], first.1), (first.0[0], vec![2]));
         let receipts: Vec<_> =
             test.receive(queue, 9, 1_000).iter().map(|delivery| delivery.receipt).collect();
         assert_eq!(test.ack(queue, &receipts).len(), 3, "only the duplicate is missing");
-        test.pass(59_999);
+        test.advance_ms(59_999);
         if ticks {
             test.tick();
         }
-        assert_eq!(send(&mut test, queue, &["b", "c"]).1, [0], "consumed or not");
-        test.pass(1);
+        assert_eq!(
+            send(&mut test, queue, &["b", "c"]).1,
+            [0],
+            "the id is remembered after its message was acked"
+        );
+        test.advance_ms(1);
         if ticks {
             test.tick();
         }
@@ -47,25 +52,25 @@ fn duplicate_is_stored_only_after_the_window() {
 
 #[test]
 fn ids_are_erased_when_their_windows_end() {
-    let (mut test, queue) = test();
+    let (mut test, queue) = with_dedup_window();
     send(&mut test, queue, &["a"]);
-    test.pass(30_000);
+    test.advance_ms(30_000);
     send(&mut test, queue, &["b"]);
-    test.pass(30_000);
+    test.advance_ms(30_000);
     assert_eq!(test.machine().next_due(), Some(test.now));
     test.tick();
     assert_eq!(test.machine().next_due(), Some(test.now.plus(30_000)), "the next expiry is known");
-    test.pass(30_000);
+    test.advance_ms(30_000);
     test.tick();
     let receipts: Vec<_> =
         test.receive(queue, 9, 1_000).iter().map(|delivery| delivery.receipt).collect();
     test.ack(queue, &receipts);
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
 fn ids_belong_to_one_queue_and_are_deleted_with_it() {
-    let (mut test, queue) = test();
+    let (mut test, queue) = with_dedup_window();
     let other = test.create("other", Attributes { dedup_window_s: 60, ..Attributes::default() });
     send(&mut test, queue, &["a", "b"]);
     assert_eq!(send(&mut test, other, &["a"]).1, [0_u32; 0]);
@@ -73,12 +78,12 @@ fn ids_belong_to_one_queue_and_are_deleted_with_it() {
         test.run(&Command::DeleteQueue { name: name.to_owned() });
     }
     test.tick();
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
 fn queue_without_a_window_stores_every_message() {
-    let (mut test, queue) = test();
+    let (mut test, queue) = with_dedup_window();
     send(&mut test, queue, &["a"]);
     let changes = AttributeChanges { dedup_window_s: Some(0), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
@@ -87,33 +92,33 @@ fn queue_without_a_window_stores_every_message() {
 
 #[test]
 fn ids_migrate_with_their_queue_after_a_change_of_the_window() {
-    let (mut near, queue) =
+    let (mut local, queue) =
         TestGroup::with_queue(Attributes { dedup_window_s: 70, ..Attributes::default() });
-    let mut there = TestGroup::of(FAR);
-    let long = send(&mut near, queue, &["long"]).0;
+    let mut remote = TestGroup::with_id(REMOTE);
+    let long = send(&mut local, queue, &["long"]).0;
     let changes = AttributeChanges { dedup_window_s: Some(60), ..AttributeChanges::default() };
-    near.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
-    start(&mut near, FAR);
-    while phase(&near) != Some(MigrationPhase::DedupIds) {
-        let has_migrated = carry(&mut near, &mut there, 1 << 20, true)
-            | carry(&mut there, &mut near, 1 << 20, true);
-        assert!(has_migrated, "the target has capacity again");
+    local.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
+    start_migration(&mut local, REMOTE);
+    while phase(&local) != Some(MigrationPhase::DedupIds) {
+        let has_delivered =
+            deliver_outbox(&mut local, &mut remote) | deliver_outbox(&mut remote, &mut local);
+        assert!(has_delivered, "the two groups exchange records");
     }
-    let tick = near
+    let tick = local
         .machine()
-        .due(&near.store, near.now)
+        .due(&local.store, local.now)
         .expect("rows can be read")
-        .expect("windows go ahead");
+        .expect("the migration has ids to send");
     // During the long window a shorter one begins, which ends first.
-    near.pass(5_000);
-    let short = send(&mut near, queue, &["short"]).0;
-    near.pass(7_000);
-    near.run(&tick);
-    settle(&mut near, &mut there);
-    there.pass(12_000);
-    let target = there.machine().queue_id("orders").expect("it has migrated");
+    local.advance_ms(5_000);
+    let short = send(&mut local, queue, &["short"]).0;
+    local.advance_ms(7_000);
+    local.run(&tick);
+    run_until_idle(&mut local, &mut remote);
+    remote.advance_ms(12_000);
+    let target = remote.machine().queue_id("orders").expect("it has migrated");
     assert_eq!(
-        send(&mut there, target, &["long", "short"]),
+        send(&mut remote, target, &["long", "short"]),
         ([long, short].concat(), vec![0, 1]),
         "both are duplicates"
     );
@@ -155,7 +160,7 @@ fn ids_are_compared_within_the_queue_or_within_a_message_group() {
 
 #[test]
 fn purge_forgets_the_ids() {
-    let (mut test, queue) = test();
+    let (mut test, queue) = with_dedup_window();
     send(&mut test, queue, &["a"]);
     test.run(&Command::Purge { queue });
     assert_eq!(send(&mut test, queue, &["a"]).1, [0_u32; 0]);

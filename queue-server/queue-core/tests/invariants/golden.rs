@@ -1,5 +1,5 @@
 //! Binary formats of commands, replies and rows. Logs and stores contain them, so a change needs a
-//! new tag or version.
+//! new tag or version. The first byte of a row's key is its *kind*; `src/keys.rs` lists the kinds.
 
 use core::fmt::{Debug, Write as _};
 
@@ -12,7 +12,7 @@ use queue_core::{
     TransactionCheck, TransactionPolicy, append_attributes,
 };
 
-use crate::test_group::{TestGroup, message, policy};
+use crate::test_group::{TestGroup, message, with_dead_letter_queue};
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -48,13 +48,13 @@ fn format_of_commands_is_stable() {
     let attributes = Attributes { dead_letter: Some(dead_letter_queue()), ..Attributes::default() };
     let (queue, receipt, id) =
         (QueueId(2), DeliveryNumber(0x2000_0000_0001), MessageId(0x20_0000_0001));
-    let some = AttributeChanges {
+    let set_policy = AttributeChanges {
         max_messages: Some(9),
         retention_s: Some(60),
         dead_letter: Some(Some(dead_letter_queue())),
         ..AttributeChanges::default()
     };
-    let none = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
+    let remove_policy = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
     let headers = vec![Header { name: "k".to_owned(), value: "v".to_owned() }];
     let messages = vec![
         NewMessage {
@@ -83,11 +83,11 @@ fn format_of_commands_is_stable() {
             "0100000001710000000005f5e100000000000000001e00010000000546000000000000000000010000000002646c01000000030000 00000000000000000000",
         ),
         (
-            Command::SetQueueAttributes { name: "q".to_owned(), changes: some },
+            Command::SetQueueAttributes { name: "q".to_owned(), changes: set_policy },
             "020000000171010000000000000009000000010000003c000001010000000002646c01000000030000 0000000000000000000000",
         ),
         (
-            Command::SetQueueAttributes { name: "q".to_owned(), changes: none },
+            Command::SetQueueAttributes { name: "q".to_owned(), changes: remove_policy },
             "0200000001710000000000000001000000 0000000000000000000000",
         ),
         (Command::DeleteQueue { name: "q".to_owned() }, "030000000171"),
@@ -134,7 +134,7 @@ fn migration_batch() -> MigrationBatch {
 fn format_of_further_commands_is_stable() {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
     let aged = DeadLetterPolicy { count: DeadLetterCount::Age, limit: 300, ..dead_letter_queue() };
-    let later =
+    let traced_queue =
         Attributes { dead_letter: Some(aged), transaction, trace: true, ..Attributes::default() };
     let (queue, receipt, id) =
         (QueueId(2), DeliveryNumber(0x2000_0000_0001), MessageId(0x20_0000_0001));
@@ -143,7 +143,7 @@ fn format_of_further_commands_is_stable() {
         trace: Some(true),
         ..AttributeChanges::default()
     };
-    let later_items = vec![
+    let items = vec![
         DueWork::HalfMessage { queue, id },
         DueWork::ExpireRetained { queue, seq: 7 },
         DueWork::Events { queue, from: 3, to: 9 },
@@ -151,7 +151,7 @@ fn format_of_further_commands_is_stable() {
     ];
     check(&[
         (
-            Command::CreateQueue { name: "q".to_owned(), attributes: later },
+            Command::CreateQueue { name: "q".to_owned(), attributes: traced_queue },
             "0100000001710000000005f5e100000000000000001e00010000000546000000000000000000010000000002646c020000012c01000000050000000301 00000000000000000000",
         ),
         (
@@ -178,7 +178,7 @@ fn format_of_further_commands_is_stable() {
             "0a000000010c000000020000000000000001010000000100000000000003e80000002000000001000000040100000000000000070000000178020000000100000000000003e800000020000000010000000178030000200000000001000000000000000700000001780400000020000000010000000178",
         ),
         (
-            Command::Tick { items: later_items },
+            Command::Tick { items },
             "0a0000000406000000020000002000000001070000000200000000000000070800000002000000000000000300000000000000090900000002000000000000000800",
         ),
     ]);
@@ -290,17 +290,19 @@ fn format_of_replies_is_stable() {
 fn every_kind_of_row() -> TestGroup {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
-    let attributes =
-        Attributes { dedup_window_s: 60, ..policy("dead", DeadLetterCount::Failed, 2) };
+    let attributes = Attributes {
+        dedup_window_s: 60,
+        ..with_dead_letter_queue("dead", DeadLetterCount::Failed, 2)
+    };
     let queue = test.create("Orders", attributes);
     test.send(queue, &[("a", 0), ("b", 0), ("c", 0), ("d", 0), ("e", 0), ("f", 3_600_000)]);
     let first = test.receive(queue, 4, 60_000);
-    test.release(queue, first[0].receipt, 0, true);
-    test.release(queue, first[1].receipt, 0, false);
-    test.release(queue, first[2].receipt, 90_000, false);
+    test.release_failed(queue, first[0].receipt, 0);
+    test.release(queue, first[1].receipt, 0);
+    test.release(queue, first[2].receipt, 90_000);
     let again = test.receive(queue, 1, 60_000);
-    test.release(queue, again[0].receipt, 0, true);
-    test.pass(1);
+    test.release_failed(queue, again[0].receipt, 0);
+    test.advance_ms(1);
     test.tick();
     let (tenant, group, dedup_id) = ("t".to_owned(), "g".to_owned(), "d".to_owned());
     let ordered = NewMessage { priority: 9, tenant, group, dedup_id, ..message("g", 0) };
@@ -381,7 +383,7 @@ fn dense_key_range_never_changes() {
 }
 
 /// A queue with retained messages, half messages, outcomes and events.
-fn every_kind_of_later_row() -> TestGroup {
+fn rewind_transaction_and_event_rows() -> TestGroup {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 1 });
     let mut test = TestGroup::new();
     let queue = test.create(
@@ -394,7 +396,7 @@ fn every_kind_of_later_row() -> TestGroup {
     let half = NewMessage { is_half: true, ..message("h", 0) };
     let reply = test.run(&Command::Send { queue, messages: vec![half; 2] });
     let Reply::Sent { ids, .. } = reply else { panic!("unexpected reply {reply:?}") };
-    test.pass(5_000);
+    test.advance_ms(5_000);
     test.run(&Command::TakeTransactionChecks { queue, count: 1 });
     test.run(&Command::Confirm { queue, ids: ids[1..].to_vec(), is_commit: false });
     test
@@ -449,7 +451,7 @@ fn format_of_further_rows_is_stable() {
         ("24 00000001 0000000000000000", "01000000000000000000000000000000010000000000000000"),
         ("25 00000001 0000000000000000", "0100000001010107000010000000010000018bcfe5680000000001"),
     ];
-    check_rows(&every_kind_of_later_row(), 0x1d, golden);
+    check_rows(&rewind_transaction_and_event_rows(), 0x1d, golden);
 }
 
 #[test]
@@ -457,7 +459,7 @@ fn format_of_packed_rows_is_stable() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0), ("long", 0)]);
     test.receive(queue, 2, 60_000);
-    let is_of_places = |kind: u8| [0x13, 0x15, 0x18, 0x25, 0x26].contains(&kind);
+    let is_message_or_lease_row = |kind: u8| [0x13, 0x15, 0x18, 0x25, 0x26].contains(&kind);
     let golden = [
         (
             "15 00000001 0000008000000000",
@@ -469,7 +471,7 @@ fn format_of_packed_rows_is_stable() {
             "0100000002010207000010000000010000018bcfe5680000000001030107000010000000030000018bcfe5680000000004",
         ),
     ];
-    check_kinds(&test, is_of_places, &golden);
+    check_kinds(&test, is_message_or_lease_row, &golden);
     // A message with a header is not packed, so the page now has a bitmap.
     let headers = vec![Header { name: "n".to_owned(), value: "v".to_owned() }];
     test.run(&Command::Send { queue, messages: vec![NewMessage { headers, ..message("h", 0) }] });
@@ -482,7 +484,7 @@ fn format_of_packed_rows_is_stable() {
     check_kinds(&test, |kind| kind == 0x18, &[("18 00000001 0000000000000000", &page)]);
 }
 
-/// Compares all rows from a kind on.
+/// Compares all rows of the kind `first_kind` or higher with `golden`.
 fn check_rows(test: &TestGroup, first_kind: u8, golden: &[(&str, &str)]) {
     check_kinds(test, |kind| kind >= first_kind, golden);
 }
@@ -501,12 +503,12 @@ fn check_kinds(test: &TestGroup, is_selected: impl Fn(u8) -> bool, golden: &[(&s
 
 #[test]
 fn row_with_an_unknown_version_is_a_load_error() {
-    let (test, later) = (every_kind_of_row(), every_kind_of_later_row());
+    let (test, further) = (every_kind_of_row(), rewind_transaction_and_event_rows());
     // Messages, deduplication ids and events are not read when the state machine is loaded.
     let kinds = (0x10..=0x1c_u8).filter(|kind| ![0x13, 0x14, 0x1b, 0x1c].contains(kind));
-    let later_kinds = [0x1d, 0x21, 0x22, 0x23, 0x24_u8];
+    let further_kinds = [0x1d, 0x21, 0x22, 0x23, 0x24_u8];
     for (test, kind) in
-        kinds.map(|kind| (&test, kind)).chain(later_kinds.map(|kind| (&later, kind)))
+        kinds.map(|kind| (&test, kind)).chain(further_kinds.map(|kind| (&further, kind)))
     {
         let mut store = test.store.clone();
         let mut rows: std::collections::BTreeMap<_, _> =

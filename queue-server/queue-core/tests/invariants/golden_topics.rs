@@ -57,7 +57,7 @@ fn format_of_topic_commands_is_stable() {
         TopicAttributes { filter: FilterKind::Routing, trace: true, ..TopicAttributes::default() };
     let changes =
         TopicChanges { retention_s: Some(60), trace: Some(false), ..TopicChanges::default() };
-    let set = SubscriptionChanges {
+    let all_fields = SubscriptionChanges {
         endpoint: Some(SubscriptionEndpoint::Queue(remote_address())),
         strategy: Some(RetryStrategy::Backoff),
         format: Some(NotifyFormat::Json),
@@ -81,7 +81,7 @@ fn format_of_topic_commands_is_stable() {
             "170000000174 0000000173 0200000008687474703a2f2f68 02 02 000000010000000161 010100000003 0000000171 0000000177",
         ),
         (
-            TopicCommand::SetSubscription { topic: name(), name: "s".to_owned(), changes: set },
+            TopicCommand::SetSubscription { topic: name(), name: "s".to_owned(), changes: all_fields },
             "180000000174 0000000173 01010100000003 0000000171 0101 0101 0100000000 0100 010000000177",
         ),
         (TopicCommand::Unsubscribe { topic: name(), name: "s".to_owned() }, "190000000174 0000000173"),
@@ -146,7 +146,7 @@ fn every_kind_of_row() -> TestGroup {
     test.tick();
     let to = Some(QueueAddress { group: Some(GroupId(3)), queue: "q".to_owned() });
     let options = RedriveOptions { to, ..redrive_options() };
-    test.topic(TopicCommand::Redrive { queue: copies, options });
+    test.run_topic(TopicCommand::Redrive { queue: copies, options });
     assert_eq!(test.machine().status(queue), None);
     test
 }

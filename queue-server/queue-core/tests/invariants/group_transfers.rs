@@ -15,19 +15,17 @@ use queue_core::{
 };
 
 use crate::golden::hex;
-use crate::migrations;
-use crate::test_group::{GROUP, START, TestGroup, message, released};
+use crate::migrations::{self, REMOTE};
+use crate::test_group::{GROUP, START, TestGroup, message, settled_ok};
 use crate::topics::{create_topic, publish, pushed, subscribe};
 
-const FAR: GroupId = GroupId(9);
-
-fn far(queue: &str) -> QueueAddress {
-    QueueAddress { group: Some(FAR), queue: queue.to_owned() }
+fn remote_address(queue: &str) -> QueueAddress {
+    QueueAddress { group: Some(REMOTE), queue: queue.to_owned() }
 }
 
-fn policy_far(limit: u32) -> Attributes {
+fn remote_dead_letter_policy(limit: u32) -> Attributes {
     let policy = DeadLetterPolicy {
-        group: Some(FAR),
+        group: Some(REMOTE),
         queue: "dead".to_owned(),
         count: DeadLetterCount::Failed,
         limit,
@@ -35,8 +33,9 @@ fn policy_far(limit: u32) -> Attributes {
     Attributes { dead_letter: Some(policy), ..Attributes::default() }
 }
 
-/// Delivers the outbox records of one group to another, stream by stream. Returns why the last
-/// rejected record was rejected.
+/// Delivers the outbox records of one group to another, stream by stream. Unless `is_acknowledged`,
+/// the sender keeps them, and sends them again next time. Returns the reason if a record was
+/// refused.
 fn deliver_records(
     from: &mut TestGroup,
     to: &mut TestGroup,
@@ -69,12 +68,12 @@ fn in_transit(test: &TestGroup) -> u64 {
 }
 
 /// Delivers records in both directions until none are left.
-fn settle(near: &mut TestGroup, there: &mut TestGroup) {
-    while !(waiting_streams(near, there.group).is_empty()
-        && waiting_streams(there, near.group).is_empty())
+fn deliver_all_records(local: &mut TestGroup, remote: &mut TestGroup) {
+    while !(waiting_streams(local, remote.group).is_empty()
+        && waiting_streams(remote, local.group).is_empty())
     {
         assert_eq!(
-            (deliver_records(near, there, true), deliver_records(there, near, true)),
+            (deliver_records(local, remote, true), deliver_records(remote, local, true)),
             (None, None)
         );
     }
@@ -82,119 +81,126 @@ fn settle(near: &mut TestGroup, there: &mut TestGroup) {
 
 fn fail_one(test: &mut TestGroup, queue: QueueId) {
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    assert_eq!(test.release(queue, receipt, 0, true), released());
+    assert_eq!(test.release_failed(queue, receipt, 0), settled_ok());
     test.tick();
 }
 
 #[test]
 fn dead_letter_moves_to_another_group_with_body_and_origin() {
-    let (mut near, queue) = TestGroup::with_queue(policy_far(1));
-    let mut there = TestGroup::of(FAR);
-    let dead = there.create("dead", Attributes::default());
-    let id = near.send(queue, &[("poison", 0)])[0];
-    fail_one(&mut near, queue);
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
+    let mut remote = TestGroup::with_id(REMOTE);
+    let dead = remote.create("dead", Attributes::default());
+    let id = local.send(queue, &[("poison", 0)])[0];
+    fail_one(&mut local, queue);
     assert_eq!(
-        (near.counts(queue), near.status(queue).totals.dead_lettered),
+        (local.counts(queue), local.status(queue).totals.dead_lettered),
         ((0, 0, 1), 0),
         "it counts until the other group has accepted it"
     );
-    assert_eq!((in_transit(&near), near.store.bodies().count()), (1, 0));
-    there.pass(5);
+    assert_eq!((in_transit(&local), local.store.bodies().count()), (1, 0));
+    remote.advance_ms(5);
     for is_acknowledged in [false, false, true, true] {
-        assert_eq!(deliver_records(&mut near, &mut there, is_acknowledged), None);
-        assert_eq!(there.counts(dead), (1, 0, 0), "once, however often it is sent");
+        assert_eq!(deliver_records(&mut local, &mut remote, is_acknowledged), None);
+        assert_eq!(remote.counts(dead), (1, 0, 0), "it arrives once, however often it is sent");
     }
-    settle(&mut near, &mut there);
-    assert_eq!((near.counts(queue), near.status(queue).totals.dead_lettered), ((0, 0, 0), 1));
-    assert_eq!(near.remains(), 0, "the source has no rows");
-    let delivery = there.receive(dead, 1, 1_000)[0];
-    assert_eq!((delivery.id, there.body(delivery.id)), (id, "poison".to_owned()));
-    let row = there.machine().message(&there.store, dead, delivery.seq).expect("rows can be read");
+    deliver_all_records(&mut local, &mut remote);
+    assert_eq!((local.counts(queue), local.status(queue).totals.dead_lettered), ((0, 0, 0), 1));
+    assert_eq!(local.leftover_rows(), 0, "the source has no rows");
+    let delivery = remote.receive(dead, 1, 1_000)[0];
+    assert_eq!((delivery.id, remote.body(delivery.id)), (id, "poison".to_owned()));
+    let row =
+        remote.machine().message(&remote.store, dead, delivery.seq).expect("rows can be read");
     let row = row.expect("a leased message has a row");
     let origin = row.origin.expect("a dead letter has an origin");
     assert_eq!(
         (origin.group, origin.queue, origin.name.as_str(), origin.attempts.failed),
         (GROUP, queue, "orders", 1)
     );
-    assert_eq!(row.enqueued, there.now, "its retention starts again");
-    assert_eq!(there.ack(dead, &[delivery.receipt]), [None]);
-    assert_eq!(there.remains(), 0);
+    assert_eq!(row.enqueued, remote.now, "its retention starts again");
+    assert_eq!(remote.ack(dead, &[delivery.receipt]), [None]);
+    assert_eq!(remote.leftover_rows(), 0);
 }
 
 #[test]
 fn expired_push_becomes_a_dead_letter_in_another_group() {
-    let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
     let attributes = TopicAttributes { retention_s: 60, ..TopicAttributes::default() };
-    let topic = create_topic(&mut near, "news", attributes);
-    let dead = there.create("dead", Attributes::default());
-    let dead_letter = Some(far("dead"));
+    let topic = create_topic(&mut local, "news", attributes);
+    let dead = remote.create("dead", Attributes::default());
+    let dead_letter = Some(remote_address("dead"));
     let queue =
-        subscribe(&mut near, "news", "web", SubscriptionAttributes { dead_letter, ..pushed() });
-    publish(&mut near, topic, &[("a", &[])]);
+        subscribe(&mut local, "news", "web", SubscriptionAttributes { dead_letter, ..pushed() });
+    publish(&mut local, topic, &[("a", &[])]);
     for (pause_ms, body) in [(10_000, None), (50_000, Some(Bytes::from_static(b"a")))] {
-        let delivery = near.receive(queue, 1, 1_000)[0].receipt;
-        near.release(queue, delivery, pause_ms, true);
-        near.pass(pause_ms);
-        let due = near.machine().due(&near.store, near.now).expect("rows can be read");
+        let delivery = local.receive(queue, 1, 1_000)[0].receipt;
+        local.release_failed(queue, delivery, pause_ms);
+        local.advance_ms(pause_ms);
+        let due = local.machine().due(&local.store, local.now).expect("rows can be read");
         let item = DueWork::Lease { queue, delivery, seq: 1, body };
         assert_eq!(due, Some(Command::Tick { items: vec![item] }));
-        near.tick();
+        local.tick();
     }
-    assert_eq!(deliver_records(&mut near, &mut there, true), None);
-    assert_eq!(there.take(dead, 9, 1_000), ["a"]);
+    assert_eq!(deliver_records(&mut local, &mut remote, true), None);
+    assert_eq!(remote.receive_bodies(dead, 9, 1_000), ["a"]);
 }
 
 #[test]
 fn dead_letters_wait_while_the_remote_queue_is_missing_or_full() {
-    let (mut near, queue) = TestGroup::with_queue(policy_far(1));
-    let mut there = TestGroup::of(FAR);
-    let stands = |near: &TestGroup| {
-        let status = near.status(queue);
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
+    let mut remote = TestGroup::with_id(REMOTE);
+    let blocked_state = |local: &TestGroup| {
+        let status = local.status(queue);
         (
             status.dead_letter_blocked,
-            status.blocked_dead_letters.map(|stalled| (stalled.waiting, stalled.since)),
+            status.blocked_dead_letters.map(|blocked| (blocked.waiting, blocked.since)),
         )
     };
-    near.send(queue, &[("a", 0), ("b", 0)]);
-    fail_one(&mut near, queue);
-    fail_one(&mut near, queue);
-    settle(&mut near, &mut there);
-    assert_eq!(stands(&near), (Some(BlockedReason::QueueMissing), Some((2, START))));
-    assert_eq!((near.counts(queue), near.status(queue).totals.dead_lettered), ((0, 0, 2), 0));
-    let blocked = near.machine().blocked();
-    let traced = blocked.iter().map(|it| (it.name.as_str(), it.target.as_str(), it.waiting));
-    assert_eq!(traced.collect::<Vec<_>>(), [("orders", "dead", 2)]);
+    local.send(queue, &[("a", 0), ("b", 0)]);
+    fail_one(&mut local, queue);
+    fail_one(&mut local, queue);
+    deliver_all_records(&mut local, &mut remote);
+    assert_eq!(blocked_state(&local), (Some(BlockedReason::QueueMissing), Some((2, START))));
+    assert_eq!((local.counts(queue), local.status(queue).totals.dead_lettered), ((0, 0, 2), 0));
+    let blocked = local.machine().blocked();
+    let summaries =
+        blocked.iter().map(|entry| (entry.name.as_str(), entry.target.as_str(), entry.waiting));
+    assert_eq!(summaries.collect::<Vec<_>>(), [("orders", "dead", 2)]);
 
-    let dead = there.create("dead", Attributes { max_messages: 1, ..Attributes::default() });
-    near.pass(DEAD_LETTER_RETRY_MS);
-    near.tick();
-    assert_eq!(in_transit(&near), 1, "while they are rejected, one is sent at a time");
+    let dead = remote.create("dead", Attributes { max_messages: 1, ..Attributes::default() });
+    local.advance_ms(DEAD_LETTER_RETRY_MS);
+    local.tick();
+    assert_eq!(in_transit(&local), 1, "while they are rejected, one is sent at a time");
     for _ in 0..2 {
-        settle(&mut near, &mut there);
-        near.pass(DEAD_LETTER_RETRY_MS);
-        near.tick();
+        deliver_all_records(&mut local, &mut remote);
+        local.advance_ms(DEAD_LETTER_RETRY_MS);
+        local.tick();
     }
-    settle(&mut near, &mut there);
-    assert_eq!((there.counts(dead), stands(&near).0), ((1, 0, 0), Some(BlockedReason::QueueFull)));
+    deliver_all_records(&mut local, &mut remote);
+    assert_eq!(
+        (remote.counts(dead), blocked_state(&local).0),
+        ((1, 0, 0), Some(BlockedReason::QueueFull))
+    );
 
     // A corrected policy redirects waiting messages.
-    let other = near.create("other", Attributes::default());
+    let other = local.create("other", Attributes::default());
     let policy = DeadLetterPolicy {
         group: None,
         queue: "other".to_owned(),
-        ..policy_far(1).dead_letter.expect("it has one")
+        ..remote_dead_letter_policy(1).dead_letter.expect("it has one")
     };
     let changes =
         AttributeChanges { dead_letter: Some(Some(policy)), ..AttributeChanges::default() };
-    near.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
-    near.pass(DEAD_LETTER_RETRY_MS);
-    near.tick();
+    local.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
+    local.advance_ms(DEAD_LETTER_RETRY_MS);
+    local.tick();
     assert_eq!(
-        (near.counts(other), near.counts(queue), stands(&near)),
+        (local.counts(other), local.counts(queue), blocked_state(&local)),
         ((1, 0, 0), (0, 0, 0), (None, None))
     );
     assert_eq!(
-        [near.take(other, 9, 1_000), there.take(dead, 9, 1_000)].concat().len(),
+        [local.receive_bodies(other, 9, 1_000), remote.receive_bodies(dead, 9, 1_000)]
+            .concat()
+            .len(),
         2,
         "each has its body"
     );
@@ -202,98 +208,100 @@ fn dead_letters_wait_while_the_remote_queue_is_missing_or_full() {
 
 #[test]
 fn subscription_keeps_rejected_messages_and_sends_them_to_its_new_endpoint() {
-    let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
-    let topic = create_topic(&mut near, "news", TopicAttributes::default());
-    let endpoint = SubscriptionEndpoint::Queue(far("gone"));
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let topic = create_topic(&mut local, "news", TopicAttributes::default());
+    let endpoint = SubscriptionEndpoint::Queue(remote_address("gone"));
     let copies =
-        subscribe(&mut near, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
-    publish(&mut near, topic, &[("a", &[]), ("b", &[]), ("c", &[])]);
-    near.tick();
-    settle(&mut near, &mut there);
-    let status = near.machine().subscription_status(copies).expect("it exists");
+        subscribe(&mut local, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
+    publish(&mut local, topic, &[("a", &[]), ("b", &[]), ("c", &[])]);
+    local.tick();
+    deliver_all_records(&mut local, &mut remote);
+    let status = local.machine().subscription_status(copies).expect("it exists");
     assert_eq!((status.counts.visible, status.totals.forwarded), (3, 0));
     let failing = status.failing.expect("the reason is shown");
     assert_eq!((failing.blocked, failing.times), (Some(BlockedReason::QueueMissing), 1));
-    near.pass(1_000);
-    near.tick();
-    assert_eq!(in_transit(&near), 1, "while they are rejected, one is sent at a time");
-    settle(&mut near, &mut there);
+    local.advance_ms(1_000);
+    local.tick();
+    assert_eq!(in_transit(&local), 1, "while they are rejected, one is sent at a time");
+    deliver_all_records(&mut local, &mut remote);
 
-    let orders = there.create("orders", Attributes::default());
-    let endpoint = Some(SubscriptionEndpoint::Queue(far("orders")));
+    let orders = remote.create("orders", Attributes::default());
+    let endpoint = Some(SubscriptionEndpoint::Queue(remote_address("orders")));
     let changes = SubscriptionChanges { endpoint, ..SubscriptionChanges::default() };
     let (topic, name) = ("news".to_owned(), "far".to_owned());
-    near.topic(TopicCommand::SetSubscription { topic, name, changes });
-    near.tick();
-    settle(&mut near, &mut there);
-    assert_eq!((near.counts(copies), near.machine().blocked()), ((0, 0, 0), vec![]));
-    assert_eq!(there.take(orders, 9, 1_000), ["a", "b", "c"]);
+    local.run_topic(TopicCommand::SetSubscription { topic, name, changes });
+    local.tick();
+    deliver_all_records(&mut local, &mut remote);
+    assert_eq!((local.counts(copies), local.machine().blocked()), ((0, 0, 0), vec![]));
+    assert_eq!(remote.receive_bodies(orders, 9, 1_000), ["a", "b", "c"]);
 }
 
 #[test]
 fn redrive_ends_when_the_other_group_has_accepted_everything() {
-    let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
-    let dead = near.create("dead", Attributes::default());
-    let full = there.create("orders", Attributes { max_messages: 1, ..Attributes::default() });
-    there.send(full, &[("before", 0)]);
-    near.send(dead, &[("a", 0), ("b", 0), ("c", 0)]);
-    let to = Some(far("orders"));
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let dead = local.create("dead", Attributes::default());
+    let full = remote.create("orders", Attributes { max_messages: 1, ..Attributes::default() });
+    remote.send(full, &[("before", 0)]);
+    local.send(dead, &[("a", 0), ("b", 0), ("c", 0)]);
+    let to = Some(remote_address("orders"));
     let filter = RedriveFilter::default();
-    let order = RedriveOptions { to, filter, ..RedriveOptions::default() };
-    assert_eq!(near.topic(TopicCommand::Redrive { queue: dead, options: order }), Reply::Done);
-    near.tick();
-    settle(&mut near, &mut there);
-    let job = near.machine().redrive_status(dead).expect("it was started").clone();
+    let options = RedriveOptions { to, filter, ..RedriveOptions::default() };
+    assert_eq!(local.run_topic(TopicCommand::Redrive { queue: dead, options }), Reply::Done);
+    local.tick();
+    deliver_all_records(&mut local, &mut remote);
+    let job = local.machine().redrive_status(dead).expect("it was started").clone();
     assert_eq!(
         (job.state, job.moved, job.blocked),
         (RedriveState::Running, 0, Some(BlockedReason::QueueFull))
     );
-    assert_eq!(near.counts(dead), (3, 0, 0));
+    assert_eq!(local.counts(dead), (3, 0, 0));
     let changes = AttributeChanges { max_messages: Some(9), ..AttributeChanges::default() };
-    there.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
+    remote.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
     for _ in 0..3 {
-        near.pass(REDRIVE_RETRY_MS);
-        near.tick();
-        settle(&mut near, &mut there);
+        local.advance_ms(REDRIVE_RETRY_MS);
+        local.tick();
+        deliver_all_records(&mut local, &mut remote);
     }
-    let job = near.machine().redrive_status(dead).expect("it was started").clone();
+    let job = local.machine().redrive_status(dead).expect("it was started").clone();
     assert_eq!((job.state, job.moved, job.matched), (RedriveState::Done, 3, 3));
-    assert_eq!((near.counts(dead), there.counts(full)), ((0, 0, 0), (4, 0, 0)));
+    assert_eq!((local.counts(dead), remote.counts(full)), ((0, 0, 0), (4, 0, 0)));
 }
 
 #[test]
 fn cutover_waits_for_messages_in_transit() {
-    let (mut near, queue) = TestGroup::with_queue(policy_far(1));
-    let (mut there, mut third) = (TestGroup::of(FAR), TestGroup::of(GroupId(8)));
-    near.send(queue, &[("a", 0), ("b", 0)]);
-    fail_one(&mut near, queue);
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
+    let (mut remote, mut third) = (TestGroup::with_id(REMOTE), TestGroup::with_id(GroupId(8)));
+    local.send(queue, &[("a", 0), ("b", 0)]);
+    fail_one(&mut local, queue);
     assert_eq!(
-        near.run(&Command::MigrateQueue { name: "orders".to_owned(), to: third.group }),
+        local.run(&Command::MigrateQueue { name: "orders".to_owned(), to: third.group }),
         Reply::Done
     );
-    migrations::settle(&mut near, &mut third);
-    assert_eq!(near.machine().migrated_to("orders"), None, "a dead letter is in transit");
-    fail_one(&mut near, queue);
-    assert_eq!(in_transit(&near), 1, "no more are sent");
-    settle(&mut near, &mut there);
-    migrations::settle(&mut near, &mut third);
-    assert_eq!(near.machine().migrated_to("orders"), Some(third.group));
+    migrations::run_until_idle(&mut local, &mut third);
+    assert_eq!(local.machine().migrated_to("orders"), None, "a dead letter is in transit");
+    fail_one(&mut local, queue);
+    assert_eq!(in_transit(&local), 1, "no more are sent");
+    deliver_all_records(&mut local, &mut remote);
+    migrations::run_until_idle(&mut local, &mut third);
+    assert_eq!(local.machine().migrated_to("orders"), Some(third.group));
     let moved = third.machine().queue_id("orders").expect("it has arrived");
-    let dead = there.create("dead", Attributes::default());
+    let dead = remote.create("dead", Attributes::default());
     for _ in 0..3 {
-        third.pass(DEAD_LETTER_RETRY_MS);
+        third.advance_ms(DEAD_LETTER_RETRY_MS);
         third.tick();
-        settle(&mut third, &mut there);
+        deliver_all_records(&mut third, &mut remote);
     }
-    assert_eq!((third.counts(moved), there.counts(dead)), ((0, 0, 0), (2, 0, 0)));
+    assert_eq!((third.counts(moved), remote.counts(dead)), ((0, 0, 0), (2, 0, 0)));
 }
 
-/// The row of a lane that waits for a delayed message.
-pub(crate) fn lane(queue: QueueId, number: u64) -> (Vec<u8>, Vec<u8>) {
+/// The row of a lane (the ordered list of one message group) that is kept alive by one delayed
+/// message. Tests insert such rows to reach the limit on lanes.
+pub(crate) fn lane_row(queue: QueueId, number: u64) -> (Vec<u8>, Vec<u8>) {
     let key = [vec![0x1a], queue.0.to_be_bytes().to_vec(), number.to_be_bytes().to_vec()].concat();
     let group = format!("lane{number:06}");
-    // Version, priority, no tenant, message group; next position; no watermarks or service times;
-    // one expected message, without a due time.
+    // The value starts with the version, the priority, an empty tenant and the message group. Then
+    // come the next position, zeros for the watermarks and service times, one reserved message, and
+    // no due time.
     let name = [vec![1, 4, 0, 0, 0, 0, 0, 0, 0, 10], group.into_bytes(), vec![0]].concat();
     let marks = [
         (number << 40 | 1).to_be_bytes().to_vec(),
@@ -315,26 +323,26 @@ fn incoming_queue_rejects_messages_when_it_has_no_free_lane() {
         // The other half is reserved for the migration.
         (MAX_LANES_PER_QUEUE / 2, &None, &full),
     ];
-    for (lanes, from_its_source, from_another) in table {
-        let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
-        near.create("dead", Attributes::default());
+    for (lanes, blocked_for_source, blocked_for_other) in table {
+        let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+        local.create("dead", Attributes::default());
         assert_eq!(
-            near.run(&Command::MigrateQueue { name: "dead".to_owned(), to: FAR }),
+            local.run(&Command::MigrateQueue { name: "dead".to_owned(), to: REMOTE }),
             Reply::Done
         );
-        assert_eq!(deliver_records(&mut near, &mut there, true), None);
-        let target = there.machine().incoming_queue_id("dead").expect("it is on its way");
-        there.insert_rows((1..=lanes).map(|number| lane(target, number)));
+        assert_eq!(deliver_records(&mut local, &mut remote, true), None);
+        let target = remote.machine().incoming_queue_id("dead").expect("it is on its way");
+        remote.insert_rows((1..=lanes).map(|number| lane_row(target, number)));
         for (mut source, expected) in
-            [(near, from_its_source), (TestGroup::of(GroupId(8)), from_another)]
+            [(local, blocked_for_source), (TestGroup::with_id(GroupId(8)), blocked_for_other)]
         {
-            let queue = source.create("orders", policy_far(1));
+            let queue = source.create("orders", remote_dead_letter_policy(1));
             // Each message needs a lane of its own.
             let grouped = NewMessage { group: format!("of{}", source.group.0), ..message("x", 0) };
             source.run(&Command::Send { queue, messages: vec![grouped] });
             fail_one(&mut source, queue);
-            deliver_records(&mut source, &mut there, true);
-            deliver_records(&mut there, &mut source, true);
+            deliver_records(&mut source, &mut remote, true);
+            deliver_records(&mut remote, &mut source, true);
             let blocked = source.status(queue).dead_letter_blocked;
             assert_eq!(&blocked, expected, "{lanes} lanes");
         }
@@ -343,17 +351,17 @@ fn incoming_queue_rejects_messages_when_it_has_no_free_lane() {
 
 #[test]
 fn expired_leases_are_handled_before_a_forwarded_backlog() {
-    let (mut near, queue) = TestGroup::with_queue(policy_far(1));
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
     let attributes = TopicAttributes { max_message_bytes: 1 << 20, ..TopicAttributes::default() };
-    let topic = create_topic(&mut near, "news", attributes);
-    let endpoint = SubscriptionEndpoint::Queue(far("mails"));
-    subscribe(&mut near, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
+    let topic = create_topic(&mut local, "news", attributes);
+    let endpoint = SubscriptionEndpoint::Queue(remote_address("mails"));
+    subscribe(&mut local, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
     let large: &'static str = "x".repeat(1 << 20).leak();
-    publish(&mut near, topic, &[(large, &[][..]); 8]);
-    near.send(queue, &[("poison", 0)]);
-    near.receive(queue, 1, 1_000);
-    near.pass(1_000);
-    let due = near.machine().due(&near.store, near.now).expect("rows can be read");
+    publish(&mut local, topic, &[(large, &[][..]); 8]);
+    local.send(queue, &[("poison", 0)]);
+    local.receive(queue, 1, 1_000);
+    local.advance_ms(1_000);
+    let due = local.machine().due(&local.store, local.now).expect("rows can be read");
     let Some(Command::Tick { items }) = due else { panic!("something is due") };
     let count = |wanted: fn(&DueWork) -> bool| items.iter().filter(|item| wanted(item)).count();
     let forwarded = count(|item| matches!(item, DueWork::Forward { .. }));
@@ -365,29 +373,29 @@ fn expired_leases_are_handled_before_a_forwarded_backlog() {
 
 #[test]
 fn message_is_not_transferred_without_its_whole_body() {
-    let (mut near, queue) = TestGroup::with_queue(policy_far(1));
-    near.send(queue, &[("poison", 0)]);
-    let receipt = near.receive(queue, 1, 1_000)[0].receipt;
-    near.release(queue, receipt, 0, true);
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
+    local.send(queue, &[("poison", 0)]);
+    let receipt = local.receive(queue, 1, 1_000)[0].receipt;
+    local.release_failed(queue, receipt, 0);
     let (delivery, seq) = (receipt, 1);
     let item = |body: Option<&'static str>| {
         let body = body.map(|body| Bytes::from_static(body.as_bytes()));
         DueWork::Lease { queue, delivery, seq, body }
     };
     for item in [item(None), item(Some("poiso")), item(Some(""))] {
-        let reply = near.run(&Command::Tick { items: vec![item] });
+        let reply = local.run(&Command::Tick { items: vec![item] });
         assert_eq!(reply, Reply::Ticked { applied: 0, readied: vec![] });
     }
-    assert_eq!((near.counts(queue), in_transit(&near)), ((0, 0, 1), 0));
-    near.run(&Command::Tick { items: vec![item(Some("poison"))] });
-    assert_eq!((near.counts(queue), in_transit(&near)), ((0, 0, 1), 1));
+    assert_eq!((local.counts(queue), in_transit(&local)), ((0, 0, 1), 0));
+    local.run(&Command::Tick { items: vec![item(Some("poison"))] });
+    assert_eq!((local.counts(queue), in_transit(&local)), ((0, 0, 1), 1));
 }
 
 #[test]
 fn invalid_outbox_record_is_rejected() {
-    let mut there = TestGroup::of(FAR);
+    let mut remote = TestGroup::with_id(REMOTE);
     let records = vec![Bytes::from_static(&[99, 9])];
-    let reply = there.run_system(SystemCommand::Deliver {
+    let reply = remote.run_system(SystemCommand::Deliver {
         source: GROUP,
         stream: OutboxStream(7),
         epoch: 1,
@@ -403,12 +411,12 @@ fn invalid_outbox_record_is_rejected() {
 
 #[test]
 fn format_of_transfers_is_stable() {
-    let (mut near, queue) = TestGroup::with_queue(policy_far(1));
-    near.send(queue, &[("hi", 0)]);
-    fail_one(&mut near, queue);
-    let records = near
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
+    local.send(queue, &[("hi", 0)]);
+    fail_one(&mut local, queue);
+    let records = local
         .host
-        .outbox_records(waiting_streams(&near, FAR)[0].target, 1 << 20, &near.store)
+        .outbox_records(waiting_streams(&local, REMOTE)[0].target, 1 << 20, &local.store)
         .expect("rows in memory can be read");
     let golden = concat!(
         "01",
@@ -453,75 +461,89 @@ fn format_of_transfers_is_stable() {
 
 #[test]
 fn messages_are_forwarded_to_another_group_and_redriven_back() {
-    let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
-    let topic = create_topic(&mut near, "news", TopicAttributes::default());
-    let orders = there.create("orders", Attributes::default());
-    let home = near.create("home", Attributes::default());
-    let endpoint = SubscriptionEndpoint::Queue(far("orders"));
-    subscribe(&mut near, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
-    publish(&mut near, topic, &[("a", &[]), ("b", &[])]);
-    near.tick();
-    assert_eq!((in_transit(&near), near.store.bodies().count()), (2, 0));
-    settle(&mut near, &mut there);
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let topic = create_topic(&mut local, "news", TopicAttributes::default());
+    let orders = remote.create("orders", Attributes::default());
+    let home = local.create("home", Attributes::default());
+    let endpoint = SubscriptionEndpoint::Queue(remote_address("orders"));
+    subscribe(&mut local, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
+    publish(&mut local, topic, &[("a", &[]), ("b", &[])]);
+    local.tick();
+    assert_eq!((in_transit(&local), local.store.bodies().count()), (2, 0));
+    deliver_all_records(&mut local, &mut remote);
     let to = Some(QueueAddress { group: Some(GROUP), queue: "home".to_owned() });
     let filter = RedriveFilter::default();
-    let order = RedriveOptions { to, filter, ..RedriveOptions::default() };
-    assert_eq!(there.topic(TopicCommand::Redrive { queue: orders, options: order }), Reply::Done);
-    there.tick();
-    assert_eq!(there.store.bodies().count(), 0);
-    settle(&mut near, &mut there);
-    assert_eq!(there.status(orders).totals.redriven, 2);
-    assert_eq!(near.take(home, 9, 1_000), ["a", "b"], "a body can return to its first group");
+    let options = RedriveOptions { to, filter, ..RedriveOptions::default() };
+    assert_eq!(remote.run_topic(TopicCommand::Redrive { queue: orders, options }), Reply::Done);
+    remote.tick();
+    assert_eq!(remote.store.bodies().count(), 0);
+    deliver_all_records(&mut local, &mut remote);
+    assert_eq!(remote.status(orders).totals.redriven, 2);
+    assert_eq!(
+        local.receive_bodies(home, 9, 1_000),
+        ["a", "b"],
+        "a body can return to its first group"
+    );
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Publish(u8),
-    Work { is_far: bool, is_failed: bool },
-    Tick { is_far: bool },
-    Offer { is_back: bool, is_acknowledged: bool },
+    Consume { is_remote: bool, is_failed: bool },
+    Tick { is_remote: bool },
+    DeliverRecords { is_back: bool, is_acknowledged: bool },
     Redrive,
     Purge,
     Recreate,
-    Pass(u64),
+    Advance(u64),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         5 => (1_u8..4).prop_map(Step::Publish),
-        8 => (any::<bool>(), any::<bool>()).prop_map(|(is_far, is_failed)| Step::Work { is_far, is_failed }),
-        8 => any::<bool>().prop_map(|is_far| Step::Tick { is_far }),
-        8 => (any::<bool>(), any::<bool>()).prop_map(|(is_back, ok)| Step::Offer { is_back, is_acknowledged: ok }),
+        8 => (any::<bool>(), any::<bool>()).prop_map(|(is_remote, is_failed)| Step::Consume { is_remote, is_failed }),
+        8 => any::<bool>().prop_map(|is_remote| Step::Tick { is_remote }),
+        8 => (any::<bool>(), any::<bool>()).prop_map(|(is_back, ok)| Step::DeliverRecords { is_back, is_acknowledged: ok }),
         2 => Just(Step::Redrive),
         1 => Just(Step::Purge),
         1 => Just(Step::Recreate),
-        4 => prop_oneof![Just(1_000_u64), Just(20_000_u64)].prop_map(Step::Pass),
+        4 => prop_oneof![Just(1_000_u64), Just(20_000_u64)].prop_map(Step::Advance),
     ];
     proptest::collection::vec(step, 1..80)
 }
 
-/// A topic that forwards to a queue in the other group, whose dead letters come back.
-struct Pair {
-    near: TestGroup,
-    there: TestGroup,
+/// A topic in the local group that forwards to a queue in the remote group. The dead letters of
+/// that queue come back to the local group.
+struct TwoGroups {
+    local: TestGroup,
+    remote: TestGroup,
     topic: TopicId,
     copies: QueueId,
     dead: QueueId,
     published: u64,
     acked: u64,
-    gone_with_queues: u64,
+    lost_with_deleted_queues: u64,
 }
 
-impl Pair {
+impl TwoGroups {
     fn new() -> Self {
-        let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
-        let topic = create_topic(&mut near, "news", TopicAttributes::default());
-        let dead = near.create("dead", Attributes::default());
-        there.create("orders", Self::orders());
-        let endpoint = SubscriptionEndpoint::Queue(far("orders"));
+        let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+        let topic = create_topic(&mut local, "news", TopicAttributes::default());
+        let dead = local.create("dead", Attributes::default());
+        remote.create("orders", Self::orders());
+        let endpoint = SubscriptionEndpoint::Queue(remote_address("orders"));
         let copies =
-            subscribe(&mut near, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
-        Self { near, there, topic, copies, dead, published: 0, acked: 0, gone_with_queues: 0 }
+            subscribe(&mut local, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
+        Self {
+            local,
+            remote,
+            topic,
+            copies,
+            dead,
+            published: 0,
+            acked: 0,
+            lost_with_deleted_queues: 0,
+        }
     }
 
     fn orders() -> Attributes {
@@ -532,70 +554,71 @@ impl Pair {
     }
 
     fn orders_id(&self) -> Option<QueueId> {
-        self.there.machine().queue_id("orders")
+        self.remote.machine().queue_id("orders")
     }
 
     fn step(&mut self, step: Step) {
         match step {
             Step::Publish(count) => {
-                publish(&mut self.near, self.topic, &vec![("body", &[][..]); usize::from(count)]);
+                publish(&mut self.local, self.topic, &vec![("body", &[][..]); usize::from(count)]);
                 self.published += u64::from(count);
             }
-            Step::Work { is_far, is_failed } => self.work(is_far, is_failed),
-            Step::Tick { is_far: false } => drop(self.near.tick()),
-            Step::Tick { is_far: true } => drop(self.there.tick()),
-            Step::Offer { is_back: false, is_acknowledged } => {
-                deliver_records(&mut self.near, &mut self.there, is_acknowledged);
+            Step::Consume { is_remote, is_failed } => self.consume(is_remote, is_failed),
+            Step::Tick { is_remote: false } => drop(self.local.tick()),
+            Step::Tick { is_remote: true } => drop(self.remote.tick()),
+            Step::DeliverRecords { is_back: false, is_acknowledged } => {
+                deliver_records(&mut self.local, &mut self.remote, is_acknowledged);
             }
-            Step::Offer { is_back: true, is_acknowledged } => {
-                deliver_records(&mut self.there, &mut self.near, is_acknowledged);
+            Step::DeliverRecords { is_back: true, is_acknowledged } => {
+                deliver_records(&mut self.remote, &mut self.local, is_acknowledged);
             }
             Step::Redrive => {
                 let filter = RedriveFilter::default();
-                let order = RedriveOptions {
+                let options = RedriveOptions {
                     to: None,
                     filter,
                     max_messages: None,
                     rate: Some(3),
                     ..RedriveOptions::default()
                 };
-                self.near.topic(TopicCommand::Redrive { queue: self.dead, options: order });
+                self.local.run_topic(TopicCommand::Redrive { queue: self.dead, options });
             }
-            Step::Purge => drop(self.near.run(&Command::Purge { queue: self.dead })),
+            Step::Purge => drop(self.local.run(&Command::Purge { queue: self.dead })),
             Step::Recreate => {
                 if let Some(id) = self.orders_id() {
                     // Messages in transit can arrive after their queue was deleted.
-                    settle(&mut self.near, &mut self.there);
-                    let (visible, leased, delayed) = self.there.counts(id);
-                    self.gone_with_queues += visible + leased + delayed;
-                    self.count_old(id);
-                    self.there.run(&Command::DeleteQueue { name: "orders".to_owned() });
+                    deliver_all_records(&mut self.local, &mut self.remote);
+                    let (visible, leased, delayed) = self.remote.counts(id);
+                    self.lost_with_deleted_queues += visible + leased + delayed;
+                    self.count_dropped(id);
+                    self.remote.run(&Command::DeleteQueue { name: "orders".to_owned() });
                 } else {
-                    self.there.create("orders", Self::orders());
+                    self.remote.create("orders", Self::orders());
                 }
             }
-            Step::Pass(ms) => {
-                self.near.pass(ms);
-                self.there.pass(ms);
+            Step::Advance(ms) => {
+                self.local.advance_ms(ms);
+                self.remote.advance_ms(ms);
             }
         }
         self.check();
     }
 
-    /// Messages that the deleted queue had dropped.
-    fn count_old(&mut self, id: QueueId) {
-        let totals = self.there.status(id).totals;
-        self.gone_with_queues += totals.expired + totals.purged;
+    /// Counts the messages that the queue `id` has dropped, before the queue and its totals are
+    /// deleted.
+    fn count_dropped(&mut self, id: QueueId) {
+        let totals = self.remote.status(id).totals;
+        self.lost_with_deleted_queues += totals.expired + totals.purged;
     }
 
-    fn work(&mut self, is_far: bool, is_failed: bool) {
+    fn consume(&mut self, is_remote: bool, is_failed: bool) {
         let orders = self.orders_id();
         let (test, queue) =
-            if is_far { (&mut self.there, orders) } else { (&mut self.near, Some(self.dead)) };
+            if is_remote { (&mut self.remote, orders) } else { (&mut self.local, Some(self.dead)) };
         let Some(queue) = queue else { return };
         let Some(delivery) = test.receive(queue, 1, 15_000).pop() else { return };
         if is_failed {
-            test.release(queue, delivery.receipt, 500, true);
+            test.release_failed(queue, delivery.receipt, 500);
         } else {
             assert_eq!(test.ack(queue, &[delivery.receipt]), [None]);
             self.acked += 1;
@@ -603,7 +626,7 @@ impl Pair {
     }
 
     fn check(&self) {
-        let held = |test: &TestGroup, queue: QueueId| {
+        let stored = |test: &TestGroup, queue: QueueId| {
             let (visible, leased, delayed) = test.counts(queue);
             visible + leased + delayed
         };
@@ -611,23 +634,26 @@ impl Pair {
             let totals = test.status(queue).totals;
             totals.purged + totals.expired + totals.given_up
         };
-        let near: u64 = [self.copies, self.dead]
+        let local: u64 = [self.copies, self.dead]
             .iter()
-            .map(|id| held(&self.near, *id) + lost(&self.near, *id))
+            .map(|id| stored(&self.local, *id) + lost(&self.local, *id))
             .sum();
-        let there = self.orders_id().map_or(0, |id| held(&self.there, id) + lost(&self.there, id));
+        let remote =
+            self.orders_id().map_or(0, |id| stored(&self.remote, id) + lost(&self.remote, id));
         // An accepted message is in both queues until the acceptance reaches the source.
-        let twice = accepted(&self.near, &self.there) + accepted(&self.there, &self.near);
+        let counted_twice = unreported_acceptances(&self.local, &self.remote)
+            + unreported_acceptances(&self.remote, &self.local);
         assert_eq!(
-            self.published + twice,
-            near + there + self.acked + self.gone_with_queues,
+            self.published + counted_twice,
+            local + remote + self.acked + self.lost_with_deleted_queues,
             "nothing is lost or duplicated"
         );
     }
 }
 
-/// Messages that `from` has accepted while `to` does not know it yet.
-fn accepted(from: &TestGroup, to: &TestGroup) -> u64 {
+/// The number of messages that `from` has accepted, but for which the acceptance has not reached
+/// `to` yet.
+fn unreported_acceptances(from: &TestGroup, to: &TestGroup) -> u64 {
     let last_applied = |stream: OutboxStream| {
         let mut key = vec![5];
         key.extend(from.group.0.to_be_bytes());
@@ -659,31 +685,31 @@ proptest! {
 
     #[test]
     fn transfers_lose_and_duplicate_nothing_when_deliveries_are_lost_or_repeated(steps in steps()) {
-        let mut pair = Pair::new();
+        let mut groups = TwoGroups::new();
         for step in steps {
-            pair.step(step);
+            groups.step(step);
         }
         // In the end, every message that can arrive arrives.
-        if pair.orders_id().is_none() {
-            pair.step(Step::Recreate);
+        if groups.orders_id().is_none() {
+            groups.step(Step::Recreate);
         }
         for _ in 0..30 {
             for step in [
-                Step::Tick { is_far: false },
-                Step::Offer { is_back: false, is_acknowledged: true },
-                Step::Work { is_far: true, is_failed: false },
-                Step::Work { is_far: true, is_failed: false },
-                Step::Work { is_far: true, is_failed: false },
-                Step::Tick { is_far: true },
-                Step::Offer { is_back: true, is_acknowledged: true },
-                Step::Pass(20_000),
+                Step::Tick { is_remote: false },
+                Step::DeliverRecords { is_back: false, is_acknowledged: true },
+                Step::Consume { is_remote: true, is_failed: false },
+                Step::Consume { is_remote: true, is_failed: false },
+                Step::Consume { is_remote: true, is_failed: false },
+                Step::Tick { is_remote: true },
+                Step::DeliverRecords { is_back: true, is_acknowledged: true },
+                Step::Advance(20_000),
             ] {
-                pair.step(step);
+                groups.step(step);
             }
         }
-        assert_eq!(in_transit(&pair.near) + in_transit(&pair.there), 0);
-        assert_eq!(pair.near.counts(pair.copies), (0, 0, 0));
-        if let Some(job) = pair.near.machine().redrive_status(pair.dead) {
+        assert_eq!(in_transit(&groups.local) + in_transit(&groups.remote), 0);
+        assert_eq!(groups.local.counts(groups.copies), (0, 0, 0));
+        if let Some(job) = groups.local.machine().redrive_status(groups.dead) {
             assert_eq!(job.state, RedriveState::Done);
         }
     }

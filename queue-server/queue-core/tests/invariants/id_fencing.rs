@@ -8,11 +8,11 @@ use queue_core::{
 };
 
 use crate::golden::hex;
-use crate::migrations::{FAR, settle, start, until};
+use crate::migrations::{REMOTE, run_until_idle, run_until_phase, start_migration};
 use crate::test_group::TestGroup;
 use crate::topics::{create_topic, publish, pushed, subscribe};
 
-/// Continues from a copy of the rows.
+/// Replaces the rows by an earlier copy, and advances the id counters as a restore does.
 fn restore(test: &mut TestGroup, copy: MemoryStore) {
     test.store = copy;
     let mut changes = Rows::default();
@@ -31,14 +31,16 @@ fn send_and_receive(test: &mut TestGroup, queue: QueueId) -> (Vec<MessageId>, Ve
 #[test]
 fn ids_and_receipts_after_the_backup_are_not_reused() {
     let mut test = TestGroup::new();
-    let kept = ["orders", "orders.1"].map(|name| test.create(name, Attributes::default()));
+    let in_backup = ["orders", "orders.1"].map(|name| test.create(name, Attributes::default()));
     let copy = test.store.clone();
-    let late = test.create("late", Attributes::default());
-    let lost = [kept[0], kept[1], late].map(|queue| send_and_receive(&mut test, queue));
+    let after_backup = test.create("late", Attributes::default());
+    let lost =
+        [in_backup[0], in_backup[1], after_backup].map(|queue| send_and_receive(&mut test, queue));
 
     restore(&mut test, copy);
-    let late = test.create("late", Attributes::default());
-    for (queue, (ids, receipts)) in [kept[0], kept[1], late].into_iter().zip(lost) {
+    let after_backup = test.create("late", Attributes::default());
+    for (queue, (ids, receipts)) in [in_backup[0], in_backup[1], after_backup].into_iter().zip(lost)
+    {
         let (new_ids, new_receipts) = send_and_receive(&mut test, queue);
         assert!(new_ids.iter().all(|id| !ids.contains(id)), "{new_ids:?} after {ids:?}");
         assert!(new_receipts[0] > receipts[2], "new receipts are greater than the lost ones");
@@ -49,29 +51,35 @@ fn ids_and_receipts_after_the_backup_are_not_reused() {
 #[test]
 fn repeated_restores_do_not_exhaust_the_ids() {
     let mut test = TestGroup::new();
+    // Each queue with the top 7 bits of its receipts: a flag for partitions, and the partition's
+    // number.
     let queues = [("orders", 0), ("orders.1", 1 << 6 | 1)]
-        .map(|(name, mark)| (test.create(name, Attributes::default()), mark));
+        .map(|(name, top_bits)| (test.create(name, Attributes::default()), top_bits));
     for _ in 0..1_000 {
         let copy = test.store.clone();
         restore(&mut test, copy);
     }
-    for (queue, mark) in queues {
+    for (queue, top_bits) in queues {
         let (ids, receipts) = send_and_receive(&mut test, queue);
         assert_eq!((ids.len(), receipts.len()), (3, 3));
         assert!(
-            receipts.iter().all(|receipt| receipt.0 >> 57 == mark),
+            receipts.iter().all(|receipt| receipt.0 >> 57 == top_bits),
             "receipts contain the partition: {receipts:x?}"
         );
     }
-    let late = test.create("late", Attributes::default());
-    assert_eq!(send_and_receive(&mut test, late).1[0].0 >> 63, 0, "it is not a partition's");
+    let after_backup = test.create("late", Attributes::default());
+    assert_eq!(
+        send_and_receive(&mut test, after_backup).1[0].0 >> 63,
+        0,
+        "the receipt of a new queue does not look like that of a partition"
+    );
 }
 
 /// Publishes two messages. Returns their ids.
-fn published(test: &mut TestGroup, topic: TopicId) -> Vec<MessageId> {
+fn publish_two(test: &mut TestGroup, topic: TopicId) -> Vec<MessageId> {
     match publish(test, topic, &[("a", &[]), ("b", &[])]) {
         Reply::Published { ids, .. } => ids,
-        other => panic!("unexpected other {other:?}"),
+        other => panic!("unexpected reply {other:?}"),
     }
 }
 
@@ -80,45 +88,45 @@ fn ids_of_published_messages_are_not_reused_and_skipped_ones_are_not_counted() {
     let mut test = TestGroup::new();
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "web", pushed());
-    published(&mut test, topic);
+    publish_two(&mut test, topic);
     let copy = test.store.clone();
-    let lost = published(&mut test, topic);
+    let lost = publish_two(&mut test, topic);
 
     restore(&mut test, copy);
     let row =
         test.store.rows().find(|(key, _)| key.first() == Some(&0x2b)).map(|(_, row)| hex(row));
     let golden = ["01", "0000000100000002", "0000000000000002", "00000000ffffffff"].concat();
     assert_eq!(row, Some(golden), "the format is stable");
-    let ids = published(&mut test, topic);
+    let ids = publish_two(&mut test, topic);
     assert!(ids[0] > lost[1], "{ids:?} after {lost:?}");
     for _ in 0..1_000 {
         let copy = test.store.clone();
         restore(&mut test, copy);
     }
-    assert_eq!(published(&mut test, topic).len(), 2, "ids are not exhausted");
+    assert_eq!(publish_two(&mut test, topic).len(), 2, "ids are not exhausted");
     assert_eq!(test.machine().topic_status(topic).map(|status| status.published), Some(6));
 }
 
 /// Completes a migration and receives the three messages in the new group. Returns their receipts.
-fn received_after_migration(near: &mut TestGroup, there: &mut TestGroup) -> Vec<DeliveryNumber> {
-    settle(near, there);
-    let target = there.machine().queue_id("orders").expect("it has arrived");
-    there.receive(target, 3, 60_000).iter().map(|delivery| delivery.receipt).collect()
+fn received_after_migration(local: &mut TestGroup, remote: &mut TestGroup) -> Vec<DeliveryNumber> {
+    run_until_idle(local, remote);
+    let target = remote.machine().queue_id("orders").expect("it has arrived");
+    remote.receive(target, 3, 60_000).iter().map(|delivery| delivery.receipt).collect()
 }
 
 #[test]
 fn receipts_are_not_reused_after_a_restore_during_a_migration() {
-    let (mut near, queue) = TestGroup::with_queue(Attributes::default());
-    let mut there = TestGroup::of(FAR);
-    near.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
-    start(&mut near, FAR);
+    let (mut local, queue) = TestGroup::with_queue(Attributes::default());
+    let mut remote = TestGroup::with_id(REMOTE);
+    local.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
+    start_migration(&mut local, REMOTE);
     // The record that opens the queue is on its way.
-    until(&mut near, &mut there, MigrationPhase::Backlog);
-    let copies = (near.store.clone(), there.store.clone());
-    let lost = received_after_migration(&mut near, &mut there);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    let copies = (local.store.clone(), remote.store.clone());
+    let lost = received_after_migration(&mut local, &mut remote);
 
-    restore(&mut near, copies.0);
-    restore(&mut there, copies.1);
-    let receipts = received_after_migration(&mut near, &mut there);
+    restore(&mut local, copies.0);
+    restore(&mut remote, copies.1);
+    let receipts = received_after_migration(&mut local, &mut remote);
     assert!(receipts[0] > lost[2], "{receipts:x?} after {lost:x?}");
 }

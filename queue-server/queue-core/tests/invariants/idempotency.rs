@@ -1,4 +1,5 @@
-//! Idempotency keys: a repeated send, publish or receive gets the first reply, without a session.
+//! Idempotency keys: a repeated send, publish or receive gets the reply of the first one, even from
+//! a client that has reconnected.
 
 use queue_core::SettleAction::{Ack, SetLease};
 use queue_core::{
@@ -6,7 +7,7 @@ use queue_core::{
     TopicCommand,
 };
 
-use crate::migrations::{self, FAR, start};
+use crate::migrations::{self, REMOTE, start_migration};
 use crate::settlements::settle;
 use crate::test_group::{TestGroup, message};
 use crate::topics::{create_topic, publication, pushed, subscribe};
@@ -31,14 +32,14 @@ fn repeated_send_stores_nothing_for_five_minutes_even_after_a_purge() {
     let first = send(&mut test, queue, "k", &batch);
     assert!(matches!(first, Reply::Sent { .. }));
     test.run(&Command::Purge { queue });
-    test.pass(299_999);
+    test.advance_ms(299_999);
     test.tick();
     assert_eq!((send(&mut test, queue, "k", &batch), test.counts(queue)), (first, (0, 0, 0)));
     let reused = send(&mut test, queue, "k", &batch[..1]);
     assert_eq!(reused, Reply::Refused(Refusal::IdempotencyKeyReused));
-    test.pass(1);
+    test.advance_ms(1);
     test.tick();
-    assert_eq!(test.remains(), 0, "the key is erased");
+    assert_eq!(test.leftover_rows(), 0, "the key is erased");
     send(&mut test, queue, "k", &batch);
     assert_eq!(test.counts(queue), (1, 0, 1));
 }
@@ -49,7 +50,8 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     let publish = |test: &mut TestGroup, key: &str, count: usize| {
         let messages = vec![publication("a", &[]); count];
-        match test.topic(TopicCommand::PublishWithKey { topic, key: key.to_owned(), messages }) {
+        match test.run_topic(TopicCommand::PublishWithKey { topic, key: key.to_owned(), messages })
+        {
             Reply::Published { ids, copies, .. } => Ok((ids, copies)),
             Reply::Refused(refusal) => Err(refusal),
             other => panic!("unexpected reply {other:?}"),
@@ -59,36 +61,46 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
     let old = subscribe(&mut test, "news", "old", pushed());
     let (ids, _) = publish(&mut test, "k", 1).expect("a refusal is not remembered");
     let new = subscribe(&mut test, "news", "new", pushed());
-    test.pass(299_999);
+    test.advance_ms(299_999);
     test.tick();
     assert_eq!(publish(&mut test, "k", 1), Ok((ids, 0)));
     assert_eq!(publish(&mut test, "k", 2), Err(Refusal::IdempotencyKeyReused));
     assert_eq!(publish(&mut test, &"k".repeat(129), 1), Err(Refusal::DedupIdOutOfRange));
-    assert_eq!((test.take(old, 9, 1_000).len(), test.take(new, 9, 1_000).len()), (1, 0));
-    test.pass(1);
+    assert_eq!(
+        (test.receive_bodies(old, 9, 1_000).len(), test.receive_bodies(new, 9, 1_000).len()),
+        (1, 0)
+    );
+    test.advance_ms(1);
     test.tick();
     assert_eq!(publish(&mut test, "k", 1).map(|(_, copies)| copies), Ok(2));
 
     for name in ["old", "new"] {
-        test.topic(TopicCommand::Unsubscribe { topic: "news".to_owned(), name: name.to_owned() });
+        test.run_topic(TopicCommand::Unsubscribe {
+            topic: "news".to_owned(),
+            name: name.to_owned(),
+        });
     }
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
-    assert_eq!(test.remains(), 0, "the key is erased with the subscription");
+    assert_eq!(test.leftover_rows(), 0, "the key is erased with the subscription");
 }
 
 #[test]
 fn refused_send_is_not_remembered() {
     let attributes = Attributes { max_messages: 1, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
-    let one = [message("a", 0)];
-    let too_long = send(&mut test, queue, &"k".repeat(129), &one);
+    let one_message = [message("a", 0)];
+    let too_long = send(&mut test, queue, &"k".repeat(129), &one_message);
     assert_eq!(too_long, Reply::Refused(Refusal::DedupIdOutOfRange));
-    let first = send(&mut test, queue, &"k".repeat(128), &one);
-    assert_eq!(send(&mut test, queue, "other", &one), Reply::Refused(Refusal::QueueFull));
-    assert_eq!(send(&mut test, queue, &"k".repeat(128), &one), first, "although it is full");
+    let first = send(&mut test, queue, &"k".repeat(128), &one_message);
+    assert_eq!(send(&mut test, queue, "other", &one_message), Reply::Refused(Refusal::QueueFull));
+    assert_eq!(
+        send(&mut test, queue, &"k".repeat(128), &one_message),
+        first,
+        "a repeat succeeds although the queue is full"
+    );
     test.run(&Command::Purge { queue });
-    send(&mut test, queue, "other", &one);
+    send(&mut test, queue, "other", &one_message);
     assert_eq!(test.counts(queue), (1, 0, 0));
 }
 
@@ -96,30 +108,30 @@ fn refused_send_is_not_remembered() {
 fn keys_and_purged_deduplication_ids_keep_their_meaning_through_a_migration() {
     for dedup_window_s in [60, 300, 86_400] {
         let attributes = Attributes { dedup_window_s, ..Attributes::default() };
-        let (mut near, queue) = TestGroup::with_queue(attributes);
+        let (mut local, queue) = TestGroup::with_queue(attributes);
         let fifo = |id: &str| {
             [NewMessage { group: "g".to_owned(), dedup_id: id.to_owned(), ..message("x", 0) }]
         };
-        let purged = send(&mut near, queue, "purged", &fifo("purged"));
-        near.run(&Command::Purge { queue });
-        let kept = send(&mut near, queue, "kept", &fifo("kept"));
-        let delivery = receive(&mut near, queue, "kept");
-        let mut there = TestGroup::of(FAR);
-        near.pass(1);
-        start(&mut near, FAR);
-        migrations::settle(&mut near, &mut there);
-        let queue = there.machine().queue_id("orders").expect("it has migrated");
-        assert_eq!(send(&mut there, queue, "purged", &fifo("purged")), purged);
-        assert_eq!(send(&mut there, queue, "kept", &fifo("kept")), kept);
-        assert_eq!(receive(&mut there, queue, "kept")[0].receipt, delivery[0].receipt);
+        let purged = send(&mut local, queue, "purged", &fifo("purged"));
+        local.run(&Command::Purge { queue });
+        let kept = send(&mut local, queue, "kept", &fifo("kept"));
+        let delivery = receive(&mut local, queue, "kept");
+        let mut remote = TestGroup::with_id(REMOTE);
+        local.advance_ms(1);
+        start_migration(&mut local, REMOTE);
+        migrations::run_until_idle(&mut local, &mut remote);
+        let queue = remote.machine().queue_id("orders").expect("it has migrated");
+        assert_eq!(send(&mut remote, queue, "purged", &fifo("purged")), purged);
+        assert_eq!(send(&mut remote, queue, "kept", &fifo("kept")), kept);
+        assert_eq!(receive(&mut remote, queue, "kept")[0].receipt, delivery[0].receipt);
         for (id, expected) in [("kept", (vec![0], vec![2])), ("purged", (vec![], vec![3]))] {
-            let reply = send(&mut there, queue, &format!("new-{id}"), &fifo(id));
+            let reply = send(&mut remote, queue, &format!("new-{id}"), &fifo(id));
             let Reply::Sent { duplicates, sequences, .. } = reply else { panic!("{reply:?}") };
             assert_eq!((duplicates, sequences), expected, "{id}");
         }
-        there.run(&Command::DeleteQueue { name: "orders".to_owned() });
-        there.tick();
-        assert_eq!(there.remains(), 0);
+        remote.run(&Command::DeleteQueue { name: "orders".to_owned() });
+        remote.tick();
+        assert_eq!(remote.leftover_rows(), 0);
     }
 }
 
@@ -129,11 +141,13 @@ fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
     test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     let first = receive(&mut test, queue, "k");
     for _ in 0..2 {
-        test.pass(999);
+        test.advance_ms(999);
         test.tick();
         assert_eq!(test.machine().is_repeated_receive(&test.store, queue, "k"), Ok(true));
-        let restarted =
-            |it: &LeasedMessage| LeasedMessage { deadline: test.now.plus(1_000), ..*it };
+        let restarted = |delivery: &LeasedMessage| LeasedMessage {
+            deadline: test.now.plus(1_000),
+            ..*delivery
+        };
         let expected: Vec<_> = first.iter().map(restarted).collect();
         assert_eq!(receive(&mut test, queue, "k"), expected);
     }
@@ -150,7 +164,7 @@ fn receive_is_new_if_a_lease_has_ended_or_was_changed() {
         let first = receive(&mut test, queue, "k");
         match action {
             Some(action) => assert_eq!(settle(&mut test, queue, first[1], action), None),
-            None => test.pass(1_000),
+            None => test.advance_ms(1_000),
         }
         let second = receive(&mut test, queue, "k");
         assert!(second[0].receipt > first[1].receipt, "{action:?}");

@@ -1,5 +1,7 @@
-//! Lanes and other features: half messages, rewinds, purges, redrives and deduplication. A lane
-//! exists as long as a message needs it.
+//! How lanes interact with half messages, rewinds, purges, redrives and deduplication. A *lane* is
+//! the ordered list of the messages with the same priority, tenant and message group. It exists as
+//! long as a message needs it. A *half message* is a transactional message that is not committed
+//! yet.
 
 use queue_core::limits::{MAX_BATCH, MAX_LANES_PER_QUEUE};
 use queue_core::{
@@ -8,22 +10,13 @@ use queue_core::{
     TopicCommand, TransactionPolicy,
 };
 
-use crate::test_group::{TestGroup, message, policy};
+use crate::test_group::{TestGroup, in_lane, message, with_dead_letter_queue};
 use crate::topics::address;
 
-type Order = (u8, &'static str, &'static str);
-/// How half messages end.
-type End = (&'static str, fn(&mut TestGroup, QueueId, &[MessageId]));
-
-fn of(body: &'static str, (priority, tenant, group): Order) -> NewMessage {
-    NewMessage { priority, tenant: tenant.to_owned(), group: group.to_owned(), ..message(body, 0) }
-}
-
-fn send(test: &mut TestGroup, queue: QueueId, messages: Vec<NewMessage>) -> Vec<MessageId> {
-    let reply = test.run(&Command::Send { queue, messages });
-    let Reply::Sent { ids, .. } = reply else { panic!("unexpected reply {reply:?}") };
-    ids
-}
+/// The priority, the tenant and the message group of a lane.
+type LaneKey = (u8, &'static str, &'static str);
+/// A description of how half messages end, and the function that ends them that way.
+type Ending = (&'static str, fn(&mut TestGroup, QueueId, &[MessageId]));
 
 /// Receives and acks all messages one by one.
 fn consume(test: &mut TestGroup, queue: QueueId) -> Vec<String> {
@@ -44,8 +37,8 @@ fn transactional_queue(attributes: Attributes) -> (TestGroup, QueueId) {
     TestGroup::with_queue(Attributes { transaction, ..attributes })
 }
 
-fn half(body: &'static str, order: Order) -> NewMessage {
-    NewMessage { is_half: true, ..of(body, order) }
+fn half(body: &'static str, lane_key: LaneKey) -> NewMessage {
+    NewMessage { is_half: true, ..in_lane(body, lane_key) }
 }
 
 fn decide(test: &mut TestGroup, queue: QueueId, ids: &[MessageId], is_commit: bool) {
@@ -55,9 +48,9 @@ fn decide(test: &mut TestGroup, queue: QueueId, ids: &[MessageId], is_commit: bo
 
 fn rewind_all(test: &mut TestGroup, queue: QueueId) -> u64 {
     let to = machine::TimestampMs(0);
-    let places =
+    let positions =
         test.machine().rewind_positions(&test.store, queue, to, None).expect("rows can be read");
-    let reply = test.run(&Command::Rewind { queue, to, positions: places });
+    let reply = test.run(&Command::Rewind { queue, to, positions });
     let Reply::Rewound { messages } = reply else { panic!("unexpected reply {reply:?}") };
     messages
 }
@@ -65,12 +58,17 @@ fn rewind_all(test: &mut TestGroup, queue: QueueId) -> u64 {
 #[test]
 fn committed_message_is_ordered_by_its_commit() {
     let (mut test, queue) = transactional_queue(Attributes::default());
-    let ids = send(&mut test, queue, vec![half("half", (9, "a", "g")), of("first", (9, "a", "g"))]);
-    send(&mut test, queue, vec![of("plain", (4, "", ""))]);
-    assert_eq!(test.take(queue, 1, 60_000), ["first"]);
+    let ids = test
+        .send_messages(queue, vec![half("half", (9, "a", "g")), in_lane("first", (9, "a", "g"))]);
+    test.send_messages(queue, vec![in_lane("plain", (4, "", ""))]);
+    assert_eq!(test.receive_bodies(queue, 1, 60_000), ["first"]);
     decide(&mut test, queue, &ids[..1], true);
-    assert_eq!(test.take(queue, 9, 60_000), ["plain"], "the message group is blocked by a lease");
-    test.pass(60_000);
+    assert_eq!(
+        test.receive_bodies(queue, 9, 60_000),
+        ["plain"],
+        "the message group is blocked by a lease"
+    );
+    test.advance_ms(60_000);
     test.tick();
     assert_eq!(consume(&mut test, queue), ["first", "half", "plain"]);
     assert_eq!(lanes(&test, queue), 0);
@@ -78,7 +76,7 @@ fn committed_message_is_ordered_by_its_commit() {
 
 #[test]
 fn half_message_keeps_its_lane_until_it_is_decided() {
-    let ends: [End; 5] = [
+    let ends: [Ending; 5] = [
         ("rolled back", |test, queue, ids| decide(test, queue, ids, false)),
         ("committed", |test, queue, ids| {
             decide(test, queue, ids, true);
@@ -88,27 +86,31 @@ fn half_message_keeps_its_lane_until_it_is_decided() {
             test.run(&Command::Purge { queue });
         }),
         ("unanswered", |test, queue, _| {
-            test.pass(5_000);
+            test.advance_ms(5_000);
             test.run(&Command::TakeTransactionChecks { queue, count: 9 });
-            test.pass(10_000);
+            test.advance_ms(10_000);
             test.tick();
         }),
         ("too old", |test, _, _| {
-            test.pass(60_000);
+            test.advance_ms(60_000);
             test.tick();
         }),
     ];
     for (what, end) in ends {
         let (mut test, queue) =
             transactional_queue(Attributes { retention_s: 60, ..Attributes::default() });
-        let ids = send(&mut test, queue, vec![half("a", (4, "", "g")), half("b", (0, "t", ""))]);
-        send(&mut test, queue, vec![of("x", (4, "", "g"))]);
+        let ids = test.send_messages(queue, vec![half("a", (4, "", "g")), half("b", (0, "t", ""))]);
+        test.send_messages(queue, vec![in_lane("x", (4, "", "g"))]);
         assert_eq!(consume(&mut test, queue), ["x"]);
-        assert_eq!(lanes(&test, queue), 2, "{what}: both wait");
+        assert_eq!(lanes(&test, queue), 2, "{what}: each half message keeps its lane");
         end(&mut test, queue, &ids);
         assert_eq!(lanes(&test, queue), 0, "{what}");
-        send(&mut test, queue, vec![of("after", (4, "", "g"))]);
-        assert_eq!(consume(&mut test, queue), ["after"], "{what}: the group goes on");
+        test.send_messages(queue, vec![in_lane("after", (4, "", "g"))]);
+        assert_eq!(
+            consume(&mut test, queue),
+            ["after"],
+            "{what}: the message group can be used again"
+        );
     }
 }
 
@@ -116,16 +118,16 @@ fn half_message_keeps_its_lane_until_it_is_decided() {
 fn rewound_message_group_keeps_its_order() {
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
-    let sent: Vec<_> = ["1", "2", "3", "4"].iter().map(|body| of(body, (4, "", "g"))).collect();
-    send(
-        &mut test,
+    let sent: Vec<_> =
+        ["1", "2", "3", "4"].iter().map(|body| in_lane(body, (4, "", "g"))).collect();
+    test.send_messages(
         queue,
-        [sent, vec![of("urgent", (9, "", "")), of("tenant", (4, "t", ""))]].concat(),
+        [sent, vec![in_lane("urgent", (9, "", "")), in_lane("tenant", (4, "t", ""))]].concat(),
     );
     let (first, second) = (test.receive(queue, 1, 60_000), test.receive(queue, 9, 60_000));
     assert_eq!((first.len(), second.len()), (1, 2), "one of the message group, all others");
     test.ack(queue, &[first[0].receipt, second[0].receipt, second[1].receipt]);
-    let out = loop {
+    let third = loop {
         let delivery = test.receive(queue, 1, 60_000).pop().expect("the message group continues");
         if test.body(delivery.id) == "3" {
             break delivery;
@@ -133,13 +135,13 @@ fn rewound_message_group_keeps_its_order() {
         test.ack(queue, &[delivery.receipt]);
     };
     assert_eq!(lanes(&test, queue), 3, "a retained message keeps its lane");
-    let kept = test.status(queue).counts.rewindable;
-    assert_eq!((kept, rewind_all(&mut test, queue)), (4, 4));
+    let retained = test.status(queue).counts.rewindable;
+    assert_eq!((retained, rewind_all(&mut test, queue)), (4, 4));
     // 3 is leased, so no other message of its message group can be received.
     assert_eq!(consume(&mut test, queue), ["urgent", "tenant"]);
-    test.release(queue, out.receipt, 0, false);
+    test.release(queue, third.receipt, 0);
     assert_eq!(consume(&mut test, queue), ["1", "2", "3", "4"]);
-    test.pass(60_000);
+    test.advance_ms(60_000);
     test.tick();
     assert_eq!((lanes(&test, queue), test.status(queue).counts.rewindable), (0, 0));
 }
@@ -148,13 +150,16 @@ fn rewound_message_group_keeps_its_order() {
 fn purge_removes_lanes_without_messages() {
     let (mut test, queue) =
         transactional_queue(Attributes { rewind_s: 60, ..Attributes::default() });
-    send(
-        &mut test,
+    test.send_messages(
         queue,
-        vec![of("done", (9, "", "d")), half("half", (4, "", "h")), of("seen", (4, "", "v"))],
+        vec![
+            in_lane("done", (9, "", "d")),
+            half("half", (4, "", "h")),
+            in_lane("seen", (4, "", "v")),
+        ],
     );
-    assert_eq!(test.take(queue, 1, 1_000), ["done"]);
-    test.pass(1_000);
+    assert_eq!(test.receive_bodies(queue, 1, 1_000), ["done"]);
+    test.advance_ms(1_000);
     test.tick();
     let receipt = test.receive(queue, 1, 60_000)[0].receipt;
     test.ack(queue, &[receipt]);
@@ -169,7 +174,7 @@ fn rolled_back_message_still_counts_for_deduplication() {
     let (mut test, queue) =
         transactional_queue(Attributes { dedup_window_s: 10, ..Attributes::default() });
     let transaction = || vec![NewMessage { dedup_id: "once".to_owned(), ..half("a", (4, "", "")) }];
-    let ids = send(&mut test, queue, transaction());
+    let ids = test.send_messages(queue, transaction());
     decide(&mut test, queue, &ids, false);
     let again = test.run(&Command::Send { queue, messages: transaction() });
     assert_eq!(
@@ -179,8 +184,8 @@ fn rolled_back_message_still_counts_for_deduplication() {
     assert_eq!(test.status(queue).counts.half, 0, "a rolled back message does not return");
     let reply = test.run(&Command::Confirm { queue, ids: ids.clone(), is_commit: true });
     assert_eq!(reply, Reply::Settled { results: vec![Some(Refusal::HalfSettled)] });
-    test.pass(10_000);
-    assert_ne!(send(&mut test, queue, transaction()), ids);
+    test.advance_ms(10_000);
+    assert_ne!(test.send_messages(queue, transaction()), ids);
 }
 
 #[test]
@@ -188,18 +193,21 @@ fn redrive_covers_all_lanes_and_keeps_their_order() {
     let mut test = TestGroup::new();
     let (dead, orders) =
         (test.create("dead", Attributes::default()), test.create("orders", Attributes::default()));
-    let group: Vec<_> = ["1", "2", "3"].iter().map(|body| of(body, (4, "t", "g"))).collect();
-    send(&mut test, dead, [vec![of("low", (0, "", "")), of("high", (9, "", ""))], group].concat());
-    let order = RedriveOptions {
+    let group: Vec<_> = ["1", "2", "3"].iter().map(|body| in_lane(body, (4, "t", "g"))).collect();
+    test.send_messages(
+        dead,
+        [vec![in_lane("low", (0, "", "")), in_lane("high", (9, "", ""))], group].concat(),
+    );
+    let options = RedriveOptions {
         to: Some(address("orders")),
         filter: RedriveFilter::default(),
         max_messages: None,
         rate: None,
         ..RedriveOptions::default()
     };
-    assert_eq!(test.topic(TopicCommand::Redrive { queue: dead, options: order }), Reply::Done);
+    assert_eq!(test.run_topic(TopicCommand::Redrive { queue: dead, options }), Reply::Done);
     test.tick();
-    let job = test.machine().redrive_status(dead).expect("it is a duplicate");
+    let job = test.machine().redrive_status(dead).expect("a redrive exists");
     assert_eq!((job.state, job.scanned, job.matched, job.moved), (RedriveState::Done, 5, 5, 5));
     assert_eq!((lanes(&test, dead), lanes(&test, orders)), (0, 3));
     assert_eq!(consume(&mut test, orders), ["high", "1", "2", "3", "low"]);
@@ -209,47 +217,55 @@ fn redrive_covers_all_lanes_and_keeps_their_order() {
 fn dead_letter_waits_for_a_free_lane() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
-    let queue = test.create("orders", policy("dead", DeadLetterCount::Failed, 1));
+    let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let groups: Vec<String> = (0..MAX_LANES_PER_QUEUE).map(|number| format!("g{number}")).collect();
     for groups in groups.chunks(MAX_BATCH) {
         let in_group = |group: &String| NewMessage { group: group.clone(), ..message("x", 0) };
         let messages = groups.iter().map(in_group).collect();
-        test.run_fast(&Command::Send { queue: dead, messages });
+        test.run_without_reload(&Command::Send { queue: dead, messages });
     }
-    let messages =
-        vec![of("new", (4, "", "new")), of("known", (4, "", "g7")), of("plain", (4, "", ""))];
-    test.run_fast(&Command::Send { queue, messages });
+    let messages = vec![
+        in_lane("new", (4, "", "new")),
+        in_lane("known", (4, "", "g7")),
+        in_lane("plain", (4, "", "")),
+    ];
+    test.run_without_reload(&Command::Send { queue, messages });
     let fail = |test: &mut TestGroup| {
-        let reply = test.run_fast(&Command::Receive { queue, count: 9, lease_ms: None });
+        let reply = test.run_without_reload(&Command::Receive { queue, count: 9, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
         let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
-        test.run_fast(&Command::Release { queue, receipts, delay_ms: 0, failed: true });
+        test.run_without_reload(&Command::Release { queue, receipts, delay_ms: 0, failed: true });
     };
     let tick = |test: &mut TestGroup| {
         while let Some(tick) =
             machine::Machine::due(test.machine(), &test.store, test.now).expect("rows can be read")
         {
-            test.run_fast(&tick);
+            test.run_without_reload(&tick);
         }
     };
     fail(&mut test);
     tick(&mut test);
     let status = test.status(queue);
     assert_eq!((status.totals.dead_lettered, status.counts.delayed), (2, 1));
-    test.pass(30_000);
+    test.advance_ms(30_000);
     tick(&mut test);
     assert_eq!(
         test.status(queue).dead_letter_blocked,
         Some(BlockedReason::QueueFull),
-        "it was sent again"
+        "the retry is blocked, too"
     );
-    // The default lane always exists, so at the latest the second message removes its lane.
+    // Ack two messages. One may be in the default lane, which is never removed, but the other frees
+    // a lane.
     for _ in 0..2 {
-        let reply = test.run_fast(&Command::Receive { queue: dead, count: 1, lease_ms: None });
+        let reply =
+            test.run_without_reload(&Command::Receive { queue: dead, count: 1, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
-        test.run_fast(&Command::Ack { queue: dead, receipts: vec![deliveries[0].receipt] });
+        test.run_without_reload(&Command::Ack {
+            queue: dead,
+            receipts: vec![deliveries[0].receipt],
+        });
     }
-    test.pass(30_000);
+    test.advance_ms(30_000);
     tick(&mut test);
     assert_eq!(
         (test.status(queue).totals.dead_lettered, test.status(queue).dead_letter_blocked),
@@ -263,7 +279,10 @@ fn search_filters_by_tenant_and_message_group() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let all =
         [("ag", (4, "a", "g")), ("a", (9, "a", "")), ("g", (4, "", "g")), ("plain", (4, "", ""))];
-    send(&mut test, queue, all.iter().map(|(body, order)| of(body, *order)).collect());
+    test.send_messages(
+        queue,
+        all.iter().map(|(body, lane_key)| in_lane(body, *lane_key)).collect(),
+    );
     let search = |tenant: Option<&str>, group: Option<&str>| {
         let filter = SearchFilter {
             tenant: tenant.map(str::to_owned),
@@ -297,22 +316,23 @@ fn duplicate_of_a_moved_message_is_in_its_trace() {
     let attributes = Attributes {
         trace: true,
         dedup_window_s: 60,
-        ..policy("dead", DeadLetterCount::Failed, 1)
+        ..with_dead_letter_queue("dead", DeadLetterCount::Failed, 1)
     };
     let queue = test.create("orders", attributes);
     let once = || vec![NewMessage { dedup_id: "once".to_owned(), ..message("a", 0) }];
-    let ids = send(&mut test, queue, once());
+    let ids = test.send_messages(queue, once());
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    test.release(queue, receipt, 0, true);
+    test.release_failed(queue, receipt, 0);
     test.tick();
-    test.pass(1_000);
-    assert_eq!(send(&mut test, queue, once()), ids);
-    test.pass(1_000);
+    test.advance_ms(1_000);
+    assert_eq!(test.send_messages(queue, once()), ids);
+    test.advance_ms(1_000);
     test.receive(dead, 1, 1_000);
     let events =
         test.machine().message_trace(&test.store, ids[0]).expect("rows can be read").events;
-    let traced: Vec<_> = events.iter().map(|event| event.kind).collect();
+    let kinds: Vec<_> = events.iter().map(|event| event.kind).collect();
     use EventKind as Kind;
-    let way = [Kind::Sent, Kind::Received, Kind::Failed, Kind::DeadLettered, Kind::Arrived];
-    assert_eq!(traced, [&way[..], &[Kind::Duplicate, Kind::Received]].concat());
+    let until_arrival =
+        [Kind::Sent, Kind::Received, Kind::Failed, Kind::DeadLettered, Kind::Arrived];
+    assert_eq!(kinds, [&until_arrival[..], &[Kind::Duplicate, Kind::Received]].concat());
 }

@@ -4,7 +4,7 @@
 use machine::{Machine as _, TimestampMs};
 use queue_core::{Attributes, Command, DueWork, Refusal, Reply};
 
-use crate::test_group::{START, TestGroup, released};
+use crate::test_group::{START, TestGroup, settled_ok};
 
 const STALE: Option<Refusal> = Some(Refusal::StaleReceipt);
 
@@ -13,8 +13,8 @@ fn messages_are_received_in_the_order_sent() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     test.send(queue, &[("c", 0)]);
-    assert_eq!(test.take(queue, 2, 1_000), ["a", "b"]);
-    assert_eq!(test.take(queue, 2, 1_000), ["c"]);
+    assert_eq!(test.receive_bodies(queue, 2, 1_000), ["a", "b"]);
+    assert_eq!(test.receive_bodies(queue, 2, 1_000), ["c"]);
     assert_eq!(test.run(&Command::Receive { queue, count: 1, lease_ms: None }), Reply::Empty);
 }
 
@@ -22,10 +22,10 @@ fn messages_are_received_in_the_order_sent() {
 fn leased_message_is_not_received_again() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
-    assert_eq!(test.take(queue, 1, 1_000), ["a"]);
-    test.pass(999);
+    assert_eq!(test.receive_bodies(queue, 1, 1_000), ["a"]);
+    test.advance_ms(999);
     assert_eq!(test.tick(), 0);
-    assert_eq!(test.take(queue, 1, 1_000), [""; 0]);
+    assert_eq!(test.receive_bodies(queue, 1, 1_000), [""; 0]);
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn expired_lease_makes_the_message_visible() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     let first = test.receive(queue, 1, 1_000);
-    test.pass(1_000);
+    test.advance_ms(1_000);
     assert_eq!(test.tick(), 1);
     let second = test.receive(queue, 2, 1_000);
     assert_eq!(second.len(), 2);
@@ -56,7 +56,7 @@ fn receipt_expires_at_its_deadline_without_a_tick() {
         let (mut test, queue) = TestGroup::with_queue(Attributes::default());
         test.send(queue, &[("a", 0)]);
         let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-        test.pass(ms);
+        test.advance_ms(ms);
         assert_eq!(test.ack(queue, &[receipt]), [expected], "{ms} ms after the receive");
     }
 }
@@ -78,9 +78,9 @@ fn ack_deletes_all_rows_of_the_message() {
     test.send(queue, &[("a", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     assert_eq!(test.ack(queue, &[receipt, receipt]), [None, STALE]);
-    test.pass(10_000);
+    test.advance_ms(10_000);
     assert_eq!(test.tick(), 0);
-    assert_eq!((test.counts(queue), test.remains()), ((0, 0, 0), 0));
+    assert_eq!((test.counts(queue), test.leftover_rows()), ((0, 0, 0), 0));
 }
 
 #[test]
@@ -88,11 +88,11 @@ fn extended_lease_counts_from_now() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    test.pass(900);
+    test.advance_ms(900);
     let deadline = START.plus(900 + 5_000);
     let extend = Command::Extend { queue, receipts: vec![receipt], lease_ms: 5_000 };
     assert_eq!(test.run(&extend), Reply::Extended { deadline, results: vec![None] });
-    test.pass(4_999);
+    test.advance_ms(4_999);
     assert_eq!(test.tick(), 0);
     assert_eq!(test.ack(queue, &[receipt]), [None]);
 }
@@ -108,9 +108,9 @@ fn tick_does_not_end_an_extended_lease() {
         .due(&test.store, later)
         .expect("rows can be read")
         .expect("the lease is due then");
-    test.pass(999);
+    test.advance_ms(999);
     test.run(&Command::Extend { queue, receipts: vec![receipt], lease_ms: 10_000 });
-    test.pass(1);
+    test.advance_ms(1);
     assert_eq!(test.run(&tick), Reply::Ticked { applied: 0, readied: vec![] });
     assert_eq!(test.counts(queue), (0, 1, 0));
 }
@@ -120,8 +120,8 @@ fn released_message_is_visible_after_its_delay() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     let deliveries = test.receive(queue, 2, 60_000);
-    assert_eq!(test.release(queue, deliveries[0].receipt, 0, false), released());
-    assert_eq!(test.release(queue, deliveries[1].receipt, 5_000, true), released());
+    assert_eq!(test.release(queue, deliveries[0].receipt, 0), settled_ok());
+    assert_eq!(test.release_failed(queue, deliveries[1].receipt, 5_000), settled_ok());
     assert_eq!(test.counts(queue), (1, 0, 1));
     let again = test.receive(queue, 2, 60_000);
     assert_eq!(
@@ -130,7 +130,7 @@ fn released_message_is_visible_after_its_delay() {
         "a release is not always a failure"
     );
     assert_eq!(test.ack(queue, &[deliveries[1].receipt]), [STALE], "a released receipt is stale");
-    test.pass(5_000);
+    test.advance_ms(5_000);
     assert_eq!(test.tick(), 1);
     let later = test.receive(queue, 2, 60_000);
     assert_eq!((later[0].attempts.received, later[0].attempts.failed), (2, 1));
@@ -140,19 +140,24 @@ fn released_message_is_visible_after_its_delay() {
 fn undelivered_message_does_not_count_as_received() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
-    let held = |test: &TestGroup| (test.counts(queue), test.remains(), test.status(queue).memory);
-    let before = held(&test);
-    let unseen = Command::ReturnUndelivered {
+    let snapshot =
+        |test: &TestGroup| (test.counts(queue), test.leftover_rows(), test.status(queue).memory);
+    let before = snapshot(&test);
+    let return_undelivered = Command::ReturnUndelivered {
         queue,
         receipts: vec![test.receive(queue, 1, 60_000)[0].receipt],
     };
-    assert_eq!(test.run(&unseen), released());
-    assert_eq!(held(&test), before, "no further rows");
-    assert_eq!(test.run(&unseen), Reply::Settled { results: vec![STALE] }, "only once");
-    test.pass(5);
+    assert_eq!(test.run(&return_undelivered), settled_ok());
+    assert_eq!(snapshot(&test), before, "no further rows");
+    assert_eq!(
+        test.run(&return_undelivered),
+        Reply::Settled { results: vec![STALE] },
+        "a message can be returned only once"
+    );
+    test.advance_ms(5);
     let first = test.receive(queue, 1, 60_000)[0];
     assert_eq!((first.attempts.received, first.attempts.first_received), (1, START.plus(5)));
-    test.release(queue, first.receipt, 0, true);
+    test.release_failed(queue, first.receipt, 0);
     let second = test.receive(queue, 1, 60_000)[0];
     test.run(&Command::ReturnUndelivered { queue, receipts: vec![second.receipt] });
     let third = test.receive(queue, 1, 60_000)[0];
@@ -196,7 +201,7 @@ fn tick_with_a_wrong_position_does_nothing() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     let delivery = test.receive(queue, 1, 1_000)[0];
-    test.pass(1_000);
+    test.advance_ms(1_000);
     let items = vec![DueWork::Lease {
         queue,
         delivery: delivery.receipt,

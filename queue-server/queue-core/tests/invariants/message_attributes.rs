@@ -7,8 +7,8 @@ use queue_core::{
     append_attributes,
 };
 
-use crate::migrations::{FAR, settle, start};
-use crate::test_group::{TestGroup, policy};
+use crate::migrations::{REMOTE, run_until_idle, start_migration};
+use crate::test_group::{TestGroup, with_dead_letter_queue};
 use crate::topics::{create_topic, subscribe, to_queue};
 
 fn attribute(name: &str, value: &[u8]) -> MessageAttribute {
@@ -25,17 +25,17 @@ fn with_attributes(body: &'static str, attributes: Vec<MessageAttribute>) -> New
 fn attributes_count_towards_the_size_and_are_checked() {
     let attributes = Attributes { max_message_bytes: 1_024, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
-    let sized = |bytes| with_attributes("x", vec![attribute("n", &vec![0; bytes])]);
-    let cut = |attribute_bytes| NewMessage { attribute_bytes, ..sized(1) };
+    let with_value_bytes = |bytes| with_attributes("x", vec![attribute("n", &vec![0; bytes])]);
+    let with_wrong_size = |attribute_bytes| NewMessage { attribute_bytes, ..with_value_bytes(1) };
     let table = [
-        (sized(1_016), None),
-        (sized(1_017), Some(Refusal::BodyTooLarge)),
+        (with_value_bytes(1_016), None),
+        (with_value_bytes(1_017), Some(Refusal::BodyTooLarge)),
         (with_attributes("", vec![attribute("n", b"v")]), Some(Refusal::BodyEmpty)),
         (with_attributes("x", vec![attribute("", b"v")]), Some(Refusal::HeadersOutOfRange)),
         (with_attributes("x", vec![attribute("n", b"v"); 16]), None),
         (with_attributes("x", vec![attribute("n", b"v"); 17]), Some(Refusal::HeadersOutOfRange)),
-        (cut(3), Some(Refusal::HeadersOutOfRange)),
-        (cut(u32::MAX), Some(Refusal::BodyEmpty)),
+        (with_wrong_size(3), Some(Refusal::HeadersOutOfRange)),
+        (with_wrong_size(u32::MAX), Some(Refusal::BodyEmpty)),
     ];
     for (index, (message, expected)) in table.into_iter().enumerate() {
         let reply = test.run(&Command::Send { queue, messages: vec![message] });
@@ -66,26 +66,27 @@ fn attributes_follow_a_topic_a_migration_a_dead_letter_and_a_redrive() {
         let read = test.machine().delivered(&test.store, queue, &deliveries);
         let (row, stored) = read.expect("rows can be read").remove(0).expect("it exists");
         assert_eq!(row.split_body(stored), ("body".into(), attributes.clone()));
-        test.release(queue, deliveries[0].receipt, 0, false);
+        test.release(queue, deliveries[0].receipt, 0);
         row.origin.map(|origin| origin.is_redriven)
     };
-    let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
-    let dead = near.create("dead", Attributes::default());
-    let queue = near.create("orders", policy("dead", DeadLetterCount::Received, 2));
-    let topic = create_topic(&mut near, "news", TopicAttributes::default());
-    subscribe(&mut near, "news", "all", to_queue("orders"));
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let dead = local.create("dead", Attributes::default());
+    let queue =
+        local.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Received, 2));
+    let topic = create_topic(&mut local, "news", TopicAttributes::default());
+    subscribe(&mut local, "news", "all", to_queue("orders"));
     let (body, attribute_bytes) = append_attributes("body".into(), attributes.clone());
     let messages = vec![Publication { body, attribute_bytes, ..Publication::default() }];
-    near.topic(TopicCommand::Publish { topic, messages });
-    near.tick();
-    assert_eq!(check(&mut near, queue), None);
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    let queue = there.machine().queue_id("orders").expect("it has migrated");
-    assert_eq!(check(&mut there, queue), None);
-    settle(&mut near, &mut there);
-    assert_eq!(check(&mut near, dead), Some(false));
-    near.topic(TopicCommand::Redrive { queue: dead, options: RedriveOptions::default() });
-    settle(&mut near, &mut there);
-    assert_eq!(check(&mut there, queue), Some(true));
+    local.run_topic(TopicCommand::Publish { topic, messages });
+    local.tick();
+    assert_eq!(check(&mut local, queue), None);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    let queue = remote.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(check(&mut remote, queue), None);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(check(&mut local, dead), Some(false));
+    local.run_topic(TopicCommand::Redrive { queue: dead, options: RedriveOptions::default() });
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(check(&mut remote, queue), Some(true));
 }

@@ -1,4 +1,5 @@
-//! Message traces, the lookup of a message, the events of a queue, and the search.
+//! Reads for operators: the trace of a message (its recorded events), the lookup of a message by
+//! id, the events of a queue, and the search.
 
 use bytes::Bytes;
 use machine::TimestampMs;
@@ -9,7 +10,7 @@ use queue_core::{
 };
 
 use crate::settlements::settle;
-use crate::test_group::{GROUP, START, TestGroup, message, policy};
+use crate::test_group::{GROUP, START, TestGroup, message, with_dead_letter_queue};
 use EventKind::{
     Acked, Arrived, Checked, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired,
     Extended, Failed, HalfSent, LeaseEnded, Purged, Received, Released, Rewound, RolledBack, Sent,
@@ -21,11 +22,11 @@ fn traced() -> Attributes {
 }
 
 fn kinds(test: &TestGroup, id: MessageId) -> Vec<EventKind> {
-    let traced = test.machine().message_trace(&test.store, id).expect("rows can be read");
-    assert!(traced.is_complete);
-    assert!(traced.events.iter().all(|event| event.message == Some(id)));
-    assert!(traced.events.is_sorted_by_key(|event| event.time));
-    traced.events.into_iter().map(|event| event.kind).collect()
+    let trace = test.machine().message_trace(&test.store, id).expect("rows can be read");
+    assert!(trace.is_complete);
+    assert!(trace.events.iter().all(|event| event.message == Some(id)));
+    assert!(trace.events.is_sorted_by_key(|event| event.time));
+    trace.events.into_iter().map(|event| event.kind).collect()
 }
 
 fn rows_of_events(test: &TestGroup) -> usize {
@@ -36,25 +37,27 @@ fn rows_of_events(test: &TestGroup) -> usize {
 fn trace_contains_every_event_in_order() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", traced());
-    let queue = test
-        .create("orders", Attributes { trace: true, ..policy("dead", DeadLetterCount::Failed, 2) });
+    let queue = test.create(
+        "orders",
+        Attributes { trace: true, ..with_dead_letter_queue("dead", DeadLetterCount::Failed, 2) },
+    );
     let id = test.send(queue, &[("a", 5_000)])[0];
-    test.pass(5_000);
+    test.advance_ms(5_000);
     test.tick();
     let first = test.receive(queue, 1, 1_000)[0];
     test.run(&Command::Extend { queue, receipts: vec![first.receipt], lease_ms: 2_000 });
-    test.release(queue, first.receipt, 1_000, false);
-    test.pass(1_000);
+    test.release(queue, first.receipt, 1_000);
+    test.advance_ms(1_000);
     test.tick();
     let second = test.receive(queue, 1, 1_000)[0];
-    test.release(queue, second.receipt, 0, true);
+    test.release_failed(queue, second.receipt, 0);
     test.receive(queue, 1, 1_000);
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
     let last = test.receive(dead, 1, 1_000)[0];
     test.ack(dead, &[last.receipt]);
-    let traced = test.machine().message_trace(&test.store, id).expect("rows can be read").events;
-    let steps: Vec<_> = traced
+    let events = test.machine().message_trace(&test.store, id).expect("rows can be read").events;
+    let steps: Vec<_> = events
         .iter()
         .map(|event| (event.queue, event.kind, event.other, event.time.since(START)))
         .collect();
@@ -80,7 +83,7 @@ fn trace_contains_every_event_in_order() {
             (dead, Acked, None, 7_000),
         ]
     );
-    assert_eq!((traced[1].detail, traced[3].detail), (START.0 + 5_000, first.receipt.0));
+    assert_eq!((events[1].detail, events[3].detail), (START.0 + 5_000, first.receipt.0));
     assert_eq!(
         test.machine().find_message(&test.store, id).expect("rows can be read").found,
         None,
@@ -99,15 +102,15 @@ fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
         test.machine().rewind_positions(&test.store, queue, START, None).expect("rows can be read");
     test.run(&Command::Rewind { queue, to: START, positions });
     let before = rows_of_events(&test);
-    test.pass(60_000);
+    test.advance_ms(60_000);
     test.tick();
     assert_eq!(rows_of_events(&test), before + 2, "one event (two rows) for all expired messages");
     test.run(&Command::Purge { queue });
-    test.pass(40_000);
+    test.advance_ms(40_000);
     test.tick();
-    let traced: Vec<_> = ids.iter().map(|id| kinds(&test, *id)).collect();
+    let traces: Vec<_> = ids.iter().map(|id| kinds(&test, *id)).collect();
     assert_eq!(
-        traced,
+        traces,
         [
             vec![Sent, Received, Acked, Rewound, Expired],
             vec![Sent, Received, LeaseEnded, Purged],
@@ -123,7 +126,7 @@ fn rewind_after_a_late_ack_is_traced() {
         let (mut test, queue) = TestGroup::with_queue(Attributes { rewind_s: 60, ..traced() });
         test.send(queue, &[("late", 0)]);
         let delivery = test.receive(queue, 1, 1_000)[0];
-        test.release(queue, delivery.receipt, delay_ms, false);
+        test.release(queue, delivery.receipt, delay_ms);
         assert_eq!(settle(&mut test, queue, delivery, queue_core::SettleAction::AckLate), None);
         let positions = test.machine().rewind_positions(&test.store, queue, START, None);
         let positions = positions.expect("rows can be read");
@@ -141,7 +144,7 @@ fn half_messages_and_blocked_dead_letters_are_traced() {
     else {
         panic!("it is sent")
     };
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.run(&Command::TakeTransactionChecks { queue, count: 9 });
     test.run(&Command::Confirm { queue, ids: ids[..1].to_vec(), is_commit: true });
     test.run(&Command::Confirm { queue, ids: ids[1..].to_vec(), is_commit: false });
@@ -150,12 +153,14 @@ fn half_messages_and_blocked_dead_letters_are_traced() {
 
     let mut test = TestGroup::new();
     test.create("dead", Attributes { max_messages: 1, ..Attributes::default() });
-    let queue = test
-        .create("orders", Attributes { trace: true, ..policy("dead", DeadLetterCount::Failed, 1) });
+    let queue = test.create(
+        "orders",
+        Attributes { trace: true, ..with_dead_letter_queue("dead", DeadLetterCount::Failed, 1) },
+    );
     test.run(&Command::DeleteQueue { name: "dead".to_owned() });
     let id = test.send(queue, &[("a", 0)])[0];
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    test.release(queue, receipt, 0, true);
+    test.release_failed(queue, receipt, 0);
     test.tick();
     assert_eq!(kinds(&test, id), [Sent, Received, Failed, DeadLetterBlocked]);
 }
@@ -182,11 +187,11 @@ fn events_expire_and_are_deleted_with_their_queue() {
     let old = test.send(queue, &[("old", 0)])[0];
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     test.ack(queue, &[receipt]);
-    test.pass(60_000);
+    test.advance_ms(60_000);
     let new = test.send(queue, &[("new", 0)])[0];
     test.now = START.plus(EVENT_RETENTION_MS - 1);
     assert_eq!((test.tick(), rows_of_events(&test)), (0, 8));
-    test.pass(1);
+    test.advance_ms(1);
     test.tick();
     assert_eq!(
         (kinds(&test, old), kinds(&test, new), rows_of_events(&test)),
@@ -199,7 +204,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
     );
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
@@ -207,12 +212,16 @@ fn excess_events_are_erased_in_steps() {
     let (mut test, queue) = TestGroup::with_queue(traced());
     let id = test.send(queue, &[("first", 0)])[0];
     for _ in 0..2 * MAX_ERASED_EVENTS / 128 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); 128] });
+        test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 128] });
     }
     // Raise the floor in the row of the event log, so that all events but the last are dropped. The
     // row is: version u8, then next, floor, erased and oldest as u64.
     let key = [vec![0x23], queue.0.to_be_bytes().to_vec()].concat();
-    let row = test.store.rows().find(|(it, _)| it[..] == key[..]).map(|(_, value)| value.to_vec());
+    let row = test
+        .store
+        .rows()
+        .find(|(row_key, _)| row_key[..] == key[..])
+        .map(|(_, value)| value.to_vec());
     let mut row = row.expect("a traced queue has a row");
     let next = u64::from_be_bytes(row[1..9].try_into().expect("eight bytes"));
     row[9..17].copy_from_slice(&(next - 1).to_be_bytes());
@@ -228,7 +237,7 @@ fn events_of_a_queue_are_read_by_time_and_page() {
     let mut ids = Vec::new();
     for _ in 0..10 {
         ids.push(test.send(queue, &[("a", 0)])[0]);
-        test.pass(1_000);
+        test.advance_ms(1_000);
     }
     let page = |from, before, next, limit| {
         let range = (START.plus(from), START.plus(before));
@@ -236,8 +245,11 @@ fn events_of_a_queue_are_read_by_time_and_page() {
             .machine()
             .events(&test.store, queue, range, next, limit)
             .expect("rows can be read");
-        let at = |id: &MessageId| ids.iter().position(|it| it == id);
-        (page.events.iter().filter_map(|event| at(&event.message?)).collect::<Vec<_>>(), page.next)
+        let index_of = |id: &MessageId| ids.iter().position(|sent_id| sent_id == id);
+        (
+            page.events.iter().filter_map(|event| index_of(&event.message?)).collect::<Vec<_>>(),
+            page.next,
+        )
     };
     assert_eq!(page(0, 99_000, None, 99), ((0..10).collect(), None));
     assert_eq!(page(2_000, 5_000, None, 99), (vec![2, 3, 4], None));
@@ -253,17 +265,17 @@ fn message_is_found_in_every_state() {
     let dead = test.create("dead", Attributes::default());
     let queue = test.create(
         "orders",
-        Attributes { rewind_s: 60, ..policy("dead", DeadLetterCount::Failed, 1) },
+        Attributes { rewind_s: 60, ..with_dead_letter_queue("dead", DeadLetterCount::Failed, 1) },
     );
     let ids = test.send(
         queue,
         &[("dead", 0), ("acked", 0), ("leased", 0), ("parked", 0), ("ready", 0), ("late", 9_000)],
     );
     let deliveries = test.receive(queue, 4, 60_000);
-    test.release(queue, deliveries[0].receipt, 0, true);
+    test.release_failed(queue, deliveries[0].receipt, 0);
     test.tick();
     test.ack(queue, &[deliveries[1].receipt]);
-    test.release(queue, deliveries[3].receipt, 5_000, false);
+    test.release(queue, deliveries[3].receipt, 5_000);
     let table = [
         (ids[0], Some((dead, PeekState::Visible, Some(1), None))),
         (ids[1], Some((queue, PeekState::Rewindable, Some(2), None))),
@@ -277,7 +289,9 @@ fn message_is_found_in_every_state() {
     for (id, expected) in table {
         let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
         assert!(lookup.is_complete);
-        let found = lookup.found.map(|it| (it.queue, it.state, it.position, it.message.until));
+        let found = lookup
+            .found
+            .map(|located| (located.queue, located.state, located.position, located.message.until));
         assert_eq!(found, expected, "{id:?}");
     }
 }
@@ -286,32 +300,32 @@ fn message_is_found_in_every_state() {
 fn only_queues_that_had_the_message_are_involved() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", traced());
-    let queue = test.create("orders", policy("dead", DeadLetterCount::Failed, 1));
+    let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let other = test.create("bills", traced());
     let ids = test.send(queue, &[("dead", 0), ("gone", 0), ("ready", 0), ("late", 9_000)]);
     let deliveries = test.receive(queue, 2, 60_000);
-    deliveries.iter().for_each(|delivery| drop(test.release(queue, delivery.receipt, 0, true)));
+    deliveries.iter().for_each(|delivery| drop(test.release_failed(queue, delivery.receipt, 0)));
     test.tick();
     let gone = test.receive(dead, 2, 60_000)[1];
     test.ack(dead, &[gone.receipt]);
     let unknown = MessageId(ids[3].0 + 1);
     // Message, and whether the dead-letter queue is involved.
-    for (id, is_dead) in
+    for (id, involves_dead) in
         [(ids[0], true), (ids[1], true), (ids[2], false), (ids[3], false), (unknown, false)]
     {
         let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
         let events =
             test.machine().message_trace(&test.store, id).expect("rows can be read").events;
-        let concerns = |queue| lookup.involves((GROUP, queue), id, &events);
+        let involves_queue = |queue| lookup.involves((GROUP, queue), id, &events);
         assert_eq!(
-            (concerns(queue), concerns(dead), concerns(other)),
-            (true, is_dead, false),
+            (involves_queue(queue), involves_queue(dead), involves_queue(other)),
+            (true, involves_dead, false),
             "{id:?}"
         );
     }
 }
 
-fn tagged(body: &'static str, value: &str) -> NewMessage {
+fn with_header(body: &'static str, value: &str) -> NewMessage {
     NewMessage {
         headers: vec![Header { name: "k".to_owned(), value: value.to_owned() }],
         ..message(body, 0)
@@ -326,12 +340,12 @@ fn search(
 ) -> Vec<String> {
     let (mut after, mut bodies) = (None, Vec::new());
     loop {
-        let found = test
+        let page = test
             .machine()
             .search(&test.store, queue, (state, filter), after, 2)
             .expect("rows can be read");
-        bodies.extend(found.messages.iter().map(|peeked| test.body(peeked.message.id)));
-        after = found.next;
+        bodies.extend(page.messages.iter().map(|peeked| test.body(peeked.message.id)));
+        after = page.next;
         if after.is_none() {
             return bodies;
         }
@@ -343,12 +357,12 @@ fn search_applies_the_whole_filter() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.run(&Command::Send {
         queue,
-        messages: vec![tagged("red apple", "1"), tagged("green apple", "2")],
+        messages: vec![with_header("red apple", "1"), with_header("green apple", "2")],
     });
-    test.pass(1_000);
+    test.advance_ms(1_000);
     let ids = test.send(queue, &[("red rose", 0), ("late apple", 9_000), ("later apple", 10_000)]);
     let delivery = test.receive(queue, 1, 1_000)[0];
-    test.release(queue, delivery.receipt, 0, true);
+    test.release_failed(queue, delivery.receipt, 0);
     let any = SearchFilter::default;
     let table: [(PeekState, SearchFilter, &[&str]); 9] = [
         (PeekState::Visible, any(), &["red apple", "green apple", "red rose"]),
@@ -392,49 +406,52 @@ fn search_pages_through_every_state() {
     let dead = test.create("dead", Attributes::default());
     let queue = test.create(
         "orders",
-        Attributes { rewind_s: 60, ..policy("dead", DeadLetterCount::Failed, 1) },
+        Attributes { rewind_s: 60, ..with_dead_letter_queue("dead", DeadLetterCount::Failed, 1) },
     );
     for body in ["done 1", "done 2", "done 3", "held 1", "held 2", "held 3", "parked", "dead"] {
         test.send(queue, &[(body, 0)]);
     }
     test.send(queue, &[("late", 9_000)]);
     let deliveries = test.receive(queue, 8, 60_000);
-    let done: Vec<_> = deliveries[..3].iter().map(|delivery| delivery.receipt).collect();
-    test.ack(queue, &done);
-    test.release(queue, deliveries[6].receipt, 5_000, false);
-    test.release(queue, deliveries[7].receipt, 0, true);
+    let receipts: Vec<_> = deliveries[..3].iter().map(|delivery| delivery.receipt).collect();
+    test.ack(queue, &receipts);
+    test.release(queue, deliveries[6].receipt, 5_000);
+    test.release_failed(queue, deliveries[7].receipt, 0);
     test.tick();
-    let all = SearchFilter::default();
-    assert_eq!(search(&test, queue, PeekState::Rewindable, &all), ["done 1", "done 2", "done 3"]);
-    assert_eq!(search(&test, queue, PeekState::Leased, &all), ["held 1", "held 2", "held 3"]);
-    assert_eq!(search(&test, queue, PeekState::Delayed, &all), ["parked", "late"]);
-    let from = SearchFilter {
+    let no_filter = SearchFilter::default();
+    assert_eq!(
+        search(&test, queue, PeekState::Rewindable, &no_filter),
+        ["done 1", "done 2", "done 3"]
+    );
+    assert_eq!(search(&test, queue, PeekState::Leased, &no_filter), ["held 1", "held 2", "held 3"]);
+    assert_eq!(search(&test, queue, PeekState::Delayed, &no_filter), ["parked", "late"]);
+    let from_orders = SearchFilter {
         origin: Some("orders".into()),
         reason: Some(DeadLetterCount::Failed),
-        ..all.clone()
+        ..no_filter.clone()
     };
-    assert_eq!(search(&test, dead, PeekState::Visible, &from), ["dead"]);
-    assert_eq!(search(&test, QueueId(99), PeekState::Visible, &all), Vec::<String>::new());
+    assert_eq!(search(&test, dead, PeekState::Visible, &from_orders), ["dead"]);
+    assert_eq!(search(&test, QueueId(99), PeekState::Visible, &no_filter), Vec::<String>::new());
 }
 
 #[test]
 fn one_search_reads_a_limited_number_of_messages() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..=MAX_SEARCH_ROWS / 100 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); 100] });
+        test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 100] });
     }
     let rare = SearchFilter { min_failed: 1, ..SearchFilter::default() };
-    let look = |after| {
+    let search_page = |after| {
         let found =
             test.machine().search(&test.store, queue, (PeekState::Visible, &rare), after, 9);
         found.expect("rows can be read")
     };
-    let first = look(None);
+    let first = search_page(None);
     assert_eq!(
         (first.messages.len(), first.next),
         (0, Some(SearchCursor::Position(MAX_SEARCH_ROWS as u64)))
     );
-    assert_eq!(look(first.next).next, None);
+    assert_eq!(search_page(first.next).next, None);
 }
 
 #[test]
@@ -447,7 +464,7 @@ fn oldest_unconsumed_message_can_be_leased() {
     assert_eq!(oldest(&test), None);
     for _ in 0..3 {
         test.send(queue, &[("a", 0)]);
-        test.pass(1_000);
+        test.advance_ms(1_000);
     }
     let deliveries = test.receive(queue, 2, 60_000);
     assert_eq!(oldest(&test), Some(START));

@@ -1,4 +1,8 @@
 //! Migrations: a queue moves to another group with all its messages while clients use it.
+//!
+//! The queue `orders` moves from the group `local` to the group `remote`. The groups exchange
+//! outbox records, which the tests deliver by hand. At the *cutover*, the source stops serving the
+//! queue. See `src/migration.rs` for the phases.
 
 use bytes::Bytes;
 use machine::{
@@ -13,20 +17,21 @@ use queue_core::{
 };
 
 use crate::golden::hex;
-use crate::group_transfers::lane;
-use crate::test_group::{GROUP, START, TestGroup, message, policy, released};
+use crate::group_transfers::lane_row;
+use crate::test_group::{GROUP, START, TestGroup, message, settled_ok, with_dead_letter_queue};
 
-pub(crate) const FAR: GroupId = GroupId(9);
+pub(crate) const REMOTE: GroupId = GroupId(9);
 
-/// Delivers the first records of each outbox stream to the other group. Returns whether any was
+/// Delivers up to `max_bytes` of each outbox stream to the other group. Unless `is_acknowledged`,
+/// the sender keeps the records, and sends them again next time. Returns whether any record was
 /// applied.
-pub(crate) fn carry(
+pub(crate) fn deliver_outbox_with(
     from: &mut TestGroup,
     to: &mut TestGroup,
     max_bytes: usize,
     is_acknowledged: bool,
 ) -> bool {
-    let mut has_migrated = false;
+    let mut has_applied = false;
     let streams =
         from.host.outbox_status().into_iter().filter(|status| status.target.group == to.group);
     for status in streams.collect::<Vec<_>>() {
@@ -51,9 +56,16 @@ pub(crate) fn carry(
                 upto: delivery.applied,
             });
         }
-        has_migrated |= delivery.applied >= status.first;
+        has_applied |= delivery.applied >= status.first;
     }
-    has_migrated
+    has_applied
+}
+
+/// Delivers and acknowledges up to 1 MiB of each outbox stream. Returns whether any record was
+/// applied.
+pub(crate) fn deliver_outbox(from: &mut TestGroup, to: &mut TestGroup) -> bool {
+    let is_acknowledged = true;
+    deliver_outbox_with(from, to, 1 << 20, is_acknowledged)
 }
 
 /// Applies one tick if something is due. Returns whether there was one.
@@ -63,16 +75,16 @@ pub(crate) fn tick_once(test: &mut TestGroup) -> bool {
 }
 
 /// Applies ticks and delivers records until nothing changes any more.
-pub(crate) fn settle(near: &mut TestGroup, there: &mut TestGroup) {
+pub(crate) fn run_until_idle(local: &mut TestGroup, remote: &mut TestGroup) {
     loop {
-        let ticked = tick_once(near) | tick_once(there);
-        if !(carry(near, there, 1 << 20, true) | carry(there, near, 1 << 20, true) | ticked) {
+        let ticked = tick_once(local) | tick_once(remote);
+        if !(deliver_outbox(local, remote) | deliver_outbox(remote, local) | ticked) {
             return;
         }
     }
 }
 
-pub(crate) fn start(test: &mut TestGroup, to: GroupId) -> Reply {
+pub(crate) fn start_migration(test: &mut TestGroup, to: GroupId) -> Reply {
     test.run(&Command::MigrateQueue { name: "orders".to_owned(), to })
 }
 
@@ -81,104 +93,108 @@ pub(crate) fn phase(test: &TestGroup) -> Option<MigrationPhase> {
 }
 
 /// Continues until the source has reached a phase.
-pub(crate) fn until(near: &mut TestGroup, there: &mut TestGroup, wanted: MigrationPhase) {
+pub(crate) fn run_until_phase(
+    local: &mut TestGroup,
+    remote: &mut TestGroup,
+    wanted: MigrationPhase,
+) {
     for _ in 0..100 {
-        if phase(near) == Some(wanted) {
+        if phase(local) == Some(wanted) {
             return;
         }
-        if !carry(near, there, 1 << 20, true) && !carry(there, near, 1 << 20, true) {
-            tick_once(near);
+        if !deliver_outbox(local, remote) && !deliver_outbox(remote, local) {
+            tick_once(local);
         }
     }
-    panic!("the move does not come to {wanted:?}, it is at {:?}", phase(near));
+    panic!("the migration did not reach {wanted:?}; its phase is {:?}", phase(local));
 }
 
-fn groups(attributes: Attributes) -> (TestGroup, QueueId, TestGroup) {
-    let (near, queue) = TestGroup::with_queue(attributes);
-    let mut there = TestGroup::of(FAR);
-    there.create("other", Attributes::default());
-    (near, queue, there)
-}
-
-fn send(test: &mut TestGroup, queue: QueueId, messages: Vec<NewMessage>) -> Vec<MessageId> {
-    match test.run(&Command::Send { queue, messages }) {
-        Reply::Sent { ids, .. } => ids,
-        other => panic!("unexpected other {other:?}"),
-    }
+/// The source with its queue `orders`, and the target. The target has a queue already, so that the
+/// migrated queue gets a different id.
+fn two_groups(attributes: Attributes) -> (TestGroup, QueueId, TestGroup) {
+    let (local, queue) = TestGroup::with_queue(attributes);
+    let mut remote = TestGroup::with_id(REMOTE);
+    remote.create("other", Attributes::default());
+    (local, queue, remote)
 }
 
 fn grouped(body: &'static str) -> NewMessage {
     NewMessage { group: "g".to_owned(), ..message(body, 0) }
 }
 
-fn here(test: &TestGroup) -> QueueId {
+fn orders_id(test: &TestGroup) -> QueueId {
     test.machine().queue_id("orders").expect("the queue exists")
 }
 
 #[test]
 fn messages_of_every_state_migrate_and_receipts_stay_valid() {
     let attributes = Attributes { dedup_window_s: 600, ..Attributes::default() };
-    let (mut near, queue, mut there) = groups(attributes);
-    let known = NewMessage { dedup_id: "once".to_owned(), ..message("known", 0) };
-    let ids = send(
-        &mut near,
+    let (mut local, queue, mut remote) = two_groups(attributes);
+    let deduplicated = NewMessage { dedup_id: "once".to_owned(), ..message("known", 0) };
+    let ids = local.send_messages(
         queue,
-        vec![message("out", 0), message("tried", 0), known.clone(), message("later", 9_000)],
+        vec![message("out", 0), message("tried", 0), deduplicated.clone(), message("later", 9_000)],
     );
-    let taken = near.receive(queue, 2, 60_000);
-    assert_eq!(near.release(queue, taken[1].receipt, 0, true), released());
-    let before = near.status(queue);
-    assert_eq!(start(&mut near, FAR), Reply::Done);
-    settle(&mut near, &mut there);
-    let target = here(&there);
+    let deliveries = local.receive(queue, 2, 60_000);
+    assert_eq!(local.release_failed(queue, deliveries[1].receipt, 0), settled_ok());
+    let before = local.status(queue);
+    assert_eq!(start_migration(&mut local, REMOTE), Reply::Done);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
     assert_eq!(
-        (phase(&near), near.remains()),
+        (phase(&local), local.leftover_rows()),
         (Some(MigrationPhase::Done), 0),
         "the source keeps only the redirect"
     );
-    assert_eq!(there.counts(target), (2, 1, 1));
-    let after = there.status(target);
+    assert_eq!(remote.counts(target), (2, 1, 1));
+    let after = remote.status(target);
     assert_eq!(
         (after.totals, after.attributes, after.created),
         (before.totals, before.attributes, before.created)
     );
-    assert_eq!(there.machine().incoming_migration(target), None, "it is complete");
+    assert_eq!(remote.machine().incoming_migration(target), None, "it is complete");
     assert_eq!(
-        there.ack(target, &[taken[0].receipt]),
+        remote.ack(target, &[deliveries[0].receipt]),
         [None],
         "the receipt is valid in the new group"
     );
-    assert_eq!(send(&mut there, target, vec![known]), ids[2..3], "a repeated send is a duplicate");
-    let again = there.receive(target, 9, 60_000);
-    let bodies: Vec<String> = again.iter().map(|delivery| there.body(delivery.id)).collect();
+    assert_eq!(
+        remote.send_messages(target, vec![deduplicated]),
+        ids[2..3],
+        "a repeated send is a duplicate"
+    );
+    let again = remote.receive(target, 9, 60_000);
+    let bodies: Vec<String> = again.iter().map(|delivery| remote.body(delivery.id)).collect();
     assert_eq!(bodies, ["tried", "known"]);
     assert_eq!((again[0].attempts.received, again[0].attempts.failed), (2, 1), "attempts are kept");
-    assert!(again.iter().all(
-        |delivery| delivery.receipt.0 & 0xfff_ffff_ffff > taken[1].receipt.0 & 0xfff_ffff_ffff
-    ));
-    there.pass(9_000);
-    there.tick();
-    assert_eq!(there.take(target, 9, 60_000), ["later"]);
+    assert!(
+        again.iter().all(|delivery| delivery.receipt.0 & 0xfff_ffff_ffff
+            > deliveries[1].receipt.0 & 0xfff_ffff_ffff)
+    );
+    remote.advance_ms(9_000);
+    remote.tick();
+    assert_eq!(remote.receive_bodies(target, 9, 60_000), ["later"]);
 }
 
 #[test]
 fn half_messages_migrate_and_can_be_decided() {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
-    let (mut near, queue, mut there) = groups(Attributes { transaction, ..Attributes::default() });
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { transaction, ..Attributes::default() });
     let half = |body| NewMessage { is_half: true, ..message(body, 0) };
-    let ids = send(&mut near, queue, vec![half("yes"), half("no"), half("late")]);
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    let target = here(&there);
-    let confirm = |there: &mut TestGroup, ids: &[MessageId], is_commit| {
-        there.run(&Command::Confirm { queue: target, ids: ids.to_vec(), is_commit })
+    let ids = local.send_messages(queue, vec![half("yes"), half("no"), half("late")]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    let confirm = |remote: &mut TestGroup, ids: &[MessageId], is_commit| {
+        remote.run(&Command::Confirm { queue: target, ids: ids.to_vec(), is_commit })
     };
-    assert_eq!(confirm(&mut there, &ids[..1], true), released());
-    assert_eq!(confirm(&mut there, &ids[1..2], false), released());
-    assert_eq!(confirm(&mut there, &ids[1..2], false), released(), "the same outcome");
-    assert_eq!(there.take(target, 9, 1_000), ["yes"]);
-    there.pass(5_000);
-    let reply = there.run(&Command::TakeTransactionChecks { queue: target, count: 9 });
+    assert_eq!(confirm(&mut remote, &ids[..1], true), settled_ok());
+    assert_eq!(confirm(&mut remote, &ids[1..2], false), settled_ok());
+    assert_eq!(confirm(&mut remote, &ids[1..2], false), settled_ok(), "the same outcome");
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["yes"]);
+    remote.advance_ms(5_000);
+    let reply = remote.run(&Command::TakeTransactionChecks { queue: target, count: 9 });
     assert!(
         matches!(reply, Reply::TransactionChecks { checks } if checks.len() == 1 && checks[0].id == ids[2])
     );
@@ -186,47 +202,47 @@ fn half_messages_migrate_and_can_be_decided() {
 
 #[test]
 fn source_redirects_after_the_cutover() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    send(&mut near, queue, vec![message("a", 0), message("b", 0)]);
-    let receipt = near.receive(queue, 1, 60_000)[0].receipt;
-    start(&mut near, FAR);
-    assert_eq!(start(&mut near, FAR), Reply::Refused(Refusal::QueueMigrating));
-    send(&mut near, queue, vec![message("until the cutover", 0)]);
-    until(&mut near, &mut there, MigrationPhase::Leases);
-    let moved = [
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
+    let receipt = local.receive(queue, 1, 60_000)[0].receipt;
+    start_migration(&mut local, REMOTE);
+    assert_eq!(start_migration(&mut local, REMOTE), Reply::Refused(Refusal::QueueMigrating));
+    local.send_messages(queue, vec![message("until the cutover", 0)]);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Leases);
+    let commands = [
         Command::Send { queue, messages: vec![message("c", 0)] },
         Command::Receive { queue, count: 1, lease_ms: None },
         Command::Ack { queue, receipts: vec![receipt] },
         Command::Purge { queue },
         Command::DeleteQueue { name: "orders".to_owned() },
         Command::CreateQueue { name: "orders".to_owned(), attributes: Attributes::default() },
-        Command::MigrateQueue { name: "orders".to_owned(), to: FAR },
+        Command::MigrateQueue { name: "orders".to_owned(), to: REMOTE },
     ];
-    for command in &moved {
-        assert_eq!(near.run(command), Reply::Refused(Refusal::QueueMigrated), "{command:?}");
+    for command in &commands {
+        assert_eq!(local.run(command), Reply::Refused(Refusal::QueueMigrated), "{command:?}");
     }
     assert_eq!(
-        near.run(&Command::CancelMigration { name: "orders".to_owned() }),
+        local.run(&Command::CancelMigration { name: "orders".to_owned() }),
         Reply::Refused(Refusal::MigrationCutOver)
     );
-    let (_, machine) = (near.machine().migrated_to("orders"), there.machine());
+    let machine = remote.machine();
     assert_eq!(
-        (near.machine().migrated_to("orders"), machine.queue_id("orders")),
-        (Some(FAR), None),
+        (local.machine().migrated_to("orders"), machine.queue_id("orders")),
+        (Some(REMOTE), None),
         "not open yet"
     );
     assert!(machine.incoming_queue_id("orders").is_some());
-    settle(&mut near, &mut there);
-    for command in &moved {
+    run_until_idle(&mut local, &mut remote);
+    for command in &commands {
         assert_eq!(
-            near.run(command),
+            local.run(command),
             Reply::Refused(Refusal::QueueMigrated),
-            "{command:?}, when all has gone"
+            "{command:?}, after the migration has ended"
         );
     }
-    let target = here(&there);
-    assert_eq!(there.ack(target, &[receipt]), [None]);
-    assert_eq!(there.take(target, 9, 1_000), ["b", "until the cutover"]);
+    let target = orders_id(&remote);
+    assert_eq!(remote.ack(target, &[receipt]), [None]);
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["b", "until the cutover"]);
 }
 
 #[test]
@@ -238,84 +254,97 @@ fn message_group_keeps_its_order_during_a_migration() {
 }
 
 fn order_during_migration(rewind_s: u32) {
-    let (mut near, queue, mut there) = groups(Attributes { rewind_s, ..Attributes::default() });
-    send(&mut near, queue, vec![grouped("1"), grouped("2"), grouped("3")]);
-    let first = near.receive(queue, 1, 60_000)[0];
-    send(&mut near, queue, vec![message("free", 0)]);
-    start(&mut near, FAR);
-    until(&mut near, &mut there, MigrationPhase::Backlog);
-    carry(&mut near, &mut there, 1 << 20, true);
-    let target = here(&there);
-    send(&mut there, target, vec![grouped("4"), message("new", 0)]);
-    assert_eq!(there.take(target, 9, 60_000), ["new"], "available messages are received at once");
-    assert_eq!(there.ack(target, &[first.receipt]), [None]);
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { rewind_s, ..Attributes::default() });
+    local.send_messages(queue, vec![grouped("1"), grouped("2"), grouped("3")]);
+    let first = local.receive(queue, 1, 60_000)[0];
+    local.send_messages(queue, vec![message("free", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    remote.send_messages(target, vec![grouped("4"), message("new", 0)]);
     assert_eq!(
-        there.take(target, 9, 60_000),
+        remote.receive_bodies(target, 9, 60_000),
+        ["new"],
+        "available messages are received at once"
+    );
+    assert_eq!(remote.ack(target, &[first.receipt]), [None]);
+    assert_eq!(
+        remote.receive_bodies(target, 9, 60_000),
         Vec::<String>::new(),
         "earlier ones have not arrived yet"
     );
-    settle(&mut near, &mut there);
-    assert_eq!(there.machine().incoming_migration(target), None);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(remote.machine().incoming_migration(target), None);
     let mut order = Vec::new();
     loop {
-        let taken = there.receive(target, 1, 60_000);
-        let Some(delivery) = taken.first() else { break };
-        order.push(there.body(delivery.id));
-        assert_eq!(there.ack(target, &[delivery.receipt]), [None]);
+        let deliveries = remote.receive(target, 1, 60_000);
+        let Some(delivery) = deliveries.first() else { break };
+        order.push(remote.body(delivery.id));
+        assert_eq!(remote.ack(target, &[delivery.receipt]), [None]);
     }
     order.retain(|body| body != "free");
     assert_eq!(order, ["2", "3", "4"]);
-    let lanes = there.status(target).memory.lanes;
+    let lanes = remote.status(target).memory.lanes;
     assert!(rewind_s > 0 || lanes == 0, "deferred lanes are removed: {lanes}");
 }
 
 #[test]
 fn migration_completes_when_the_queue_has_no_free_lane() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    let alone =
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let in_group =
         |group: &str, delay_ms| NewMessage { group: group.to_owned(), ..message("x", delay_ms) };
-    send(&mut near, queue, vec![alone("out", 0), alone("waiting", 0), alone("delayed", 5_000)]);
-    near.receive(queue, 1, 60_000);
-    start(&mut near, FAR);
-    carry(&mut near, &mut there, 1 << 20, true);
-    let target = there.machine().incoming_queue_id("orders").expect("it is on its way");
-    there.insert_rows((1..=MAX_LANES_PER_QUEUE).map(|number| lane(target, number)));
-    settle(&mut near, &mut there);
-    assert_eq!((phase(&near), near.remains()), (Some(MigrationPhase::Done), 0));
+    local.send_messages(
+        queue,
+        vec![in_group("out", 0), in_group("waiting", 0), in_group("delayed", 5_000)],
+    );
+    local.receive(queue, 1, 60_000);
+    start_migration(&mut local, REMOTE);
+    deliver_outbox(&mut local, &mut remote);
+    let target = remote.machine().incoming_queue_id("orders").expect("it is on its way");
+    remote.insert_rows((1..=MAX_LANES_PER_QUEUE).map(|number| lane_row(target, number)));
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!((phase(&local), local.leftover_rows()), (Some(MigrationPhase::Done), 0));
     assert_eq!(
-        (there.machine().incoming_migration(target), there.counts(target)),
+        (remote.machine().incoming_migration(target), remote.counts(target)),
         (None, (1, 1, 1))
     );
 }
 
 #[test]
 fn full_incoming_queue_does_not_block_its_migration() {
-    let (mut near, queue, mut there) =
-        groups(Attributes { max_messages: 2, ..Attributes::default() });
-    let source = near.create("source", policy("orders", DeadLetterCount::Failed, 1));
-    send(&mut near, source, vec![message("letter", 0)]);
-    send(&mut near, queue, vec![grouped("1"), grouped("2")]);
-    start(&mut near, FAR);
-    until(&mut near, &mut there, MigrationPhase::Backlog);
-    carry(&mut near, &mut there, 1 << 20, true);
-    let target = here(&there);
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { max_messages: 2, ..Attributes::default() });
+    let source =
+        local.create("source", with_dead_letter_queue("orders", DeadLetterCount::Failed, 1));
+    local.send_messages(source, vec![message("letter", 0)]);
+    local.send_messages(queue, vec![grouped("1"), grouped("2")]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let target = orders_id(&remote);
     // Full of messages that wait for earlier ones of their message group.
-    send(&mut there, target, vec![grouped("3"), grouped("4")]);
-    let dead = near.receive(source, 1, 60_000)[0];
-    assert_eq!(near.release(source, dead.receipt, 0, true), released());
+    remote.send_messages(target, vec![grouped("3"), grouped("4")]);
+    let dead = local.receive(source, 1, 60_000)[0];
+    assert_eq!(local.release_failed(source, dead.receipt, 0), settled_ok());
     let (delivery, seq, body) = (dead.receipt, dead.seq, Some(Bytes::from_static(b"letter")));
     let letter =
         Command::Tick { items: vec![DueWork::Lease { queue: source, delivery, seq, body }] };
-    assert_eq!(near.run(&letter), Reply::Ticked { applied: 1, readied: vec![] }, "it moves first");
-    settle(&mut near, &mut there);
     assert_eq!(
-        (phase(&near), there.machine().incoming_migration(target)),
+        local.run(&letter),
+        Reply::Ticked { applied: 1, readied: vec![] },
+        "the dead letter is sent before the backlog"
+    );
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(
+        (phase(&local), remote.machine().incoming_migration(target)),
         (Some(MigrationPhase::Done), None)
     );
     let mut order = Vec::new();
-    while let Some(delivery) = there.receive(target, 1, 60_000).pop() {
-        order.push(there.body(delivery.id));
-        assert_eq!(there.ack(target, &[delivery.receipt]), [None]);
+    while let Some(delivery) = remote.receive(target, 1, 60_000).pop() {
+        order.push(remote.body(delivery.id));
+        assert_eq!(remote.ack(target, &[delivery.receipt]), [None]);
     }
     order.retain(|body| body != "letter");
     assert_eq!(order, ["1", "2", "3", "4"]);
@@ -323,123 +352,127 @@ fn full_incoming_queue_does_not_block_its_migration() {
 
 #[test]
 fn unavailable_queue_migrates_before_the_backlog_of_another() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
     let hot =
-        near.create("hot", Attributes { max_message_bytes: 1 << 20, ..Attributes::default() });
+        local.create("hot", Attributes { max_message_bytes: 1 << 20, ..Attributes::default() });
     let large = NewMessage { body: Bytes::from(vec![b'x'; 1 << 20]), ..NewMessage::default() };
-    send(&mut near, hot, vec![large; 15]);
-    send(&mut near, queue, vec![message("out", 0), message("waits", 0)]);
-    near.receive(queue, 1, 60_000);
+    local.send_messages(hot, vec![large; 15]);
+    local.send_messages(queue, vec![message("out", 0), message("waits", 0)]);
+    local.receive(queue, 1, 60_000);
     // The backlog of the first queue is larger than a tick when the other one is cut over.
     for name in ["hot", "orders"] {
         assert_eq!(
-            near.run(&Command::MigrateQueue { name: name.to_owned(), to: FAR }),
+            local.run(&Command::MigrateQueue { name: name.to_owned(), to: REMOTE }),
             Reply::Done
         );
+        assert!(deliver_outbox(&mut local, &mut remote) && deliver_outbox(&mut remote, &mut local));
         assert!(
-            carry(&mut near, &mut there, 1 << 20, true)
-                && carry(&mut there, &mut near, 1 << 20, true)
-        );
-        assert!(
-            tick_once(&mut near) && near.machine().migrated_to(name) == Some(FAR),
-            "{name} is cut"
+            tick_once(&mut local) && local.machine().migrated_to(name) == Some(REMOTE),
+            "{name} is cut over"
         );
     }
-    assert!(tick_once(&mut near) && near.machine().messages_left_to_migrate("hot") > 4);
-    assert_eq!(phase(&near), Some(MigrationPhase::Backlog), "it is open for use where it goes");
+    assert!(tick_once(&mut local) && local.machine().messages_left_to_migrate("hot") > 4);
+    assert_eq!(phase(&local), Some(MigrationPhase::Backlog), "the queue was opened at the target");
 }
 
 #[test]
 fn purge_drops_messages_that_have_not_arrived_yet() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    send(&mut near, queue, vec![message("old", 0), message("held", 0), message("delayed", 5_000)]);
-    let held = near.receive(queue, 1, 60_000)[0];
-    start(&mut near, FAR);
-    until(&mut near, &mut there, MigrationPhase::Backlog);
-    carry(&mut near, &mut there, 1 << 20, true);
-    let target = here(&there);
-    assert_eq!(there.machine().incoming_migration(target).map(|incoming| incoming.left), Some(2));
-    there.run(&Command::Purge { queue: target });
-    send(&mut there, target, vec![message("new", 0)]);
-    settle(&mut near, &mut there);
-    assert_eq!((there.counts(target), there.status(target).totals.purged), ((1, 1, 0), 2));
-    assert_eq!(there.ack(target, &[held.receipt]), [None]);
-    assert_eq!(there.take(target, 9, 1_000), ["new"]);
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    local.send_messages(
+        queue,
+        vec![message("old", 0), message("held", 0), message("delayed", 5_000)],
+    );
+    let leased = local.receive(queue, 1, 60_000)[0];
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    assert_eq!(remote.machine().incoming_migration(target).map(|incoming| incoming.left), Some(2));
+    remote.run(&Command::Purge { queue: target });
+    remote.send_messages(target, vec![message("new", 0)]);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!((remote.counts(target), remote.status(target).totals.purged), ((1, 1, 0), 2));
+    assert_eq!(remote.ack(target, &[leased.receipt]), [None]);
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["new"]);
 }
 
 #[test]
 fn rejected_or_cancelled_migration_leaves_the_queue() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    there.create("orders", Attributes::default());
-    send(&mut near, queue, vec![message("a", 0)]);
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    assert_eq!(phase(&near), Some(MigrationPhase::Rejected(Refusal::QueueExists)));
-    there.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    remote.create("orders", Attributes::default());
+    local.send_messages(queue, vec![message("a", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(phase(&local), Some(MigrationPhase::Rejected(Refusal::QueueExists)));
+    remote.run(&Command::DeleteQueue { name: "orders".to_owned() });
     let cancel = Command::CancelMigration { name: "orders".to_owned() };
-    assert_eq!(near.run(&cancel), Reply::Refused(Refusal::MigrationMissing));
-    // Before and after the answer.
-    for steps in [0, 2] {
-        start(&mut near, FAR);
-        if steps > 0 {
-            until(&mut near, &mut there, MigrationPhase::DedupIds);
+    assert_eq!(local.run(&cancel), Reply::Refused(Refusal::MigrationMissing));
+    // Cancel before and after the target has answered.
+    for has_answered in [false, true] {
+        start_migration(&mut local, REMOTE);
+        if has_answered {
+            run_until_phase(&mut local, &mut remote, MigrationPhase::DedupIds);
         }
-        assert_eq!(near.run(&cancel), Reply::Done);
-        settle(&mut near, &mut there);
-        assert_eq!(phase(&near), Some(MigrationPhase::Cancelled));
+        assert_eq!(local.run(&cancel), Reply::Done);
+        run_until_idle(&mut local, &mut remote);
+        assert_eq!(phase(&local), Some(MigrationPhase::Cancelled));
         assert_eq!(
-            (there.machine().queue_id("orders"), there.machine().incoming_queue_id("orders")),
+            (remote.machine().queue_id("orders"), remote.machine().incoming_queue_id("orders")),
             (None, None)
         );
-        assert_eq!(there.remains(), 0, "the target has no rows");
+        assert_eq!(remote.leftover_rows(), 0, "the target has no rows");
     }
-    start(&mut near, FAR);
-    near.run(&Command::DeleteQueue { name: "orders".to_owned() });
-    settle(&mut near, &mut there);
+    start_migration(&mut local, REMOTE);
+    local.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    run_until_idle(&mut local, &mut remote);
     assert_eq!(
-        (there.machine().incoming_queue_id("orders"), there.remains(), near.remains()),
+        (
+            remote.machine().incoming_queue_id("orders"),
+            remote.leftover_rows(),
+            local.leftover_rows()
+        ),
         (None, 0, 0)
     );
 }
 
 #[test]
 fn rejected_migration_does_not_cancel_another_one() {
-    let (mut near, _, mut there) = groups(Attributes::default());
-    near.create("bills", Attributes::default());
-    there.create("orders", Attributes::default());
+    let (mut local, _, mut remote) = two_groups(Attributes::default());
+    local.create("bills", Attributes::default());
+    remote.create("orders", Attributes::default());
     let mut entry = EntryWriter::default();
     for name in ["bills", "orders"] {
-        let command = Command::MigrateQueue { name: name.to_owned(), to: FAR };
+        let command = Command::MigrateQueue { name: name.to_owned(), to: REMOTE };
         entry.push(RequestId::NONE, &machine::Command::Machine(command.to_bytes()));
     }
-    let outcome = near.host.apply(&[(LogIndex(1_000), entry.finish(near.now, 1))], &near.store);
-    near.store.commit(&outcome.expect("rows can be read").rows);
-    settle(&mut near, &mut there);
-    assert_eq!(phase(&near), Some(MigrationPhase::Rejected(Refusal::QueueExists)));
-    assert_eq!(near.machine().migrated_to("bills"), Some(FAR));
+    let outcome = local.host.apply(&[(LogIndex(1_000), entry.finish(local.now, 1))], &local.store);
+    local.store.commit(&outcome.expect("rows can be read").rows);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(phase(&local), Some(MigrationPhase::Rejected(Refusal::QueueExists)));
+    assert_eq!(local.machine().migrated_to("bills"), Some(REMOTE));
 }
 
 #[test]
 fn queue_can_migrate_back_and_the_redirect_ends() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    let ids = send(&mut near, queue, vec![message("a", 0), message("b", 0)]);
-    let receipt = near.receive(queue, 1, 60_000)[0].receipt;
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let ids = local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
+    let receipt = local.receive(queue, 1, 60_000)[0].receipt;
     for _ in 0..2 {
-        start(&mut near, FAR);
-        settle(&mut near, &mut there);
-        start(&mut there, GROUP);
-        settle(&mut near, &mut there);
+        start_migration(&mut local, REMOTE);
+        run_until_idle(&mut local, &mut remote);
+        start_migration(&mut remote, GROUP);
+        run_until_idle(&mut local, &mut remote);
         assert_eq!(
-            (near.machine().migrated_to("orders"), there.machine().migrated_to("orders")),
+            (local.machine().migrated_to("orders"), remote.machine().migrated_to("orders")),
             (None, Some(GROUP))
         );
     }
-    let home = here(&near);
+    let home = orders_id(&local);
     assert_ne!(home, queue);
-    assert_eq!(near.ack(home, &[receipt]), [None]);
-    assert_eq!(near.receive(home, 9, 1_000)[0].id, ids[1]);
+    assert_eq!(local.ack(home, &[receipt]), [None]);
+    assert_eq!(local.receive(home, 9, 1_000)[0].id, ids[1]);
     assert_eq!(
-        near.run(&Command::Purge { queue }),
+        local.run(&Command::Purge { queue }),
         Reply::Refused(Refusal::QueueMissing),
         "queue ids are not reused"
     );
@@ -447,33 +480,33 @@ fn queue_can_migrate_back_and_the_redirect_ends() {
 
 #[test]
 fn messages_for_a_migrated_queue_follow_it() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
     let policy = |group| DeadLetterPolicy {
         group,
         queue: "orders".to_owned(),
         count: DeadLetterCount::Failed,
         limit: 1,
     };
-    let source = near
+    let source = local
         .create("source", Attributes { dead_letter: Some(policy(None)), ..Attributes::default() });
-    let far = there.create(
+    let far = remote.create(
         "far",
         Attributes { dead_letter: Some(policy(Some(GROUP))), ..Attributes::default() },
     );
-    send(&mut near, source, vec![message("near", 0)]);
-    send(&mut there, far, vec![message("far", 0)]);
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    for (test, queue) in [(&mut near, source), (&mut there, far)] {
+    local.send_messages(source, vec![message("near", 0)]);
+    remote.send_messages(far, vec![message("far", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    for (test, queue) in [(&mut local, source), (&mut remote, far)] {
         let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-        assert_eq!(test.release(queue, receipt, 0, true), released());
+        assert_eq!(test.release_failed(queue, receipt, 0), settled_ok());
     }
-    settle(&mut near, &mut there);
-    let target = here(&there);
-    let mut bodies = there.take(target, 9, DEAD_LETTER_RETRY_MS);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    let mut bodies = remote.receive_bodies(target, 9, DEAD_LETTER_RETRY_MS);
     bodies.sort();
     assert_eq!(bodies, ["far", "near"]);
-    assert_eq!(near.machine().queue_id("orders"), None);
+    assert_eq!(local.machine().queue_id("orders"), None);
     assert_ne!(target, queue);
 }
 
@@ -485,64 +518,67 @@ fn dead_letters_of_a_migrated_queue_find_their_queue() {
         count: DeadLetterCount::Failed,
         limit: 1,
     };
-    let mut near = TestGroup::new();
-    let dead = near.create("dead", Attributes::default());
+    let mut local = TestGroup::new();
+    let dead = local.create("dead", Attributes::default());
     let queue =
-        near.create("orders", Attributes { dead_letter: Some(policy), ..Attributes::default() });
-    let mut there = TestGroup::of(FAR);
-    send(&mut near, queue, vec![message("poison", 0)]);
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    let target = here(&there);
-    let receipt = there.receive(target, 1, 1_000)[0].receipt;
-    there.release(target, receipt, 0, true);
-    settle(&mut near, &mut there);
-    assert_eq!(near.take(dead, 9, 1_000), ["poison"]);
+        local.create("orders", Attributes { dead_letter: Some(policy), ..Attributes::default() });
+    let mut remote = TestGroup::with_id(REMOTE);
+    local.send_messages(queue, vec![message("poison", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    let receipt = remote.receive(target, 1, 1_000)[0].receipt;
+    remote.release_failed(target, receipt, 0);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(local.receive_bodies(dead, 9, 1_000), ["poison"]);
 }
 
 #[test]
 fn deleted_incoming_queue_drops_messages_that_still_arrive() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    send(&mut near, queue, vec![message("a", 0), message("b", 0)]);
-    start(&mut near, FAR);
-    until(&mut near, &mut there, MigrationPhase::Backlog);
-    carry(&mut near, &mut there, 1 << 20, true);
-    assert_eq!(there.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
-    let anew = there.create("orders", Attributes::default());
-    settle(&mut near, &mut there);
-    assert_eq!((there.counts(anew), there.remains(), near.remains()), ((0, 0, 0), 0, 0));
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    assert_eq!(remote.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
+    let recreated = remote.create("orders", Attributes::default());
+    run_until_idle(&mut local, &mut remote);
     assert_eq!(
-        there.store.bodies().map(|(_, body)| body.clone()).collect::<Vec<Bytes>>(),
+        (remote.counts(recreated), remote.leftover_rows(), local.leftover_rows()),
+        ((0, 0, 0), 0, 0)
+    );
+    assert_eq!(
+        remote.store.bodies().map(|(_, body)| body.clone()).collect::<Vec<Bytes>>(),
         Vec::<Bytes>::new()
     );
 }
 
 #[test]
 fn migration_is_refused_in_precedence() {
-    let (mut near, queue, mut there) = groups(Attributes::default());
-    let order = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) };
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let migrate = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) };
     let table = [
-        (order("a b", 0), Refusal::NameInvalid),
-        (order("nowhere", 0), Refusal::QueueMissing),
-        (order("orders", 0), Refusal::GroupOutOfRange),
-        (order("orders", 256), Refusal::GroupOutOfRange),
-        (order("orders", GROUP.0), Refusal::MigrationToSameGroup),
+        (migrate("a b", 0), Refusal::NameInvalid),
+        (migrate("nowhere", 0), Refusal::QueueMissing),
+        (migrate("orders", 0), Refusal::GroupOutOfRange),
+        (migrate("orders", 256), Refusal::GroupOutOfRange),
+        (migrate("orders", GROUP.0), Refusal::MigrationToSameGroup),
     ];
     for (command, expected) in table {
-        assert_eq!(near.run(&command), Reply::Refused(expected), "{command:?}");
+        assert_eq!(local.run(&command), Reply::Refused(expected), "{command:?}");
     }
-    start(&mut near, FAR);
+    start_migration(&mut local, REMOTE);
     let changes = queue_core::AttributeChanges {
         retention_s: Some(60),
         ..queue_core::AttributeChanges::default()
     };
     let set = Command::SetQueueAttributes { name: "orders".to_owned(), changes };
-    assert_eq!(near.run(&set), Reply::Refused(Refusal::QueueMigrating));
-    send(&mut near, queue, vec![message("a", 0)]);
-    until(&mut near, &mut there, MigrationPhase::Backlog);
-    carry(&mut near, &mut there, 1 << 20, true);
+    assert_eq!(local.run(&set), Reply::Refused(Refusal::QueueMigrating));
+    local.send_messages(queue, vec![message("a", 0)]);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
     assert_eq!(
-        start(&mut there, GROUP),
+        start_migration(&mut remote, GROUP),
         Reply::Refused(Refusal::QueueMigrating),
         "it is not complete yet"
     );
@@ -569,76 +605,76 @@ fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
 
 #[test]
 fn directory_keeps_the_last_location_in_any_order_of_updates() {
-    let (mut near, _, mut there) = groups(Attributes::default());
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    there.pass(5);
-    near.pass(5);
-    start(&mut there, GROUP);
-    settle(&mut near, &mut there);
-    let (first, second) = (directory_records(&there), directory_records(&near));
+    let (mut local, _, mut remote) = two_groups(Attributes::default());
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    remote.advance_ms(5);
+    local.advance_ms(5);
+    start_migration(&mut remote, GROUP);
+    run_until_idle(&mut local, &mut remote);
+    let (first, second) = (directory_records(&remote), directory_records(&local));
     assert_eq!((first.len(), second.len()), (1, 1));
-    for (words, expected) in
-        [([&first, &second], GROUP), ([&second, &first], GROUP), ([&first, &first], FAR)]
+    for (updates, expected) in
+        [([&first, &second], GROUP), ([&second, &first], GROUP), ([&first, &first], REMOTE)]
     {
         let mut store = MemoryStore::default();
         let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let (name, groups) = ("orders".to_owned(), vec![GROUP]);
-        let place =
+        let command =
             AssignLocation { kind: NameKind::Queue, name, groups, colocate_with: String::new() };
         store
-            .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(place))
+            .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(command))
             .expect("a location is assigned");
-        for (index, word) in (2..).zip(words.into_iter().flatten()) {
+        for (index, update) in (2..).zip(updates.into_iter().flatten()) {
             let mut entry = EntryWriter::default();
-            entry.push(RequestId::NONE, &machine::Command::System(word.clone()));
+            entry.push(RequestId::NONE, &machine::Command::System(update.clone()));
             let outcome = host
                 .apply(&[(LogIndex(index), entry.finish(START, 1))], &store)
                 .expect("rows can be read");
             store.commit(&outcome.rows);
         }
-        let place = host.machine().location("orders").expect("it has a position");
-        assert_eq!(place.group, expected);
-        assert!(place.epoch > 1, "commands with the old id are refused");
+        let location = host.machine().location("orders").expect("it has a location");
+        assert_eq!(location.group, expected);
+        assert!(location.epoch > 1, "a migration raises the epoch of the location");
         let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
         assert_eq!(reloaded.machine(), host.machine());
     }
 }
 
 /// All records of a migration in their order, including those for the directory.
-fn migration_records(near: &mut TestGroup, there: &mut TestGroup) -> Vec<String> {
-    let mut seen = Vec::new();
+fn migration_records(local: &mut TestGroup, remote: &mut TestGroup) -> Vec<String> {
+    let mut records_in_hex = Vec::new();
     loop {
-        for test in [&*near, &*there] {
+        for test in [&*local, &*remote] {
             for status in test.host.outbox_status() {
                 let records = test
                     .host
                     .outbox_records(status.target, 1 << 20, &test.store)
                     .expect("rows can be read");
-                seen.extend(
+                records_in_hex.extend(
                     records
                         .iter()
                         .map(|record| hex(&record.bytes))
-                        .filter(|word| !seen.contains(word))
+                        .filter(|record| !records_in_hex.contains(record))
                         .collect::<Vec<_>>(),
                 );
             }
         }
-        let carried = carry(near, there, 1 << 20, true) | carry(there, near, 1 << 20, true);
-        if !carried && !tick_once(near) {
-            return seen;
+        let has_delivered = deliver_outbox(local, remote) | deliver_outbox(remote, local);
+        if !has_delivered && !tick_once(local) {
+            return records_in_hex;
         }
     }
 }
 
 #[test]
 fn format_of_migration_records_and_rows_is_stable() {
-    let (mut near, queue, mut there) =
-        groups(Attributes { dedup_window_s: 60, ..Attributes::default() });
-    let known = NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) };
-    send(&mut near, queue, vec![known, message("y", 0)]);
-    near.receive(queue, 1, 60_000);
-    start(&mut near, FAR);
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { dedup_window_s: 60, ..Attributes::default() });
+    let deduplicated = NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) };
+    local.send_messages(queue, vec![deduplicated, message("y", 0)]);
+    local.receive(queue, 1, 60_000);
+    start_migration(&mut local, REMOTE);
     let row = |test: &TestGroup, kind: u8| {
         let found = test.store.rows().find(|(key, _)| key.first() == Some(&kind));
         found.map(|(key, value)| format!("{} {}", hex(key), hex(value)))
@@ -648,10 +684,17 @@ fn format_of_migration_records_and_rows_is_stable() {
         "2c6f7264657273 01000000 0100000006 6f7264657273 00000009 01 {now} {now} 0000000000000000 00000000
          0000000000000004 0000000000000000 0000000000000000 0000000000000000"
     );
-    assert_eq!(row(&near, 0x2c).map(|row| plain(&row)), Some(plain(&outgoing)));
-    carry(&mut near, &mut there, 1 << 20, false);
+    assert_eq!(
+        row(&local, 0x2c).map(|row| without_whitespace(&row)),
+        Some(without_whitespace(&outgoing))
+    );
+    let is_acknowledged = false;
+    deliver_outbox_with(&mut local, &mut remote, 1 << 20, is_acknowledged);
     let incoming = format!("2d00000002 01 00000007 00 0000000000000000 {now} 00");
-    assert_eq!(row(&there, 0x2d).map(|row| plain(&row)), Some(plain(&incoming)));
+    assert_eq!(
+        row(&remote, 0x2d).map(|row| without_whitespace(&row)),
+        Some(without_whitespace(&incoming))
+    );
     let row = |count| {
         format!(
             "01 070000100000000{count} {now} {now} 00000001 00000000 00000000 00 00 04 00000000 00000000 00000000 0000000000000000"
@@ -674,14 +717,14 @@ fn format_of_migration_records_and_rows_is_stable() {
         format!("07 00000002 01 00000000 00000000 0000000000000000 {} 00000001 79", row(2)),
         "09 00000002".to_owned(),
     ];
-    let mut records = migration_records(&mut near, &mut there);
-    let mut golden: Vec<String> = golden.iter().map(|word| plain(word)).collect();
+    let mut records = migration_records(&mut local, &mut remote);
+    let mut golden: Vec<String> = golden.iter().map(|record| without_whitespace(record)).collect();
     // Records that two groups send at the same time have no order.
     records.sort();
     golden.sort();
     assert_eq!(records, golden);
 }
 
-fn plain(text: &str) -> String {
+fn without_whitespace(text: &str) -> String {
     text.replace([' ', '\n'], "")
 }

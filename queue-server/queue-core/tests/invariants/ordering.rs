@@ -1,5 +1,6 @@
 //! The order of messages: strict priorities, fair sharing between tenants, and message groups that
-//! are delivered one by one.
+//! are delivered one by one. The messages with the same priority, tenant and message group form a
+//! *lane*, which the tests give as a tuple of these three.
 
 use queue_core::limits::{
     MAX_BATCH, MAX_LANES_PER_QUEUE, MAX_MESSAGE_GROUP_BYTES, MAX_TENANT_BYTES,
@@ -8,47 +9,41 @@ use queue_core::{
     Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Refusal, Reply,
 };
 
-use crate::test_group::{START, TestGroup, message, policy};
+use crate::test_group::{START, TestGroup, in_lane, message, with_dead_letter_queue};
 
-fn of(body: &'static str, (priority, tenant, group): (u8, &str, &str)) -> NewMessage {
-    NewMessage { priority, tenant: tenant.to_owned(), group: group.to_owned(), ..message(body, 0) }
-}
-
-fn send(test: &mut TestGroup, queue: QueueId, messages: Vec<NewMessage>) {
-    let reply = test.run(&Command::Send { queue, messages });
-    assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
-}
-
-fn capacity_of(messages: &[(&'static str, (u8, &str, &str))]) -> (TestGroup, QueueId) {
+fn queue_with(messages: &[(&'static str, (u8, &str, &str))]) -> (TestGroup, QueueId) {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    send(&mut test, queue, messages.iter().map(|(body, order)| of(body, *order)).collect());
+    test.send_messages(
+        queue,
+        messages.iter().map(|(body, lane_key)| in_lane(body, *lane_key)).collect(),
+    );
     (test, queue)
 }
 
 #[test]
 fn higher_priority_is_received_first() {
     let (mut test, queue) =
-        capacity_of(&[("low", (0, "", "")), ("plain", (4, "", "")), ("high", (9, "", ""))]);
-    assert_eq!(test.take(queue, 1, 1_000), ["high"]);
-    send(&mut test, queue, vec![of("higher", (9, "t", "g"))]);
-    assert_eq!(test.take(queue, 9, 1_000), ["higher", "plain", "low"]);
+        queue_with(&[("low", (0, "", "")), ("plain", (4, "", "")), ("high", (9, "", ""))]);
+    assert_eq!(test.receive_bodies(queue, 1, 1_000), ["high"]);
+    test.send_messages(queue, vec![in_lane("higher", (9, "t", "g"))]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["higher", "plain", "low"]);
 }
 
 #[test]
 fn tenant_with_a_backlog_does_not_delay_others() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..8 {
-        send(&mut test, queue, vec![of("many", (4, "big", "")); MAX_BATCH]);
+        test.send_messages(queue, vec![in_lane("many", (4, "big", "")); MAX_BATCH]);
     }
-    test.take(queue, 5, 60_000);
-    send(
-        &mut test,
+    test.receive_bodies(queue, 5, 60_000);
+    test.send_messages(
         queue,
-        vec![of("b1", (4, "b", "")), of("b2", (4, "b", "")), of("c", (4, "c", ""))],
+        vec![in_lane("b1", (4, "b", "")), in_lane("b2", (4, "b", "")), in_lane("c", (4, "c", ""))],
     );
-    let taken = test.take(queue, 6, 60_000);
-    let count =
-        |of: &str, first: usize| taken.iter().take(first).filter(|body| *body == of).count();
+    let taken = test.receive_bodies(queue, 6, 60_000);
+    let count = |wanted: &str, among_first: usize| {
+        taken.iter().take(among_first).filter(|body| *body == wanted).count()
+    };
     assert_eq!((count("b1", 3), count("c", 3)), (1, 1), "served in turn: {taken:?}");
     assert_eq!(count("b2", 5), 1, "{taken:?}");
 }
@@ -56,22 +51,25 @@ fn tenant_with_a_backlog_does_not_delay_others() {
 #[test]
 fn changing_tenants_do_not_starve_others() {
     let (mut test, queue) =
-        capacity_of(&[("old", (4, "old", "")), ("old", (4, "old", "")), ("old", (4, "old", ""))]);
-    let mut old = 0;
+        queue_with(&[("old", (4, "old", "")), ("old", (4, "old", "")), ("old", (4, "old", ""))]);
+    let mut old_received = 0;
     for round in 0..6 {
         let tenant = format!("new{round}");
-        send(&mut test, queue, vec![of("new", (4, &tenant, "")), of("new", (4, &tenant, "x"))]);
+        test.send_messages(
+            queue,
+            vec![in_lane("new", (4, &tenant, "")), in_lane("new", (4, &tenant, "x"))],
+        );
         for delivery in test.receive(queue, 2, 60_000) {
-            old += usize::from(test.body(delivery.id) == "old");
+            old_received += usize::from(test.body(delivery.id) == "old");
             test.ack(queue, &[delivery.receipt]);
         }
     }
-    assert_eq!(old, 3, "existing tenants are served before new ones");
+    assert_eq!(old_received, 3, "existing tenants are served before new ones");
 }
 
 #[test]
 fn message_group_waits_for_its_leased_message() {
-    let (mut test, queue) = capacity_of(&[
+    let (mut test, queue) = queue_with(&[
         ("g1", (4, "", "g")),
         ("g2", (4, "", "g")),
         ("g3", (4, "", "g")),
@@ -82,9 +80,9 @@ fn message_group_waits_for_its_leased_message() {
         Some(2),
         "four are visible, and one of each group can be received"
     );
-    let out = test.receive(queue, 9, 60_000);
+    let deliveries = test.receive(queue, 9, 60_000);
     assert_eq!(
-        out.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
+        deliveries.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
         ["g1", "h1"],
         "one of each group"
     );
@@ -95,13 +93,13 @@ fn message_group_waits_for_its_leased_message() {
         "the next message is visible after an ack"
     );
     assert_eq!(test.run(&Command::Receive { queue, count: 9, lease_ms: None }), Reply::Empty);
-    test.release(queue, out[0].receipt, 10_000, true);
-    assert_eq!(test.take(queue, 9, 1_000), [""; 0], "it waits for its delay");
-    test.pass(10_000);
+    test.release_failed(queue, deliveries[0].receipt, 10_000);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), [""; 0], "it waits for its delay");
+    test.advance_ms(10_000);
     test.tick();
     let again = test.receive(queue, 9, 1_000);
     assert_eq!(test.body(again[0].id), "g1", "it is the first again");
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
     let again = test.receive(queue, 9, 60_000);
     assert_eq!(
@@ -110,8 +108,8 @@ fn message_group_waits_for_its_leased_message() {
         "its lease has expired"
     );
     test.ack(queue, &[again[0].receipt]);
-    assert_eq!(test.take(queue, 9, 1_000), ["g2"]);
-    let (mut test, queue) = capacity_of(&[("1", (4, "", "")), ("2", (4, "", ""))]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["g2"]);
+    let (mut test, queue) = queue_with(&[("1", (4, "", "")), ("2", (4, "", ""))]);
     test.receive(queue, 1, 60_000);
     assert!(
         !test.machine().has_messages_waiting_for_acks(queue),
@@ -123,21 +121,22 @@ fn message_group_waits_for_its_leased_message() {
 fn blocked_dead_letter_blocks_its_message_group() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes { max_messages: 1, ..Attributes::default() });
-    let queue = test.create("orders", policy("dead", DeadLetterCount::Failed, 1));
+    let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     test.send(dead, &[("full", 0)]);
-    send(&mut test, queue, vec![of("g1", (7, "t", "g")), of("g2", (7, "t", "g"))]);
+    test.send_messages(queue, vec![in_lane("g1", (7, "t", "g")), in_lane("g2", (7, "t", "g"))]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    test.release(queue, receipt, 0, true);
+    test.release_failed(queue, receipt, 0);
     test.tick();
     assert!(
-        test.status(queue).dead_letter_blocked.is_some() && test.take(queue, 9, 1_000).is_empty(),
+        test.status(queue).dead_letter_blocked.is_some()
+            && test.receive_bodies(queue, 9, 1_000).is_empty(),
         "g1 waits, and so does g2"
     );
     let receipt = test.receive(dead, 1, 1_000)[0].receipt;
     test.ack(dead, &[receipt]);
-    test.pass(30_000);
+    test.advance_ms(30_000);
     test.tick();
-    assert_eq!(test.take(queue, 9, 1_000), ["g2"]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["g2"]);
     let moved = test.receive(dead, 9, 1_000);
     let row = test
         .machine()
@@ -150,16 +149,16 @@ fn blocked_dead_letter_blocks_its_message_group() {
 #[test]
 fn delayed_message_is_ordered_by_the_end_of_its_delay() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    let late = NewMessage { delay_ms: Some(5_000), ..of("late", (4, "", "g")) };
-    send(&mut test, queue, vec![late, of("now", (4, "", "g"))]);
-    test.pass(5_000);
+    let late = NewMessage { delay_ms: Some(5_000), ..in_lane("late", (4, "", "g")) };
+    test.send_messages(queue, vec![late, in_lane("now", (4, "", "g"))]);
+    test.advance_ms(5_000);
     test.tick();
     for expected in ["now", "late"] {
         let delivery = test.receive(queue, 9, 1_000)[0];
         assert_eq!(test.body(delivery.id), expected);
         test.ack(queue, &[delivery.receipt]);
     }
-    assert_eq!((test.status(queue).memory.lanes, test.remains()), (0, 0));
+    assert_eq!((test.status(queue).memory.lanes, test.leftover_rows()), (0, 0));
 }
 
 #[test]
@@ -167,13 +166,13 @@ fn lane_is_removed_with_its_last_message_and_positions_are_not_reused() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let mut last = 0;
     for group in ["g", "h", "g"] {
-        send(&mut test, queue, vec![of("x", (4, "", group))]);
+        test.send_messages(queue, vec![in_lane("x", (4, "", group))]);
         assert_eq!(test.status(queue).memory.lanes, 1);
         let delivery = test.receive(queue, 1, 1_000)[0];
         assert!(delivery.seq > last, "{group}");
         last = delivery.seq;
         test.ack(queue, &[delivery.receipt]);
-        assert_eq!((test.status(queue).memory.lanes, test.remains()), (0, 0));
+        assert_eq!((test.status(queue).memory.lanes, test.leftover_rows()), (0, 0));
     }
 }
 
@@ -181,31 +180,35 @@ fn lane_is_removed_with_its_last_message_and_positions_are_not_reused() {
 fn purge_and_retention_apply_to_all_lanes() {
     let attributes = Attributes { retention_s: 60, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
-    let later = NewMessage { delay_ms: Some(90_000), ..of("later", (2, "t", "")) };
-    send(
-        &mut test,
+    let later = NewMessage { delay_ms: Some(90_000), ..in_lane("later", (2, "t", "")) };
+    test.send_messages(
         queue,
-        vec![of("a", (9, "", "")), of("b", (4, "t", "")), of("c", (4, "t", "g")), later],
+        vec![
+            in_lane("a", (9, "", "")),
+            in_lane("b", (4, "t", "")),
+            in_lane("c", (4, "t", "g")),
+            later,
+        ],
     );
     test.run(&Command::Purge { queue });
     test.tick();
-    assert_eq!((test.counts(queue), test.remains()), ((0, 0, 0), 0));
-    send(&mut test, queue, vec![of("a", (9, "", "")), of("b", (4, "t", ""))]);
-    test.pass(30_000);
-    send(&mut test, queue, vec![of("c", (9, "", "")), of("d", (4, "u", ""))]);
-    test.pass(30_000);
+    assert_eq!((test.counts(queue), test.leftover_rows()), ((0, 0, 0), 0));
+    test.send_messages(queue, vec![in_lane("a", (9, "", "")), in_lane("b", (4, "t", ""))]);
+    test.advance_ms(30_000);
+    test.send_messages(queue, vec![in_lane("c", (9, "", "")), in_lane("d", (4, "u", ""))]);
+    test.advance_ms(30_000);
     test.tick();
     assert_eq!(
-        (test.take(queue, 9, 1_000), test.status(queue).totals.expired),
+        (test.receive_bodies(queue, 9, 1_000), test.status(queue).totals.expired),
         (vec!["c".to_owned(), "d".to_owned()], 2)
     );
 }
 
 #[test]
 fn peek_lists_lanes_in_order_and_oldest_covers_all() {
-    let (mut test, queue) = capacity_of(&[("a", (2, "", "")), ("b", (4, "", ""))]);
-    test.pass(10);
-    send(&mut test, queue, vec![of("c", (9, "t", "")), of("d", (4, "", ""))]);
+    let (mut test, queue) = queue_with(&[("a", (2, "", "")), ("b", (4, "", ""))]);
+    test.advance_ms(10);
+    test.send_messages(queue, vec![in_lane("c", (9, "t", "")), in_lane("d", (4, "", ""))]);
     let peeked = test.peek(queue, PeekState::Visible);
     let bodies: Vec<_> = peeked.iter().map(|peeked| test.body(peeked.message.id)).collect();
     assert_eq!(bodies, ["b", "d", "a", "c"]);
@@ -217,15 +220,15 @@ fn ordering_attributes_are_refused_in_precedence() {
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { dedup_window_s: 1, ..Attributes::default() });
     let long = |bytes: usize| "x".repeat(bytes + 1);
-    let worst = NewMessage {
+    let all_invalid = NewMessage {
         dedup_id: long(128),
-        ..of("x", (10, &long(MAX_TENANT_BYTES), &long(MAX_MESSAGE_GROUP_BYTES)))
+        ..in_lane("x", (10, &long(MAX_TENANT_BYTES), &long(MAX_MESSAGE_GROUP_BYTES)))
     };
-    let tenant = NewMessage { priority: 9, ..worst.clone() };
+    let tenant = NewMessage { priority: 9, ..all_invalid.clone() };
     let group = NewMessage { tenant: "t".to_owned(), ..tenant.clone() };
     let dedup = NewMessage { group: "g".to_owned(), ..group.clone() };
     let table = [
-        (worst, Refusal::PriorityOutOfRange),
+        (all_invalid, Refusal::PriorityOutOfRange),
         (tenant, Refusal::TenantOutOfRange),
         (group, Refusal::MessageGroupOutOfRange),
         (dedup, Refusal::DedupIdOutOfRange),
@@ -241,20 +244,24 @@ fn send_is_refused_only_if_it_needs_a_lane_above_the_limit() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let groups: Vec<String> = (0..MAX_LANES_PER_QUEUE).map(|number| format!("g{number}")).collect();
     for groups in groups.chunks(MAX_BATCH) {
-        let messages = groups.iter().map(|group| of("x", (4, "", group))).collect();
-        test.run_fast(&Command::Send { queue, messages });
+        let messages = groups.iter().map(|group| in_lane("x", (4, "", group))).collect();
+        test.run_without_reload(&Command::Send { queue, messages });
     }
     assert_eq!(test.status(queue).memory.lanes, MAX_LANES_PER_QUEUE);
-    let one_more = |group: &str| Command::Send { queue, messages: vec![of("x", (4, "", group))] };
-    assert_eq!(test.run_fast(&one_more("new")), Reply::Refused(Refusal::TooManyLanes));
-    assert!(matches!(test.run_fast(&one_more("g7")), Reply::Sent { .. }));
+    let one_more =
+        |group: &str| Command::Send { queue, messages: vec![in_lane("x", (4, "", group))] };
+    assert_eq!(test.run_without_reload(&one_more("new")), Reply::Refused(Refusal::TooManyLanes));
+    assert!(matches!(test.run_without_reload(&one_more("g7")), Reply::Sent { .. }));
     let plain = Command::Send { queue, messages: vec![message("plain", 0)] };
-    assert!(matches!(test.run_fast(&plain), Reply::Sent { .. }));
+    assert!(matches!(test.run_without_reload(&plain), Reply::Sent { .. }));
     for expected in ["plain", "x"] {
-        let reply = test.run_fast(&Command::Receive { queue, count: 1, lease_ms: None });
+        let reply = test.run_without_reload(&Command::Receive { queue, count: 1, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
         assert_eq!(test.body(deliveries[0].id), expected);
-        test.run_fast(&Command::Ack { queue, receipts: vec![deliveries[0].receipt] });
+        test.run_without_reload(&Command::Ack { queue, receipts: vec![deliveries[0].receipt] });
     }
-    assert!(matches!(test.run_fast(&one_more("new")), Reply::Sent { .. }), "a lane is free again");
+    assert!(
+        matches!(test.run_without_reload(&one_more("new")), Reply::Sent { .. }),
+        "a lane is free again"
+    );
 }

@@ -1,21 +1,23 @@
-//! Partitions: queues whose receipts contain the number of the partition.
+//! Partitions: a partitioned queue consists of several queues, named `orders`, `orders.1` and so
+//! on. The receipts of all but the first contain the number of the partition.
 
 use queue_core::{Attributes, Command, DeliveryNumber, Refusal, Reply};
 
 use crate::test_group::TestGroup;
 
-fn part(receipt: DeliveryNumber) -> (u64, u64) {
+/// The top bit of a receipt, which marks partitions, and the number of the partition.
+fn partition_bits(receipt: DeliveryNumber) -> (u64, u64) {
     (receipt.0 >> 63, receipt.0 >> 57 & 63)
 }
 
 #[test]
 fn receipts_of_a_partition_contain_its_number() {
-    let (mut test, whole) = TestGroup::with_queue(Attributes::default());
+    let (mut test, first_partition) = TestGroup::with_queue(Attributes::default());
     let partitions = [1, 2, 63]
         .map(|part: u64| (part, test.create(&format!("orders.{part}"), Attributes::default())));
-    test.send(whole, &[("a", 0)]);
+    test.send(first_partition, &[("a", 0)]);
     assert_eq!(
-        part(test.receive(whole, 1, 1_000)[0].receipt).0,
+        partition_bits(test.receive(first_partition, 1, 1_000)[0].receipt).0,
         0,
         "the first partition is the existing queue"
     );
@@ -23,7 +25,7 @@ fn receipts_of_a_partition_contain_its_number() {
         test.send(queue, &[("a", 0), ("b", 0)]);
         let deliveries = test.receive(queue, 2, 1_000);
         assert_eq!(
-            deliveries.iter().map(|it| part(it.receipt)).collect::<Vec<_>>(),
+            deliveries.iter().map(|delivery| partition_bits(delivery.receipt)).collect::<Vec<_>>(),
             [(1, number); 2]
         );
         assert!(deliveries[1].receipt > deliveries[0].receipt);
@@ -34,16 +36,19 @@ fn receipts_of_a_partition_contain_its_number() {
 #[test]
 fn recreated_partition_rejects_old_receipts() {
     let mut test = TestGroup::new();
-    let mut seen = Vec::new();
+    let mut old_receipts = Vec::new();
     for _ in 0..3 {
         let queue = test.create("orders.1", Attributes::default());
         test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
         let deliveries = test.receive(queue, 3, 60_000);
-        let stale = vec![Some(Refusal::StaleReceipt); seen.len()];
-        assert!(seen.is_empty() || test.ack(queue, &seen) == stale, "{seen:?}");
-        seen.extend(deliveries.iter().map(|it| it.receipt));
+        let stale = vec![Some(Refusal::StaleReceipt); old_receipts.len()];
+        assert!(
+            old_receipts.is_empty() || test.ack(queue, &old_receipts) == stale,
+            "{old_receipts:?}"
+        );
+        old_receipts.extend(deliveries.iter().map(|delivery| delivery.receipt));
         assert_eq!(test.run(&Command::DeleteQueue { name: "orders.1".to_owned() }), Reply::Done);
-        test.pass(1);
+        test.advance_ms(1);
     }
 }
 

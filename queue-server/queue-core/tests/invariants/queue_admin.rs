@@ -3,7 +3,7 @@
 use queue_core::limits::{MAX_METADATA_BYTES, MAX_METADATA_BYTES_PER_QUEUE};
 use queue_core::{AttributeChanges, Attributes, Command, Refusal, Reply};
 
-use crate::migrations::{FAR, settle, start};
+use crate::migrations::{REMOTE, run_until_idle, start_migration};
 use crate::test_group::TestGroup;
 
 #[test]
@@ -14,16 +14,16 @@ fn deleted_queue_is_gone_at_once_and_erased_later() {
         &[("ready", 0), ("leased", 0), ("tried", 0), ("delayed", 9_000), ("parked", 0)],
     );
     let deliveries = test.receive(queue, 3, 60_000);
-    test.release(queue, deliveries[0].receipt, 0, true);
-    test.release(queue, deliveries[2].receipt, 70_000, true);
+    test.release_failed(queue, deliveries[0].receipt, 0);
+    test.release_failed(queue, deliveries[2].receipt, 70_000);
     assert_eq!(test.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
     assert_eq!((test.machine().status(queue), test.machine().queue_id("orders")), (None, None));
     assert!(!test.machine().has_ready(queue));
     assert!(test.tick() > 0);
-    assert_eq!(test.remains(), 0, "no row or body is left");
-    let of_queue =
+    assert_eq!(test.leftover_rows(), 0, "no row or body is left");
+    let queue_rows =
         test.store.rows().filter(|(key, _)| key.first().is_some_and(|kind| *kind > 0x10)).count();
-    assert_eq!((of_queue, test.machine().next_due()), (0, None));
+    assert_eq!((queue_rows, test.machine().next_due()), (0, None));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn recreated_queue_is_a_new_queue() {
     let new = test.send(second, &[("new", 0)])[0];
     assert!(second > first && new > old, "ids are not used twice");
     test.tick();
-    assert_eq!(test.take(second, 9, 1_000), ["new"]);
+    assert_eq!(test.receive_bodies(second, 9, 1_000), ["new"]);
 }
 
 #[test]
@@ -43,14 +43,14 @@ fn empty_queue_is_erased_when_it_is_deleted() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     assert_eq!((test.machine().status(queue), test.machine().next_due()), (None, None));
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
 fn set_attributes_changes_only_the_given_ones() {
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
-    test.pass(5);
+    test.advance_ms(5);
     let changes = AttributeChanges { visibility_timeout_s: Some(9), ..AttributeChanges::default() };
     assert_eq!(
         test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes }),
@@ -71,10 +71,10 @@ fn purge_keeps_leased_messages_until_their_lease_ends() {
     let deliveries = test.receive(queue, 2, 1_000);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 1 });
     assert_eq!(test.ack(queue, &[deliveries[0].receipt]), [None]);
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
     assert_eq!(
-        (test.counts(queue), test.status(queue).totals.purged, test.remains()),
+        (test.counts(queue), test.status(queue).totals.purged, test.leftover_rows()),
         ((0, 0, 0), 2, 0)
     );
 }
@@ -86,8 +86,8 @@ fn names_are_case_sensitive() {
     let others = others.map(|name| test.create(name, Attributes::default()));
     assert_eq!(test.machine().queue_id("ORDERS"), None);
     test.run(&Command::DeleteQueue { name: "Orders".to_owned() });
-    let left: Vec<_> = test.machine().queue_names().map(|(id, _)| id).collect();
-    assert_eq!(left, [queue, others[1], others[2]]);
+    let remaining: Vec<_> = test.machine().queue_names().map(|(id, _)| id).collect();
+    assert_eq!(remaining, [queue, others[1], others[2]]);
 }
 
 fn metadata(entries: &[(&str, Option<&str>)]) -> AttributeChanges {
@@ -98,7 +98,7 @@ fn metadata(entries: &[(&str, Option<&str>)]) -> AttributeChanges {
 #[test]
 fn metadata_changes_by_key_together_with_the_other_attributes() {
     let (mut test, _) = TestGroup::with_queue(Attributes::default());
-    test.set(metadata(&[("a", Some("1")), ("b", Some("2")), ("empty", Some(""))]));
+    test.set_attributes(metadata(&[("a", Some("1")), ("b", Some("2")), ("empty", Some(""))]));
     for (expected_a, delay_s, reply) in [
         ("", 5, Reply::Refused(Refusal::MetadataChanged)),
         ("1", 901, Reply::Refused(Refusal::DefaultDelayOutOfRange)),
@@ -106,18 +106,19 @@ fn metadata_changes_by_key_together_with_the_other_attributes() {
         ("1", 9, Reply::Refused(Refusal::MetadataChanged)),
     ] {
         let expected = [("a", expected_a), ("missing", "")];
-        let expected_metadata = expected.map(|(key, it)| (key.to_owned(), it.to_owned())).into();
+        let expected_metadata =
+            expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let changes = metadata(&[("a", Some("3")), ("b", None), ("missing", None)]);
         let changes = AttributeChanges { delay_s: Some(delay_s), expected_metadata, ..changes };
-        assert_eq!(test.set(changes), reply, "{delay_s}");
+        assert_eq!(test.set_attributes(changes), reply, "{delay_s}");
     }
-    let mut there = TestGroup::of(FAR);
-    start(&mut test, FAR);
-    settle(&mut test, &mut there);
-    let queue = there.machine().queue_id("orders").expect("it has migrated");
+    let mut remote = TestGroup::with_id(REMOTE);
+    start_migration(&mut test, REMOTE);
+    run_until_idle(&mut test, &mut remote);
+    let queue = remote.machine().queue_id("orders").expect("it has migrated");
     let expected = Attributes { delay_s: 7, ..Attributes::default() };
     let expected = expected.changed(metadata(&[("a", Some("3")), ("empty", Some(""))]));
-    assert_eq!(there.status(queue).attributes, expected);
+    assert_eq!(remote.status(queue).attributes, expected);
 }
 
 #[test]
@@ -131,15 +132,18 @@ fn metadata_is_limited_for_a_queue_and_for_its_replication_group() {
         metadata(&[("kk", Some(&value))]),
         AttributeChanges { metadata: many, ..AttributeChanges::default() },
     ] {
-        assert_eq!(test.set(changes), Reply::Refused(Refusal::MetadataOutOfRange));
+        assert_eq!(test.set_attributes(changes), Reply::Refused(Refusal::MetadataOutOfRange));
     }
     let attributes = Attributes::default().changed(metadata(&[("k", Some(&value))]));
     for number in 0..MAX_METADATA_BYTES / MAX_METADATA_BYTES_PER_QUEUE {
         let create =
             Command::CreateQueue { name: number.to_string(), attributes: attributes.clone() };
-        assert!(matches!(test.run_fast(&create), Reply::Created { .. }));
+        assert!(matches!(test.run_without_reload(&create), Reply::Created { .. }));
     }
-    assert_eq!(test.set(metadata(&[("k", Some(""))])), Reply::Refused(Refusal::TooMuchMetadata));
-    test.run_fast(&Command::DeleteQueue { name: "0".to_owned() });
-    assert_eq!(test.set(metadata(&[("k", Some(&value))])), Reply::Done);
+    assert_eq!(
+        test.set_attributes(metadata(&[("k", Some(""))])),
+        Reply::Refused(Refusal::TooMuchMetadata)
+    );
+    test.run_without_reload(&Command::DeleteQueue { name: "0".to_owned() });
+    assert_eq!(test.set_attributes(metadata(&[("k", Some(&value))])), Reply::Done);
 }

@@ -1,6 +1,9 @@
 //! Compares random histories with the reference model. After every command, replies, counts and
 //! totals must agree, and the state machine that is loaded from the rows must be equal. Each
 //! history is applied again in larger batches, which must give the same rows.
+//!
+//! A *history* is a random sequence of steps (see `random_steps`). In this file, `name` is an index
+//! into `NAMES`, and `at` is the index of a queue in the model.
 
 use std::collections::BTreeSet;
 
@@ -15,18 +18,20 @@ use queue_core::{
 
 use crate::random_steps::{DEAD_LETTERS, NAMED, NAMES, Step, TAGS, steps};
 use crate::reference_model::{Message, Model, Queue, Role, State};
-use crate::test_group::{GROUP, TestGroup, message, policy};
+use crate::test_group::{GROUP, TestGroup, message, with_dead_letter_queue};
 use crate::topics::{address, publication, pushed, to_queue, with_tags};
 
-/// A history and the state of both sides.
+/// The state machine, the model, and what has happened to them so far.
 struct History {
     test: TestGroup,
     model: Model,
     receipts: Vec<(DeliveryNumber, MessageId)>,
     commands: Vec<(TimestampMs, Command)>,
-    prepared: Option<Command>,
+    /// A tick that was created earlier, and is applied by a later step.
+    prepared_tick: Option<Command>,
     /// Half messages that were sent.
     half_messages: Vec<MessageId>,
+    /// A rewind that was prepared earlier, with the name of its queue.
     rewind: Option<(String, Command)>,
     topic: TopicId,
 }
@@ -43,7 +48,7 @@ impl History {
             model,
             receipts,
             commands,
-            prepared: None,
+            prepared_tick: None,
             half_messages,
             rewind: None,
             topic,
@@ -52,16 +57,17 @@ impl History {
         let reply = history
             .run(Command::Topic(TopicCommand::Create { name: "news".to_owned(), attributes }));
         let Reply::TopicCreated { topic } = reply else { panic!("unexpected reply {reply:?}") };
-        assert_eq!(history.model.reserve(), topic.0);
+        assert_eq!(history.model.reserve_topic_id(), topic.0);
         history.topic = topic;
         for name in [1, 0, 2, 3, 4] {
             history.step(&Step::Create(name));
         }
-        let dead = SubscriptionAttributes { dead_letter: Some(address("letters")), ..pushed() };
-        let is_pushed = Role::Pushed { attempts: 4 };
+        let with_dead_letters =
+            SubscriptionAttributes { dead_letter: Some(address("letters")), ..pushed() };
+        let push_role = Role::Pushed { attempts: 4 };
         history.subscribe("all", to_queue("orders"), Role::Forwarded { to: "orders".to_owned() });
-        history.subscribe("web", dead, is_pushed.clone());
-        history.subscribe("red", with_tags(&["red"], pushed()), is_pushed);
+        history.subscribe("web", with_dead_letters, push_role.clone());
+        history.subscribe("red", with_tags(&["red"], pushed()), push_role);
         history
     }
 
@@ -103,29 +109,29 @@ impl History {
         let now = self.test.now;
         match step {
             Step::Create(name) => self.create(*name),
-            Step::Delete(name) => self.on(*name, |history, at| {
+            Step::Delete(name) => self.with_queue(*name, |history, at| {
                 let reply = history.run(Command::DeleteQueue { name: NAMES[*name].to_owned() });
                 history.model.delete(at);
                 (reply, Reply::Done)
             }),
-            Step::Retain(name, retention_s) => {
+            Step::SetRetention(name, retention_s) => {
                 let changes = AttributeChanges {
                     retention_s: Some(*retention_s),
                     ..AttributeChanges::default()
                 };
                 self.set(*name, changes);
             }
-            Step::Keep(name, rewind_s) => {
+            Step::SetRewind(name, rewind_s) => {
                 self.set(
                     *name,
                     AttributeChanges { rewind_s: Some(*rewind_s), ..AttributeChanges::default() },
                 );
             }
-            Step::Window(name, dedup_window_s) => {
+            Step::SetDedupWindow(name, dedup_window_s) => {
                 let dedup_window_s = Some(*dedup_window_s);
                 self.set(*name, AttributeChanges { dedup_window_s, ..AttributeChanges::default() });
             }
-            Step::Send(name, messages) => self.on(*name, |history, at| {
+            Step::Send(name, messages) => self.with_queue(*name, |history, at| {
                 let reply = history
                     .run(Command::Send { queue: history.id(at), messages: messages.clone() });
                 if let Reply::Sent { ids, .. } = &reply {
@@ -137,15 +143,15 @@ impl History {
             }),
             Step::Publish(picks) => self.publish(picks),
             Step::Receive(name, count, lease_ms) => {
-                self.on(*name, |history, at| history.receive(at, *count, *lease_ms, now));
+                self.with_queue(*name, |history, at| history.receive(at, *count, *lease_ms, now));
             }
-            Step::Ack(name, picks) => self.on(*name, |history, at| {
+            Step::Ack(name, picks) => self.with_queue(*name, |history, at| {
                 let receipts: Vec<_> = picks.iter().map(|pick| history.receipt(*pick)).collect();
                 let reply =
                     history.run(Command::Ack { queue: history.id(at), receipts: receipts.clone() });
                 (reply, history.model.ack(at, &receipts, now))
             }),
-            Step::Extend(name, pick, lease_ms) => self.on(*name, |history, at| {
+            Step::Extend(name, pick, lease_ms) => self.with_queue(*name, |history, at| {
                 let (queue, receipt) = (history.id(at), history.receipt(*pick));
                 let reply = history.run(Command::Extend {
                     queue,
@@ -154,36 +160,36 @@ impl History {
                 });
                 (reply, history.model.extend(at, receipt, *lease_ms, now))
             }),
-            Step::Release(name, pick, delay_ms, failed) => self.on(*name, |history, at| {
+            Step::Release(name, pick, delay_ms, failed) => self.with_queue(*name, |history, at| {
                 let (queue, receipt) = (history.id(at), history.receipt(*pick));
                 let (receipts, delay_ms, failed) = (vec![receipt], *delay_ms, *failed);
                 let reply = history.run(Command::Release { queue, receipts, delay_ms, failed });
                 (reply, history.model.release(at, receipt, (delay_ms, failed), now))
             }),
-            Step::Return(name, pick) => self.on(*name, |history, at| {
+            Step::ReturnUndelivered(name, pick) => self.with_queue(*name, |history, at| {
                 let (queue, receipt) = (history.id(at), history.receipt(*pick));
                 let reply =
                     history.run(Command::ReturnUndelivered { queue, receipts: vec![receipt] });
-                (reply, history.model.take_back(at, receipt, now))
+                (reply, history.model.return_undelivered(at, receipt, now))
             }),
-            Step::Purge(name) => self.on(*name, |history, at| {
+            Step::Purge(name) => self.with_queue(*name, |history, at| {
                 let reply = history.run(Command::Purge { queue: history.id(at) });
                 (reply, history.model.purge(at))
             }),
             Step::Tick => self.tick(),
             Step::PrepareTick(ms) => {
                 let due = self.test.machine().due(&self.test.store, now.plus(*ms));
-                self.prepared = due.expect("rows in memory can be read");
+                self.prepared_tick = due.expect("rows in memory can be read");
             }
-            Step::ApplyTick => drop(self.prepared.take().map(|tick| self.apply_tick(&tick))),
-            Step::Pass(ms) => self.test.pass(*ms),
-            _ => self.other_step(step),
+            Step::ApplyTick => drop(self.prepared_tick.take().map(|tick| self.apply_tick(&tick))),
+            Step::Advance(ms) => self.test.advance_ms(*ms),
+            _ => self.apply_other_step(step),
         }
         self.check();
     }
 
     /// Idempotency keys, settlements, transactions, rewinds and redrives.
-    fn other_step(&mut self, step: &Step) {
+    fn apply_other_step(&mut self, step: &Step) {
         let now = self.test.now;
         match step {
             Step::Configure(name, group_batches, dedup_per_group, delay_s) => {
@@ -195,13 +201,13 @@ impl History {
                 };
                 self.set(*name, changes);
             }
-            Step::SendWithKey(name, key, messages) => self.on(*name, |history, at| {
+            Step::SendWithKey(name, key, messages) => self.with_queue(*name, |history, at| {
                 let expected = history.model.send_with_key(at, key, messages, now);
                 let (queue, key, messages) = (history.id(at), (*key).to_owned(), messages.clone());
                 (history.run(Command::SendWithKey { queue, key, messages }), expected)
             }),
             Step::Settle(pick, action) => self.settle(*pick, *action),
-            Step::Confirm(name, picks, is_commit) => self.on(*name, |history, at| {
+            Step::Confirm(name, picks, is_commit) => self.with_queue(*name, |history, at| {
                 let picked = |pick: &usize| {
                     history.half_messages.iter().rev().nth(*pick).copied().unwrap_or_default()
                 };
@@ -214,7 +220,7 @@ impl History {
                 });
                 (reply, history.model.confirm(at, &ids, is_commit, now))
             }),
-            Step::TakeChecks(name, count) => self.on(*name, |history, at| {
+            Step::TakeChecks(name, count) => self.with_queue(*name, |history, at| {
                 let reply = history
                     .run(Command::TakeTransactionChecks { queue: history.id(at), count: *count });
                 (reply, history.model.take_checks(at, *count as usize, now))
@@ -261,7 +267,8 @@ impl History {
         assert_eq!(reply, Reply::Settled { results }, "{settlement:?}");
     }
 
-    /// A copy is added to the queue of each matching subscription.
+    /// Publishes one message for each index into `TAGS`. The model adds a copy to the queue of each
+    /// matching subscription.
     fn publish(&mut self, picks: &[usize]) {
         let messages = picks.iter().map(|pick| publication("x", TAGS[*pick])).collect();
         let reply = self.run(Command::Topic(TopicCommand::Publish { topic: self.topic, messages }));
@@ -273,7 +280,7 @@ impl History {
             for name in &NAMES[NAMED..] {
                 if *name != "news/red" || TAGS[*pick].contains(&"red") {
                     let at = self.model.named(name).expect("no step deletes a subscription");
-                    self.model.copy(at, self.test.now);
+                    self.model.add_copy(at, self.test.now);
                     expected += 1;
                 }
             }
@@ -288,8 +295,9 @@ impl History {
         }
     }
 
-    /// Applies an action to a queue in the state machine and in the model, if it exists.
-    fn on(&mut self, name: usize, act: impl FnOnce(&mut Self, usize) -> (Reply, Reply)) {
+    /// Calls `act` for the queue `NAMES[name]` if it exists, and compares the two replies that it
+    /// returns: that of the state machine and that of the model.
+    fn with_queue(&mut self, name: usize, act: impl FnOnce(&mut Self, usize) -> (Reply, Reply)) {
         if let Some(at) = self.model.named(NAMES[name]) {
             let (reply, expected) = act(self, at);
             assert_eq!(reply, expected);
@@ -303,9 +311,15 @@ impl History {
         let has_dead_letter_queue = self.model.named("letters").is_some();
         let transaction = Some(TransactionPolicy { first_check_s: 2, max_checks: 2 });
         let attributes = match name {
-            0 if has_dead_letter_queue => policy("letters", DeadLetterCount::Failed, 2),
-            2 if has_dead_letter_queue => policy("letters", DeadLetterCount::Received, 2),
-            3 if has_dead_letter_queue => policy("letters", DeadLetterCount::Age, 300),
+            0 if has_dead_letter_queue => {
+                with_dead_letter_queue("letters", DeadLetterCount::Failed, 2)
+            }
+            2 if has_dead_letter_queue => {
+                with_dead_letter_queue("letters", DeadLetterCount::Received, 2)
+            }
+            3 if has_dead_letter_queue => {
+                with_dead_letter_queue("letters", DeadLetterCount::Age, 300)
+            }
             1 => Attributes { max_messages: 4, ..Attributes::default() },
             4 => Attributes { transaction, ..Attributes::default() },
             _ => Attributes::default(),
@@ -328,7 +342,7 @@ impl History {
     }
 
     fn set(&mut self, name: usize, changes: AttributeChanges) {
-        self.on(name, |history, at| {
+        self.with_queue(name, |history, at| {
             let changed = history.model.queues[at].attributes.changed(changes.clone());
             let reply =
                 history.run(Command::SetQueueAttributes { name: NAMES[name].to_owned(), changes });
@@ -419,22 +433,23 @@ impl History {
     /// how many items did something.
     fn apply_tick(&mut self, command: &Command) -> u32 {
         let Command::Tick { items } = command else { panic!("a tick is proposed: {command:?}") };
-        let mut all = 0;
+        let mut total_applied = 0;
         for item in items {
             let before = self.redrive_status();
             let reply = self.run(Command::Tick { items: vec![item.clone()] });
             let Reply::Ticked { applied, .. } = reply else {
                 panic!("a tick is not refused: {reply:?}")
             };
-            all += applied;
+            total_applied += applied;
             if let DueWork::Redrive { batch, .. } = item {
-                let positions: Vec<u64> = batch.candidates.iter().map(|it| it.seq).collect();
+                let positions: Vec<u64> =
+                    batch.candidates.iter().map(|candidate| candidate.seq).collect();
                 self.apply_redrive(before, &positions);
             } else {
-                self.model.move_due(item, self.test.now);
+                self.model.apply_due_work(item, self.test.now);
             }
         }
-        all
+        total_applied
     }
 
     fn redrive_status(&self) -> Option<RedriveJob> {
@@ -461,10 +476,10 @@ impl History {
             (moved_count, false),
             "the model moves as many"
         );
-        let left = if job.blocked.is_some() { (0, true) } else { (0, false) };
+        let expected_rest = if job.blocked.is_some() { (0, true) } else { (0, false) };
         assert_eq!(
             self.model.redrive(dead_letter_queue, selection, to, 1),
-            left,
+            expected_rest,
             "the model is blocked if the redrive is"
         );
     }
@@ -486,16 +501,16 @@ impl History {
         }
         let overdue: Vec<(QueueId, Message)> = self.model.overdue(now);
         assert!(overdue.is_empty(), "{overdue:?} should have moved");
-        let kept: Vec<u64> = self.test.store.bodies().map(|(body, _)| body.0).collect();
-        let mut alive: Vec<u64> = self
+        let stored_bodies: Vec<u64> = self.test.store.bodies().map(|(body, _)| body.0).collect();
+        let mut model_ids: Vec<u64> = self
             .model
             .queues
             .iter()
             .flat_map(|queue| &queue.messages)
             .map(|message| message.id.0)
             .collect();
-        alive.sort_unstable();
-        assert_eq!(kept, alive, "a body exists as long as its message");
+        model_ids.sort_unstable();
+        assert_eq!(stored_bodies, model_ids, "a body exists as long as its message");
         self.check_reads();
     }
 
@@ -507,14 +522,20 @@ impl History {
             for message in &queue.messages {
                 let found =
                     machine.find_message(store, message.id).expect("rows can be read").found;
-                let found = found
-                    .map(|it| (it.queue, it.state, it.position.unwrap_or(0), it.message.attempts));
+                let found = found.map(|located| {
+                    (
+                        located.queue,
+                        located.state,
+                        located.position.unwrap_or(0),
+                        located.message.attempts,
+                    )
+                });
                 let state = match message.state {
                     State::Visible => PeekState::Visible,
-                    State::Held { .. } => PeekState::Leased,
+                    State::Leased { .. } => PeekState::Leased,
                     State::Parked { .. } | State::Delayed { .. } => PeekState::Delayed,
                     State::Half { .. } => PeekState::Half,
-                    State::Done => PeekState::Rewindable,
+                    State::Retained => PeekState::Rewindable,
                 };
                 assert_eq!(
                     found,
@@ -522,14 +543,17 @@ impl History {
                     "{message:?}"
                 );
             }
-            let is_unconsumed = |it: &&Message| {
-                matches!(it.state, State::Visible | State::Held { .. } | State::Parked { .. })
+            let is_unconsumed = |message: &&Message| {
+                matches!(
+                    message.state,
+                    State::Visible | State::Leased { .. } | State::Parked { .. }
+                )
             };
             let times = queue
                 .messages
                 .iter()
                 .filter(is_unconsumed)
-                .filter(|it| !it.is_purged && !it.is_expired);
+                .filter(|message| !message.is_purged && !message.is_expired);
             let oldest = machine.oldest_unconsumed(store, queue.id).expect("rows can be read");
             assert_eq!(oldest, times.map(|message| message.enqueued).min());
         }
@@ -565,11 +589,15 @@ impl History {
 /// queues. The second comparison omits `Duplicate` events: they are recorded in the queue that got
 /// the repeated send, which the message may have left already.
 fn check_events(id: MessageId, traced: &[(QueueId, EventKind)], expected: &[(QueueId, EventKind)]) {
-    let of = |events: &[(QueueId, EventKind)], queue| -> Vec<EventKind> {
-        events.iter().filter(|(it, _)| *it == queue).map(|(_, kind)| *kind).collect()
+    let kinds_in = |events: &[(QueueId, EventKind)], queue| -> Vec<EventKind> {
+        events
+            .iter()
+            .filter(|(event_queue, _)| *event_queue == queue)
+            .map(|(_, kind)| *kind)
+            .collect()
     };
     for (queue, _) in traced.iter().chain(expected) {
-        assert_eq!(of(traced, *queue), of(expected, *queue), "{id:?} in {queue:?}");
+        assert_eq!(kinds_in(traced, *queue), kinds_in(expected, *queue), "{id:?} in {queue:?}");
     }
     let without_duplicates = |events: &[(QueueId, EventKind)]| -> Vec<(QueueId, EventKind)> {
         events.iter().copied().filter(|(_, kind)| *kind != EventKind::Duplicate).collect()
@@ -579,29 +607,29 @@ fn check_events(id: MessageId, traced: &[(QueueId, EventKind)], expected: &[(Que
 
 fn check_conservation(status: &queue_core::QueueStatus) {
     let (counts, totals) = (status.counts, status.totals);
-    let held = counts.visible + counts.leased + counts.delayed + counts.half;
+    let stored = counts.visible + counts.leased + counts.delayed + counts.half;
     let gone = totals.acked + totals.expired + totals.purged + totals.given_up;
     let moved = totals.dead_lettered + totals.forwarded + totals.redriven;
     let undone = totals.half_rolled_back + totals.half_expired;
     assert_eq!(
         totals.sent + totals.arrived + totals.rewound,
-        held + gone + moved + undone,
+        stored + gone + moved + undone,
         "nothing is lost or duplicated"
     );
 }
 
 fn check_leases(queue: &Queue) {
-    let mut held: Vec<u64> = Vec::new();
+    let mut leased: Vec<u64> = Vec::new();
     for message in
-        queue.messages.iter().filter(|message| matches!(message.state, State::Held { .. }))
+        queue.messages.iter().filter(|message| matches!(message.state, State::Leased { .. }))
     {
-        assert!(!held.contains(&message.seq), "no message is leased twice");
-        held.push(message.seq);
+        assert!(!leased.contains(&message.seq), "no message is leased twice");
+        leased.push(message.seq);
     }
 }
 
 /// The rows after the commands are applied in batches of `batch` entries.
-fn rows_of(commands: &[(TimestampMs, Command)], batch: usize) -> MemoryStore {
+fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usize) -> MemoryStore {
     let mut store = MemoryStore::default();
     let mut host = store.host::<QueueMachine>(GROUP).expect("empty store");
     let mut index = 0;
@@ -638,13 +666,13 @@ proptest! {
         let is_running = |job: &RedriveJob| job.state == RedriveState::Running && job.blocked.is_none();
         for _ in 0..25 {
             if history.redrive_status().as_ref().is_some_and(is_running) {
-                history.step(&Step::Pass(5_000));
+                history.step(&Step::Advance(5_000));
                 history.step(&Step::Tick);
             }
         }
         assert!(!history.redrive_status().as_ref().is_some_and(is_running), "a redrive ends or is blocked");
         for batch in [3, usize::MAX] {
-            let batched = rows_of(&history.commands, batch);
+            let batched = replay_in_batches(&history.commands, batch);
             assert_eq!(batched, history.test.store, "rows do not depend on how commands are batched");
         }
     }

@@ -8,24 +8,29 @@ use machine::TimestampMs;
 use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
 use queue_core::{Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply};
 
-use crate::migrations::{FAR, carry, settle, start, tick_once};
+use crate::migrations::{REMOTE, deliver_outbox_with, run_until_idle, start_migration, tick_once};
 use crate::test_group::{GROUP, TestGroup, message};
 
 const LEASE_MS: u64 = 5_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// In a message group or none, with a delay in milliseconds.
+    /// The number of the message group (0 for none), and the delay in milliseconds.
     Send(u8, u64),
     Receive(u32),
     Ack(usize),
     Release(usize, u64),
     Migrate,
     Cancel,
+    /// Applies one tick, in the remote group if true.
     Tick(bool),
-    /// One record or many, to the other group or back, acknowledged or not.
-    Carry(bool, bool, bool),
-    Pass(u64),
+    /// Delivers outbox records.
+    Deliver {
+        is_back: bool,
+        is_single: bool,
+        is_acknowledged: bool,
+    },
+    Advance(u64),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -38,14 +43,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => proptest::prelude::Just(Step::Cancel),
         6 => any::<bool>().prop_map(Step::Tick),
         9 => (any::<bool>(), any::<bool>(), any::<bool>())
-            .prop_map(|(back, one, acknowledged)| Step::Carry(back, one, acknowledged)),
-        1 => (1_u64..6_000).prop_map(Step::Pass),
+            .prop_map(|(is_back, is_single, is_acknowledged)| Step::Deliver { is_back, is_single, is_acknowledged }),
+        1 => (1_u64..6_000).prop_map(Step::Advance),
     ];
     proptest::collection::vec(step, 1..120)
 }
 
-/// What a client knows about a message.
-struct Known {
+/// What a client can expect of a message that it has sent.
+struct SentMessage {
     group: u8,
     /// When it becomes visible.
     due: TimestampMs,
@@ -54,22 +59,22 @@ struct Known {
     is_acked: bool,
 }
 
-struct World {
+struct Simulation {
     groups: [TestGroup; 2],
-    known: BTreeMap<MessageId, Known>,
+    expected: BTreeMap<MessageId, SentMessage>,
     receipts: Vec<(MessageId, DeliveryNumber)>,
     sent: u64,
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
-        let (near, _) = TestGroup::with_queue(Attributes::default());
-        let there = TestGroup::of(FAR);
-        Self { groups: [near, there], known: BTreeMap::new(), receipts: Vec::new(), sent: 0 }
+        let (local, _) = TestGroup::with_queue(Attributes::default());
+        let remote = TestGroup::with_id(REMOTE);
+        Self { groups: [local, remote], expected: BTreeMap::new(), receipts: Vec::new(), sent: 0 }
     }
 
-    /// Where the queue can be used now, if anywhere.
-    fn home(&self) -> Option<(usize, QueueId)> {
+    /// The index of the group in which the queue can be used now, if any, and its id there.
+    fn owner(&self) -> Option<(usize, QueueId)> {
         let found: Vec<_> = (0..2)
             .filter_map(|at| Some((at, self.groups[at].machine().queue_id("orders")?)))
             .collect();
@@ -88,8 +93,8 @@ impl World {
             Step::Ack(pick) => self.ack(pick),
             Step::Release(pick, delay_ms) => self.release(pick, delay_ms),
             Step::Migrate => {
-                if let Some((at, _)) = self.home() {
-                    start(&mut self.groups[at], if at == 0 { FAR } else { GROUP });
+                if let Some((at, _)) = self.owner() {
+                    start_migration(&mut self.groups[at], if at == 0 { REMOTE } else { GROUP });
                 }
             }
             Step::Cancel => {
@@ -97,17 +102,17 @@ impl World {
                 self.groups.iter_mut().for_each(|test| drop(test.run(&cancel)));
             }
             Step::Tick(at) => drop(tick_once(&mut self.groups[usize::from(at)])),
-            Step::Carry(back, one, acknowledged) => {
-                let [near, there] = &mut self.groups;
-                let (from, to) = if back { (there, near) } else { (near, there) };
-                carry(from, to, if one { 0 } else { 1 << 20 }, acknowledged);
+            Step::Deliver { is_back, is_single, is_acknowledged } => {
+                let [local, remote] = &mut self.groups;
+                let (from, to) = if is_back { (remote, local) } else { (local, remote) };
+                deliver_outbox_with(from, to, if is_single { 0 } else { 1 << 20 }, is_acknowledged);
             }
-            Step::Pass(ms) => self.groups.iter_mut().for_each(|test| test.pass(ms)),
+            Step::Advance(ms) => self.groups.iter_mut().for_each(|test| test.advance_ms(ms)),
         }
     }
 
     fn send(&mut self, group: u8, delay_ms: u64) {
-        let Some((at, queue)) = self.home() else { return };
+        let Some((at, queue)) = self.owner() else { return };
         let name = if group == 0 { String::new() } else { group.to_string() };
         // A delayed message has no position until its delay ends.
         let (group, name) = if delay_ms > 0 { (0, String::new()) } else { (group, name) };
@@ -115,84 +120,87 @@ impl World {
             queue,
             messages: vec![NewMessage { group: name, ..message("x", delay_ms) }],
         });
-        let Reply::Sent { ids, .. } = sent else { panic!("unexpected sent {sent:?}") };
+        let Reply::Sent { ids, .. } = sent else { panic!("unexpected reply {sent:?}") };
         self.sent += 1;
         let due = self.now().plus(delay_ms);
-        let known = Known { group, due, number: self.sent, lease: None, is_acked: false };
-        assert!(self.known.insert(ids[0], known).is_none(), "ids are unique");
+        let expected = SentMessage { group, due, number: self.sent, lease: None, is_acked: false };
+        assert!(self.expected.insert(ids[0], expected).is_none(), "ids are unique");
     }
 
     fn receive(&mut self, count: u32) {
-        let Some((at, queue)) = self.home() else { return };
+        let Some((at, queue)) = self.owner() else { return };
         let now = self.now();
         for delivery in self.groups[at].receive(queue, count, LEASE_MS) {
-            let known = self.known.get(&delivery.id).expect("only sent messages are received");
-            assert!(!known.is_acked, "acked messages are not received again");
-            assert!(known.due <= now, "the delay has ended");
+            let expected =
+                self.expected.get(&delivery.id).expect("only sent messages are received");
+            assert!(!expected.is_acked, "acked messages are not received again");
+            assert!(expected.due <= now, "the delay has ended");
             assert!(
-                known.lease.is_none_or(|(_, until)| until <= now),
+                expected.lease.is_none_or(|(_, until)| until <= now),
                 "no message is leased twice"
             );
             assert!(
-                known.lease.is_none_or(|(former, _)| former < delivery.receipt),
+                expected.lease.is_none_or(|(former, _)| former < delivery.receipt),
                 "receipts only grow"
             );
-            let (group, number) = (known.group, known.number);
-            let is_before =
-                |other: &Known| other.group == group && other.number < number && !other.is_acked;
+            let (group, number) = (expected.group, expected.number);
+            let is_before = |other: &SentMessage| {
+                other.group == group && other.number < number && !other.is_acked
+            };
             assert!(
-                group == 0 || !self.known.values().any(is_before),
+                group == 0 || !self.expected.values().any(is_before),
                 "message groups keep their order"
             );
-            if let Some(known) = self.known.get_mut(&delivery.id) {
-                known.lease = Some((delivery.receipt, now.plus(LEASE_MS)));
+            if let Some(expected) = self.expected.get_mut(&delivery.id) {
+                expected.lease = Some((delivery.receipt, now.plus(LEASE_MS)));
             }
             self.receipts.push((delivery.id, delivery.receipt));
         }
     }
 
-    /// A receipt, and whether it must be valid.
+    /// Selects one of the receipts so far. Returns its message, the receipt, and whether it must be
+    /// valid.
     fn pick(&self, pick: usize) -> Option<(MessageId, DeliveryNumber, bool)> {
         let (id, receipt) = *self.receipts.get(pick.checked_rem(self.receipts.len())?)?;
-        let known = self.known.get(&id)?;
+        let expected = self.expected.get(&id)?;
         let is_live =
-            known.lease.is_some_and(|(last, until)| last == receipt && self.now() < until);
-        Some((id, receipt, is_live && !known.is_acked))
+            expected.lease.is_some_and(|(last, until)| last == receipt && self.now() < until);
+        Some((id, receipt, is_live && !expected.is_acked))
     }
 
     fn ack(&mut self, pick: usize) {
-        let (Some((at, queue)), Some((id, receipt, is_good))) = (self.home(), self.pick(pick))
+        let (Some((at, queue)), Some((id, receipt, is_valid))) = (self.owner(), self.pick(pick))
         else {
             return;
         };
         let result = self.groups[at].ack(queue, &[receipt]);
-        assert_eq!(result[0].is_none(), is_good, "a receipt is valid as long as its lease");
-        if let Some(known) = self.known.get_mut(&id).filter(|_| is_good) {
-            known.is_acked = true;
+        assert_eq!(result[0].is_none(), is_valid, "a receipt is valid as long as its lease");
+        if let Some(expected) = self.expected.get_mut(&id).filter(|_| is_valid) {
+            expected.is_acked = true;
         }
     }
 
     fn release(&mut self, pick: usize, delay_ms: u64) {
-        let (Some((at, queue)), Some((id, receipt, is_good))) = (self.home(), self.pick(pick))
+        let (Some((at, queue)), Some((id, receipt, is_valid))) = (self.owner(), self.pick(pick))
         else {
             return;
         };
-        self.groups[at].release(queue, receipt, delay_ms, false);
+        self.groups[at].release(queue, receipt, delay_ms);
         let now = self.now();
-        if let Some(known) = self.known.get_mut(&id).filter(|_| is_good) {
-            (known.lease, known.due) = (Some((receipt, now)), now.plus(delay_ms));
+        if let Some(expected) = self.expected.get_mut(&id).filter(|_| is_valid) {
+            (expected.lease, expected.due) = (Some((receipt, now)), now.plus(delay_ms));
         }
     }
 
     /// Completes everything that is pending, and receives all remaining messages.
-    fn close(&mut self) {
-        let [near, there] = &mut self.groups;
-        settle(near, there);
-        near.pass(60_000);
-        there.pass(60_000);
-        settle(near, there);
-        let rest = self.known.values().filter(|known| !known.is_acked).count();
-        let (at, queue) = self.home().expect("the migration ends");
+    fn finish(&mut self) {
+        let [local, remote] = &mut self.groups;
+        run_until_idle(local, remote);
+        local.advance_ms(60_000);
+        remote.advance_ms(60_000);
+        run_until_idle(local, remote);
+        let rest = self.expected.values().filter(|expected| !expected.is_acked).count();
+        let (at, queue) = self.owner().expect("the migration ends");
         let counts = self.groups[at].counts(queue);
         assert_eq!(
             counts,
@@ -210,7 +218,7 @@ impl World {
             left = left.saturating_sub(self.receipts.len() - before);
         }
         assert_eq!(
-            self.groups.iter().map(TestGroup::remains).sum::<usize>(),
+            self.groups.iter().map(TestGroup::leftover_rows).sum::<usize>(),
             0,
             "nothing remains anywhere"
         );
@@ -222,10 +230,10 @@ proptest! {
 
     #[test]
     fn queue_in_use_loses_and_duplicates_nothing_during_a_migration(steps in steps()) {
-        let mut world = World::new();
+        let mut simulation = Simulation::new();
         for step in &steps {
-            world.step(step);
+            simulation.step(step);
         }
-        world.close();
+        simulation.finish();
     }
 }

@@ -1,4 +1,4 @@
-//! The steps of random histories. A pick selects among the latest messages or deliveries.
+//! The steps of random histories (see `random_histories`), and the strategies that generate them.
 
 use bytes::Bytes;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
@@ -17,25 +17,31 @@ pub(crate) const TRANSACTIONAL: usize = 4;
 /// Tags of published messages.
 pub(crate) const TAGS: [&[&str]; 3] = [&[], &["red"], &["blue", "red"]];
 
+/// One step. The first `usize` of a variant is the queue, as an index into [`NAMES`], except in
+/// `Settle` and `Publish`. Other `usize`s are *picks*: they select a recent delivery or half
+/// message, where 0 is the latest.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Create(usize),
     Delete(usize),
-    Retain(usize, u32),
-    Keep(usize, u32),
-    Window(usize, u32),
+    SetRetention(usize, u32),
+    SetRewind(usize, u32),
+    SetDedupWindow(usize, u32),
     /// Sets `group_batches`, `dedup_per_group` and `delay_s`.
     Configure(usize, bool, bool, u32),
     Send(usize, Vec<NewMessage>),
     SendWithKey(usize, &'static str, Vec<NewMessage>),
     /// Settles a delivery in the queue that made it.
     Settle(usize, SettleAction),
+    /// Publishes one message for each index into [`TAGS`].
     Publish(Vec<usize>),
+    /// The queue, the number of messages, and the lease in milliseconds.
     Receive(usize, u32, u64),
     Ack(usize, Vec<usize>),
     Extend(usize, usize, u64),
+    /// The queue, a pick, the delay in milliseconds, and whether the delivery has failed.
     Release(usize, usize, u64, bool),
-    Return(usize, usize),
+    ReturnUndelivered(usize, usize),
     Purge(usize),
     Confirm(usize, Vec<usize>, bool),
     TakeChecks(usize, u32),
@@ -56,19 +62,20 @@ pub(crate) enum Step {
     PrepareTick(u64),
     /// Applies the kept tick, possibly much later.
     ApplyTick,
-    Pass(u64),
+    Advance(u64),
 }
 
 fn delays() -> impl Strategy<Value = u64> + Clone {
     prop_oneof![4 => Just(0_u64), 2 => 1_u64..5_000, 1 => Just(70_000_u64)]
 }
 
-/// Some without attributes, the others with few different ones, so that they collide.
+/// Messages in the default lane or one of a few others, some with one of a few deduplication ids,
+/// so that lanes and ids often repeat.
 fn messages() -> impl Strategy<Value = NewMessage> + Clone {
-    let orders = vec![(4_u8, "", "g"), (4, "a", "g"), (9, "a", "g"), (4, "b", ""), (0, "a", "")];
-    let order = prop_oneof![1 => Just((4_u8, "", "")), 2 => select(orders)];
+    let lanes = vec![(4_u8, "", "g"), (4, "a", "g"), (9, "a", "g"), (4, "b", ""), (0, "a", "")];
+    let lane = prop_oneof![1 => Just((4_u8, "", "")), 2 => select(lanes)];
     let dedup_id = prop_oneof![3 => Just(""), 1 => select(vec!["1", "2", "3"])];
-    (delays(), order, dedup_id).prop_map(|(delay_ms, (priority, tenant, group), dedup_id)| {
+    (delays(), lane, dedup_id).prop_map(|(delay_ms, (priority, tenant, group), dedup_id)| {
         NewMessage {
             body: Bytes::from_static(b"x"),
             attribute_bytes: 0,
@@ -84,7 +91,7 @@ fn messages() -> impl Strategy<Value = NewMessage> + Clone {
 }
 
 /// Mostly messages that a transactional queue accepts.
-fn transactional_queue() -> impl Strategy<Value = Vec<NewMessage>> {
+fn transactional_messages() -> impl Strategy<Value = Vec<NewMessage>> {
     let delay = prop_oneof![30 => Just(0_u64), 1 => Just(1_u64)];
     let transaction = (messages(), delay, prop_oneof![3 => Just(true), 1 => Just(false)]).prop_map(
         |(message, delay_ms, is_half)| NewMessage { delay_ms: Some(delay_ms), is_half, ..message },
@@ -93,7 +100,7 @@ fn transactional_queue() -> impl Strategy<Value = Vec<NewMessage>> {
 }
 
 /// Steps with existing messages.
-fn settling() -> impl Strategy<Value = Step> {
+fn consumer_steps() -> impl Strategy<Value = Step> {
     let queue = 0..NAMES.len();
     let lease = prop_oneof![Just(1_000_u64), 1_u64..20_000, Just(90_000_u64)];
     let actions = [SettleAction::Ack, SettleAction::AckLate, SettleAction::AckLate];
@@ -105,13 +112,13 @@ fn settling() -> impl Strategy<Value = Step> {
         10 => (queue.clone(), proptest::collection::vec(0_usize..12, 1..4)).prop_map(|(q, picks)| Step::Ack(q, picks)),
         2 => (queue.clone(), 0_usize..12, lease).prop_map(|(q, pick, lease)| Step::Extend(q, pick, lease)),
         8 => (queue.clone(), 0_usize..12, delays(), any::<bool>()).prop_map(|(q, p, d, f)| Step::Release(q, p, d, f)),
-        3 => (queue.clone(), 0_usize..12).prop_map(|(queue, pick)| Step::Return(queue, pick)),
+        3 => (queue.clone(), 0_usize..12).prop_map(|(queue, pick)| Step::ReturnUndelivered(queue, pick)),
         1 => queue.prop_map(Step::Purge),
     ]
 }
 
 /// Half messages, rewinds and redrives.
-fn moving() -> impl Strategy<Value = Step> {
+fn transaction_rewind_and_redrive_steps() -> impl Strategy<Value = Step> {
     let queue = 0..NAMED;
     let picks = proptest::collection::vec(0_usize..8, 1..4);
     let ago = prop_oneof![Just(0_u64), 1_u64..5_000, 1_u64..70_000, Just(u64::MAX)];
@@ -131,20 +138,20 @@ fn moving() -> impl Strategy<Value = Step> {
 }
 
 /// Time and ticks.
-fn passing() -> impl Strategy<Value = Step> {
+fn time_steps() -> impl Strategy<Value = Step> {
     let ms = prop_oneof![4 => 1_u64..3_000, 2 => Just(30_000_u64), 2 => Just(65_000_u64), 1 => Just(301_000_u64)];
     prop_oneof![
         10 => Just(Step::Tick),
         3 => prop_oneof![Just(0_u64), Just(2_000_u64), Just(60_000_u64)].prop_map(Step::PrepareTick),
         3 => Just(Step::ApplyTick),
-        6 => ms.prop_map(Step::Pass),
+        6 => ms.prop_map(Step::Advance),
     ]
 }
 
 /// Management commands and sends.
-fn sending() -> impl Strategy<Value = Step> {
+fn admin_and_send_steps() -> impl Strategy<Value = Step> {
     let queue = 0..NAMED;
-    let keep = prop_oneof![Just(0_u32), Just(20_u32), Just(60_u32)];
+    let rewind_durations = prop_oneof![Just(0_u32), Just(20_u32), Just(60_u32)];
     let settings = (0..TRANSACTIONAL, any::<bool>(), any::<bool>(), select(vec![0_u32, 0, 2]));
     let keyed =
         (queue.clone(), select(vec!["a", "b"]), proptest::collection::vec(messages(), 1..3));
@@ -153,17 +160,22 @@ fn sending() -> impl Strategy<Value = Step> {
         4 => keyed.prop_map(|(queue, key, sent)| Step::SendWithKey(queue, key, sent)),
         2 => queue.clone().prop_map(Step::Create),
         1 => queue.clone().prop_map(Step::Delete),
-        1 => (queue.clone(), 60_u32..120).prop_map(|(queue, retention_s)| Step::Retain(queue, retention_s)),
-        1 => (queue.clone(), keep).prop_map(|(queue, rewind_s)| Step::Keep(queue, rewind_s)),
-        1 => (queue.clone(), 0_u32..60).prop_map(|(queue, window_s)| Step::Window(queue, window_s)),
+        1 => (queue.clone(), 60_u32..120).prop_map(|(queue, retention_s)| Step::SetRetention(queue, retention_s)),
+        1 => (queue.clone(), rewind_durations).prop_map(|(queue, rewind_s)| Step::SetRewind(queue, rewind_s)),
+        1 => (queue.clone(), 0_u32..60).prop_map(|(queue, window_s)| Step::SetDedupWindow(queue, window_s)),
         14 => (queue.clone(), proptest::collection::vec(messages(), 1..5)).prop_map(|(q, sent)| Step::Send(q, sent)),
-        5 => transactional_queue().prop_map(|sent| Step::Send(TRANSACTIONAL, sent)),
-        1 => (queue, transactional_queue()).prop_map(|(queue, sent)| Step::Send(queue, sent)),
+        5 => transactional_messages().prop_map(|sent| Step::Send(TRANSACTIONAL, sent)),
+        1 => (queue, transactional_messages()).prop_map(|(queue, sent)| Step::Send(queue, sent)),
         6 => proptest::collection::vec(0..TAGS.len(), 1..4).prop_map(Step::Publish),
     ]
 }
 
 pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let step = prop_oneof![32 => sending(), 37 => settling(), 22 => moving(), 22 => passing()];
+    let step = prop_oneof![
+        32 => admin_and_send_steps(),
+        37 => consumer_steps(),
+        22 => transaction_rewind_and_redrive_steps(),
+        22 => time_steps(),
+    ];
     proptest::collection::vec(step, 1..90)
 }

@@ -7,7 +7,7 @@ use queue_core::{
     SearchCandidates, SearchFilter,
 };
 
-use crate::test_group::{GROUP, START, TestGroup, message, policy};
+use crate::test_group::{GROUP, START, TestGroup, message, with_dead_letter_queue};
 
 fn peek(test: &TestGroup, queue: QueueId, state: PeekState) -> Vec<(String, Option<TimestampMs>)> {
     let peeked = test.peek(queue, state);
@@ -50,7 +50,7 @@ fn peek_lists_messages_by_state() {
         &[("a", 0), ("b", 0), ("c", 0), ("d", 0), ("e", 0), ("late", 90_000), ("soon", 10_000)],
     );
     let deliveries = test.receive(queue, 3, 30_000);
-    test.release(queue, deliveries[2].receipt, 50_000, false);
+    test.release(queue, deliveries[2].receipt, 50_000);
     let before = test.machine().clone();
     assert_eq!(bodies(&test, queue, PeekState::Visible), ["d", "e"]);
     let until = Some(START.plus(30_000));
@@ -94,7 +94,7 @@ fn oldest_visible_message_shows_the_lag() {
     };
     assert_eq!(oldest(&test), None);
     test.send(queue, &[("a", 0)]);
-    test.pass(10);
+    test.advance_ms(10);
     test.send(queue, &[("b", 0)]);
     assert_eq!(oldest(&test), Some(START));
     test.receive(queue, 1, 1_000);
@@ -105,17 +105,18 @@ fn oldest_visible_message_shows_the_lag() {
 fn dead_letter_queue_lists_its_sources() {
     let mut test = TestGroup::new();
     test.create("dead", Attributes::default());
-    let second = test.create("b", policy("dead", DeadLetterCount::Failed, 1));
-    let first = test.create("a", policy("dead", DeadLetterCount::Received, 1));
+    let second = test.create("b", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
+    let first = test.create("a", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
     assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [first, second]);
     assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "a"), []);
-    let away = queue_core::DeadLetterPolicy {
+    let remote_policy = queue_core::DeadLetterPolicy {
         group: Some(machine::GroupId(8)),
         queue: "dead".to_owned(),
         count: DeadLetterCount::Failed,
         limit: 1,
     };
-    let far = test.create("far", Attributes { dead_letter: Some(away), ..Attributes::default() });
+    let far = test
+        .create("far", Attributes { dead_letter: Some(remote_policy), ..Attributes::default() });
     assert_eq!(test.machine().dead_letter_sources(GROUP, machine::GroupId(8), "dead"), [far]);
     assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [first, second]);
 }
@@ -205,23 +206,24 @@ fn search_reads_in_steps_and_skips_nothing_if_entries_are_applied_between_them()
     assert_eq!((first.messages.len(), rest.expect("rows can be read").messages.len()), (10, 1));
 }
 
-/// Pages through a queue by 100 messages, and calls `between` after each page. Returns the ids.
+/// Pages through a queue by 100 messages, and calls `between_pages` after each page. Returns the
+/// ids.
 fn peek_all(
     test: &mut TestGroup,
     queue: QueueId,
-    mut between: impl FnMut(&mut TestGroup),
+    mut between_pages: impl FnMut(&mut TestGroup),
 ) -> Vec<MessageId> {
-    let (mut seen, mut after) = (Vec::new(), None);
+    let (mut seen_ids, mut after) = (Vec::new(), None);
     loop {
         let selection = (PeekState::Visible, &SearchFilter::default());
         let page = test.machine().search(&test.store, queue, selection, after, 100);
         let page = page.expect("rows can be read");
-        seen.extend(page.messages.iter().map(|peeked| peeked.message.id));
+        seen_ids.extend(page.messages.iter().map(|peeked| peeked.message.id));
         after = page.next;
         if after.is_none() {
-            return seen;
+            return seen_ids;
         }
-        between(test);
+        between_pages(test);
     }
 }
 
@@ -231,7 +233,8 @@ fn paged_peek_ends_and_shows_every_remaining_message() {
     let mut ids = Vec::new();
     for _ in 0..103 {
         let messages = vec![message("x", 0); 100];
-        let Reply::Sent { ids: sent, .. } = test.run_fast(&Command::Send { queue, messages })
+        let Reply::Sent { ids: sent, .. } =
+            test.run_without_reload(&Command::Send { queue, messages })
         else {
             panic!("messages are sent")
         };
@@ -239,13 +242,13 @@ fn paged_peek_ends_and_shows_every_remaining_message() {
     }
     assert_eq!(peek_all(&mut test, queue, |_| {}), ids, "10,300 messages");
     let mut consumed = 0;
-    let seen = peek_all(&mut test, queue, |test| {
-        let taken = Command::Receive { queue, count: 60, lease_ms: Some(60_000) };
-        let Reply::Received { deliveries } = test.run_fast(&taken) else { return };
+    let seen_ids = peek_all(&mut test, queue, |test| {
+        let receive = Command::Receive { queue, count: 60, lease_ms: Some(60_000) };
+        let Reply::Received { deliveries } = test.run_without_reload(&receive) else { return };
         consumed += deliveries.len();
         let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
-        test.run_fast(&Command::Ack { queue, receipts });
+        test.run_without_reload(&Command::Ack { queue, receipts });
     });
-    let missed = ids[consumed..].iter().filter(|id| !seen.contains(id)).count();
+    let missed = ids[consumed..].iter().filter(|id| !seen_ids.contains(id)).count();
     assert_eq!((consumed > 5_000, missed), (true, 0));
 }

@@ -1,4 +1,5 @@
-//! Redrives: which messages move, how fast, and what interrupts a redrive.
+//! Redrives: which messages move, how fast, and what interrupts a redrive. A *redrive* is a job
+//! that moves messages out of a queue, normally dead letters back to where they came from.
 
 use bytes::Bytes;
 use machine::Layout as _;
@@ -9,22 +10,17 @@ use queue_core::{
     TopicCommand,
 };
 
-use crate::migrations::{FAR, settle};
-use crate::test_group::{START, TestGroup, message, policy};
+use crate::migrations::{REMOTE, run_until_idle};
+use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
 
-fn order(to: Option<&str>) -> RedriveOptions {
+/// Options that move all messages to the queue `to`, or back to their origin if it is `None`.
+fn options_to(to: Option<&str>) -> RedriveOptions {
     let to = to.map(|queue| QueueAddress { group: None, queue: queue.to_owned() });
-    RedriveOptions {
-        to,
-        filter: RedriveFilter::default(),
-        max_messages: None,
-        rate: None,
-        ..RedriveOptions::default()
-    }
+    RedriveOptions { to, ..RedriveOptions::default() }
 }
 
-fn start(test: &mut TestGroup, queue: QueueId, order: RedriveOptions) {
-    assert_eq!(test.topic(TopicCommand::Redrive { queue, options: order }), Reply::Done);
+fn start_redrive(test: &mut TestGroup, queue: QueueId, options: RedriveOptions) {
+    assert_eq!(test.run_topic(TopicCommand::Redrive { queue, options }), Reply::Done);
 }
 
 fn job(test: &TestGroup, queue: QueueId) -> RedriveJob {
@@ -35,8 +31,8 @@ fn job(test: &TestGroup, queue: QueueId) -> RedriveJob {
 fn dead_letter_queue() -> (TestGroup, [QueueId; 3]) {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
-    let orders = test.create("orders", policy("dead", DeadLetterCount::Failed, 1));
-    let mails = test.create("mails", policy("dead", DeadLetterCount::Received, 1));
+    let orders = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
+    let mails = test.create("mails", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
     for (queue, bodies) in [(orders, &["a", "b"][..]), (mails, &["c"])] {
         for body in bodies {
             let headers = vec![Header { name: "is".to_owned(), value: (*body).to_owned() }];
@@ -46,8 +42,8 @@ fn dead_letter_queue() -> (TestGroup, [QueueId; 3]) {
                 messages: vec![NewMessage { body, headers, ..NewMessage::default() }],
             });
             let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-            test.release(queue, receipt, 0, true);
-            test.pass(10);
+            test.release_failed(queue, receipt, 0);
+            test.advance_ms(10);
             test.tick();
         }
     }
@@ -55,22 +51,25 @@ fn dead_letter_queue() -> (TestGroup, [QueueId; 3]) {
     (test, [dead, orders, mails])
 }
 
-fn only(is: &str) -> RedriveFilter {
+fn with_header(is: &str) -> RedriveFilter {
     let header = Some(Header { name: "is".to_owned(), value: is.to_owned() });
     RedriveFilter { header, ..RedriveFilter::default() }
 }
 
 fn bodies(test: &mut TestGroup, queue: QueueId) -> Vec<String> {
-    test.take(queue, 128, 60_000)
+    test.receive_bodies(queue, 128, 60_000)
 }
 
 #[test]
 fn dead_letters_are_redriven_to_their_source() {
     let (mut test, [dead, orders, mails]) = dead_letter_queue();
-    start(&mut test, dead, order(None));
+    start_redrive(&mut test, dead, options_to(None));
     test.tick();
-    let it = job(&test, dead);
-    assert_eq!((it.state, it.scanned, it.matched, it.moved), (RedriveState::Done, 3, 3, 3));
+    let status = job(&test, dead);
+    assert_eq!(
+        (status.state, status.scanned, status.matched, status.moved),
+        (RedriveState::Done, 3, 3, 3)
+    );
     let delivery = test.receive(orders, 1, 1_000)[0];
     assert_eq!(
         (delivery.attempts.received, delivery.attempts.failed),
@@ -80,7 +79,7 @@ fn dead_letters_are_redriven_to_their_source() {
     let row = test.machine().message(&test.store, orders, delivery.seq).expect("rows can be read");
     let origin = row.and_then(|row| row.origin).expect("it has an origin");
     assert_eq!((origin.queue, origin.redriven), (orders, 1));
-    test.release(orders, delivery.receipt, 0, false);
+    test.release(orders, delivery.receipt, 0);
     assert_eq!(
         (bodies(&mut test, orders), bodies(&mut test, mails)),
         (vec!["a".into(), "b".into()], vec!["c".into()])
@@ -90,31 +89,35 @@ fn dead_letters_are_redriven_to_their_source() {
 
 #[test]
 fn redrive_moves_messages_that_match_the_whole_filter() {
-    let all = RedriveFilter::default();
+    let no_filter = RedriveFilter::default();
     let table = [
-        (all.clone(), vec!["a", "b", "c"]),
+        (no_filter.clone(), vec!["a", "b", "c"]),
         (
             RedriveFilter {
                 header: Some(Header { name: "is".into(), value: "b".into() }),
-                ..all.clone()
+                ..no_filter.clone()
             },
             vec!["b"],
         ),
         (
             RedriveFilter {
                 header: Some(Header { name: "is".into(), value: "x".into() }),
-                ..all.clone()
+                ..no_filter.clone()
             },
             vec![],
         ),
-        (RedriveFilter { sent_before: Some(START.plus(10)), ..all.clone() }, vec!["a"]),
-        (RedriveFilter { sent_from: Some(START.plus(10)), ..all.clone() }, vec!["b", "c"]),
-        (RedriveFilter { reason: Some(DeadLetterCount::Received), ..all.clone() }, vec!["c"]),
-        (RedriveFilter { origin: Some("orders".into()), ..all.clone() }, vec!["a", "b"]),
-        (RedriveFilter { min_failed: 1, ..all.clone() }, vec!["a", "b", "c"]),
-        (RedriveFilter { min_received: 2, ..all.clone() }, vec![]),
+        (RedriveFilter { sent_before: Some(START.plus(10)), ..no_filter.clone() }, vec!["a"]),
+        (RedriveFilter { sent_from: Some(START.plus(10)), ..no_filter.clone() }, vec!["b", "c"]),
+        (RedriveFilter { reason: Some(DeadLetterCount::Received), ..no_filter.clone() }, vec!["c"]),
+        (RedriveFilter { origin: Some("orders".into()), ..no_filter.clone() }, vec!["a", "b"]),
+        (RedriveFilter { min_failed: 1, ..no_filter.clone() }, vec!["a", "b", "c"]),
+        (RedriveFilter { min_received: 2, ..no_filter.clone() }, vec![]),
         (
-            RedriveFilter { origin: Some("orders".into()), sent_from: Some(START.plus(10)), ..all },
+            RedriveFilter {
+                origin: Some("orders".into()),
+                sent_from: Some(START.plus(10)),
+                ..no_filter
+            },
             vec!["b"],
         ),
     ];
@@ -122,16 +125,16 @@ fn redrive_moves_messages_that_match_the_whole_filter() {
         for is_dry_run in [true, false] {
             let (mut test, [dead, _, _]) = dead_letter_queue();
             let target = test.create("target", Attributes::default());
-            start(
+            start_redrive(
                 &mut test,
                 dead,
-                RedriveOptions { filter: filter.clone(), is_dry_run, ..order(Some("target")) },
+                RedriveOptions { filter: filter.clone(), is_dry_run, ..options_to(Some("target")) },
             );
             test.tick();
-            let it = job(&test, dead);
+            let status = job(&test, dead);
             let moved = if is_dry_run { 0 } else { expected.len() as u64 };
             assert_eq!(
-                (it.state, it.scanned, it.matched, it.moved),
+                (status.state, status.scanned, status.matched, status.moved),
                 (RedriveState::Done, 3, expected.len() as u64, moved)
             );
             assert_eq!(
@@ -148,12 +151,12 @@ fn redrive_moves_messages_that_match_the_whole_filter() {
 fn message_without_an_origin_is_not_redriven() {
     let (mut test, [dead, _, _]) = dead_letter_queue();
     test.send(dead, &[("own", 0)]);
-    start(&mut test, dead, order(None));
+    start_redrive(&mut test, dead, options_to(None));
     test.tick();
-    let it = job(&test, dead);
-    assert_eq!((it.scanned, it.matched, it.moved), (4, 3, 3));
-    let tests = bodies(&mut test, dead);
-    assert_eq!(tests, ["own"]);
+    let status = job(&test, dead);
+    assert_eq!((status.scanned, status.matched, status.moved), (4, 3, 3));
+    let remaining = bodies(&mut test, dead);
+    assert_eq!(remaining, ["own"]);
 }
 
 #[test]
@@ -162,11 +165,11 @@ fn any_queue_can_be_redriven_to_another() {
     let other = test.create("other", Attributes::default());
     test.send(queue, &[("a", 0), ("leased", 0), ("delayed", 5_000)]);
     test.receive(queue, 1, 1_000);
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
     test.receive(queue, 1, 60_000);
     test.send(queue, &[("late", 0)]);
-    start(&mut test, queue, order(Some("other")));
+    start_redrive(&mut test, queue, options_to(Some("other")));
     test.tick();
     let peeked = test.peek(other, PeekState::Visible);
     let origin = peeked[0].message.origin.clone().expect("a redriven message has an origin");
@@ -183,18 +186,18 @@ fn redrive_keeps_its_rate_regardless_of_tick_timing() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
     test.run(&Command::Send { queue, messages: vec![message("x", 0); 100] });
-    start(&mut test, queue, RedriveOptions { rate: Some(10), ..order(Some("other")) });
-    let mut seen = Vec::new();
+    start_redrive(&mut test, queue, RedriveOptions { rate: Some(10), ..options_to(Some("other")) });
+    let mut moved_counts = Vec::new();
     for _ in 0..40 {
         test.tick();
-        seen.push(test.counts(other).0);
-        test.pass(250);
+        moved_counts.push(test.counts(other).0);
+        test.advance_ms(250);
         // A new leader has only the rows.
         test.insert_rows([]);
     }
     assert!(
-        seen.iter().zip(0..).all(|(moved, quarter)| *moved <= 10 + 10 * quarter / 4),
-        "{seen:?}"
+        moved_counts.iter().zip(0..).all(|(moved, quarter)| *moved <= 10 + 10 * quarter / 4),
+        "{moved_counts:?}"
     );
     assert_eq!(job(&test, queue).state, RedriveState::Done);
 }
@@ -202,21 +205,21 @@ fn redrive_keeps_its_rate_regardless_of_tick_timing() {
 #[test]
 fn redrive_ends_at_its_limit_and_skips_later_messages() {
     let (mut test, [dead, orders, _]) = dead_letter_queue();
-    start(&mut test, dead, RedriveOptions { max_messages: Some(1), ..order(None) });
+    start_redrive(&mut test, dead, RedriveOptions { max_messages: Some(1), ..options_to(None) });
     test.tick();
     assert_eq!((job(&test, dead).state, job(&test, dead).moved), (RedriveState::Done, 1));
-    start(&mut test, dead, RedriveOptions { rate: Some(1), ..order(None) });
+    start_redrive(&mut test, dead, RedriveOptions { rate: Some(1), ..options_to(None) });
     for _ in 0..10 {
-        test.pass(1_000);
+        test.advance_ms(1_000);
         test.tick();
         if let Some(delivery) = test.receive(orders, 1, 1_000).pop() {
-            test.release(orders, delivery.receipt, 0, true);
+            test.release_failed(orders, delivery.receipt, 0);
         }
         test.tick();
     }
-    let it = job(&test, dead);
+    let status = job(&test, dead);
     assert_eq!(
-        (it.state, it.moved),
+        (status.state, status.moved),
         (RedriveState::Done, 2),
         "a new dead letter is not redriven again"
     );
@@ -227,21 +230,25 @@ fn redrive_ends_at_its_limit_and_skips_later_messages() {
 fn redrives_of_a_message_are_counted() {
     let (mut test, [dead, orders, _]) = dead_letter_queue();
     for _ in 0..2 {
-        start(&mut test, dead, RedriveOptions { max_messages: Some(1), ..order(None) });
+        start_redrive(
+            &mut test,
+            dead,
+            RedriveOptions { max_messages: Some(1), ..options_to(None) },
+        );
         test.tick();
         let delivery = test.receive(orders, 1, 1_000)[0];
-        test.release(orders, delivery.receipt, 0, true);
-        test.pass(1);
+        test.release_failed(orders, delivery.receipt, 0);
+        test.advance_ms(1);
         test.tick();
     }
     let peeked = test.peek(dead, PeekState::Visible);
-    let traced: Vec<u32> = peeked
+    let redrive_counts: Vec<u32> = peeked
         .iter()
         .filter_map(|peeked| peeked.message.origin.as_ref())
         .map(|origin| origin.redriven)
         .collect();
-    assert_eq!(traced, [0, 1, 1], "two of the three were redriven twice");
-    start(&mut test, dead, RedriveOptions { filter: only("a"), ..order(None) });
+    assert_eq!(redrive_counts, [0, 1, 1], "two of the three were redriven twice");
+    start_redrive(&mut test, dead, RedriveOptions { filter: with_header("a"), ..options_to(None) });
     test.tick();
     let delivery = test.receive(orders, 1, 1_000)[0];
     let row = test.machine().message(&test.store, orders, delivery.seq).expect("rows can be read");
@@ -253,18 +260,18 @@ fn stopped_redrive_moves_nothing_and_another_can_start() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.create("other", Attributes::default());
     test.run(&Command::Send { queue, messages: vec![message("x", 0); 10] });
-    start(&mut test, queue, RedriveOptions { rate: Some(4), ..order(Some("other")) });
+    start_redrive(&mut test, queue, RedriveOptions { rate: Some(4), ..options_to(Some("other")) });
     let tick = machine::Machine::due(test.machine(), &test.store, test.now)
         .expect("rows can be read")
         .expect("it is due");
     test.run(&tick);
     let late = machine::Machine::due(test.machine(), &test.store, test.now.plus(1_000));
     let late = late.expect("rows can be read").expect("it is due again");
-    assert_eq!(test.topic(TopicCommand::StopRedrive { queue, id: String::new() }), Reply::Done);
-    test.pass(1_000);
+    assert_eq!(test.run_topic(TopicCommand::StopRedrive { queue, id: String::new() }), Reply::Done);
+    test.advance_ms(1_000);
     assert_eq!(test.run(&late), Reply::Ticked { applied: 0, readied: vec![] });
     assert_eq!((job(&test, queue).state, job(&test, queue).moved), (RedriveState::Stopped, 4));
-    start(&mut test, queue, order(Some("other")));
+    start_redrive(&mut test, queue, options_to(Some("other")));
     test.tick();
     assert_eq!(job(&test, queue).moved, 6);
 }
@@ -281,17 +288,24 @@ fn missing_or_full_source_blocks_only_its_own_messages() {
         } else {
             test.run(&Command::DeleteQueue { name: "orders".into() });
         }
-        start(&mut test, dead, order(None));
+        start_redrive(&mut test, dead, options_to(None));
         test.tick();
-        let it = job(&test, dead);
+        let status = job(&test, dead);
         let blocked = if is_full { BlockedReason::QueueFull } else { BlockedReason::QueueMissing };
         assert_eq!(
-            (it.state, it.blocked, it.blocked_messages, it.scanned, it.matched, it.moved),
+            (
+                status.state,
+                status.blocked,
+                status.blocked_messages,
+                status.scanned,
+                status.matched,
+                status.moved
+            ),
             (RedriveState::Running, Some(blocked), 2, 1, 1, 1),
             "the message of `mails` has moved, the two of `orders` are blocked"
         );
         assert_eq!(test.counts(mails).0, 1);
-        test.pass(REDRIVE_RETRY_MS - 1);
+        test.advance_ms(REDRIVE_RETRY_MS - 1);
         assert_eq!(test.tick(), 0);
         if is_full {
             let changes =
@@ -300,11 +314,18 @@ fn missing_or_full_source_blocks_only_its_own_messages() {
         } else {
             test.create("orders", Attributes::default());
         }
-        test.pass(1);
+        test.advance_ms(1);
         test.tick();
-        let it = job(&test, dead);
+        let status = job(&test, dead);
         assert_eq!(
-            (it.state, it.blocked, it.blocked_messages, it.scanned, it.matched, it.moved),
+            (
+                status.state,
+                status.blocked,
+                status.blocked_messages,
+                status.scanned,
+                status.matched,
+                status.moved
+            ),
             (RedriveState::Done, None, 0, 3, 3, 3)
         );
         let orders = test.machine().queue_id("orders").expect("it exists");
@@ -320,21 +341,21 @@ fn missing_or_full_source_blocks_only_its_own_messages() {
 fn full_target_blocks_the_redrive() {
     let (mut test, [dead, ..]) = dead_letter_queue();
     let other = test.create("other", Attributes { max_messages: 1, ..Attributes::default() });
-    start(&mut test, dead, order(Some("other")));
+    start_redrive(&mut test, dead, options_to(Some("other")));
     test.tick();
-    let it = job(&test, dead);
+    let status = job(&test, dead);
     assert_eq!(
-        (it.state, it.blocked, it.scanned, it.moved),
+        (status.state, status.blocked, status.scanned, status.moved),
         (RedriveState::Running, Some(BlockedReason::QueueFull), 1, 1)
     );
     let first = test.receive(other, 1, 60_000)[0];
     assert_eq!(test.ack(other, &[first.receipt]), [None]);
-    test.pass(REDRIVE_RETRY_MS);
+    test.advance_ms(REDRIVE_RETRY_MS);
     test.tick();
     assert_eq!(
-        (job(&test, dead).moved, test.take(other, 1, 60_000)),
+        (job(&test, dead).moved, test.receive_bodies(other, 1, 60_000)),
         (2, vec!["b".to_owned()]),
-        "in its order"
+        "the order is kept"
     );
 }
 
@@ -344,17 +365,20 @@ fn long_queue_is_redriven_in_steps() {
     test.create("other", Attributes::default());
     let sends = MAX_REDRIVE_SCAN.div_ceil(MAX_BATCH) + 1;
     for _ in 0..sends {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+        test.run_without_reload(&Command::Send {
+            queue,
+            messages: vec![message("x", 0); MAX_BATCH],
+        });
     }
     let filter = RedriveFilter { min_received: 1, ..RedriveFilter::default() };
-    start(&mut test, queue, RedriveOptions { filter, ..order(Some("other")) });
+    start_redrive(&mut test, queue, RedriveOptions { filter, ..options_to(Some("other")) });
     assert_eq!(test.tick(), 2);
-    let it = job(&test, queue);
+    let status = job(&test, queue);
     assert_eq!(
-        (it.state, it.scanned, it.matched),
+        (status.state, status.scanned, status.matched),
         (RedriveState::Done, (sends * MAX_BATCH) as u64, 0)
     );
-    start(&mut test, queue, order(Some("other")));
+    start_redrive(&mut test, queue, options_to(Some("other")));
     test.tick();
     assert_eq!(job(&test, queue).moved, (sends * MAX_BATCH) as u64);
 }
@@ -362,7 +386,7 @@ fn long_queue_is_redriven_in_steps() {
 #[test]
 fn redrive_is_deleted_with_its_queue() {
     let (mut test, [dead, _, _]) = dead_letter_queue();
-    start(&mut test, dead, order(None));
+    start_redrive(&mut test, dead, options_to(None));
     test.run(&Command::DeleteQueue { name: "dead".into() });
     test.tick();
     assert_eq!((test.machine().redrive_status(dead), test.machine().next_due()), (None, None));
@@ -372,7 +396,7 @@ fn redrive_is_deleted_with_its_queue() {
 fn redrive_checks_the_filter_again() {
     let (mut test, [dead, _, _]) = dead_letter_queue();
     let filter = RedriveFilter { origin: Some("nobody".into()), ..RedriveFilter::default() };
-    start(&mut test, dead, RedriveOptions { filter, ..order(None) });
+    start_redrive(&mut test, dead, RedriveOptions { filter, ..options_to(None) });
     let tick =
         machine::Machine::due(test.machine(), &test.store, test.now).expect("rows can be read");
     let Some(Command::Tick { mut items }) = tick else { panic!("the job is due") };
@@ -389,20 +413,22 @@ fn redrive_checks_the_filter_again() {
 #[test]
 fn queue_remembers_ten_redrives_by_their_ids() {
     let (mut test, [dead, ..]) = dead_letter_queue();
-    let named = |id: &str| RedriveOptions { id: id.to_owned(), is_dry_run: true, ..order(None) };
+    let named =
+        |id: &str| RedriveOptions { id: id.to_owned(), is_dry_run: true, ..options_to(None) };
     let stop = |id: &str| TopicCommand::StopRedrive { queue: dead, id: id.to_owned() };
     let too_long = TopicCommand::Redrive { queue: dead, options: named(&"i".repeat(129)) };
-    assert_eq!(test.topic(too_long), Reply::Refused(Refusal::RedriveIdOutOfRange));
+    assert_eq!(test.run_topic(too_long), Reply::Refused(Refusal::RedriveIdOutOfRange));
     for id in 0..12 {
-        start(&mut test, dead, named(&id.to_string()));
-        start(&mut test, dead, named(&id.to_string()));
-        assert_eq!(test.topic(stop("other")), Reply::Refused(Refusal::RedriveMissing));
-        assert_eq!(test.topic(stop(&id.to_string())), Reply::Done);
+        start_redrive(&mut test, dead, named(&id.to_string()));
+        start_redrive(&mut test, dead, named(&id.to_string()));
+        assert_eq!(test.run_topic(stop("other")), Reply::Refused(Refusal::RedriveMissing));
+        assert_eq!(test.run_topic(stop(&id.to_string())), Reply::Done);
     }
-    start(&mut test, dead, named("2"));
+    start_redrive(&mut test, dead, named("2"));
     let jobs = test.machine().redrives_of(dead);
-    let jobs: Vec<_> =
-        jobs.map(|it| (it.options.id.clone(), it.state, it.visible_at_start)).collect();
+    let jobs: Vec<_> = jobs
+        .map(|status| (status.options.id.clone(), status.state, status.visible_at_start))
+        .collect();
     let expected = (2..12).rev().map(|id: u32| (id.to_string(), RedriveState::Stopped, 3));
     assert_eq!(jobs, expected.collect::<Vec<_>>());
     test.run(&Command::DeleteQueue { name: "dead".into() });
@@ -411,15 +437,19 @@ fn queue_remembers_ten_redrives_by_their_ids() {
 
 #[test]
 fn redrive_fails_if_its_target_is_missing_and_it_must_not_wait() {
-    let remote = QueueAddress { group: Some(FAR), queue: "orders".to_owned() };
-    for to in [None, order(Some("orders")).to, Some(remote)] {
+    let remote = QueueAddress { group: Some(REMOTE), queue: "orders".to_owned() };
+    for to in [None, options_to(Some("orders")).to, Some(remote)] {
         let (mut test, [dead, ..]) = dead_letter_queue();
-        let options = RedriveOptions { to, fail_if_target_missing: true, ..order(None) };
-        start(&mut test, dead, options);
+        let options = RedriveOptions { to, fail_if_target_missing: true, ..options_to(None) };
+        start_redrive(&mut test, dead, options);
         test.run(&Command::DeleteQueue { name: "orders".into() });
-        settle(&mut test, &mut TestGroup::of(FAR));
-        let it = job(&test, dead);
+        run_until_idle(&mut test, &mut TestGroup::with_id(REMOTE));
+        let status = job(&test, dead);
         let expected = (RedriveState::Failed, Some(BlockedReason::QueueMissing), 3);
-        assert_eq!((it.state, it.blocked, it.moved + test.counts(dead).0), expected, "{it:?}");
+        assert_eq!(
+            (status.state, status.blocked, status.moved + test.counts(dead).0),
+            expected,
+            "{status:?}"
+        );
     }
 }

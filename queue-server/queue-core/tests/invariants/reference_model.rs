@@ -1,5 +1,9 @@
 //! The reference model: queues as plain lists of messages that are searched for every step. It has
 //! no ranges, pages or watermarks, so that it can be verified by reading.
+//!
+//! In the methods of `Model`, `at` is the index of a queue. In those of `Queue`, it is the index of
+//! a message. A *lane* holds the messages with the same priority, tenant and message group, and is
+//! identified by a `LaneKey`.
 
 mod lanes;
 mod ticks;
@@ -14,15 +18,18 @@ use queue_core::{
     Settlement, TransactionCheck,
 };
 
-use lanes::{Lanes, Order, plain};
+use crate::test_group::GROUP;
+use lanes::{LaneKey, Lanes, default_lane};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Visible,
-    Held {
+    /// A consumer holds the lease.
+    Leased {
         receipt: DeliveryNumber,
         until: TimestampMs,
     },
+    /// Released with a delay, or a dead letter that waits to be moved.
     Parked {
         receipt: DeliveryNumber,
         until: TimestampMs,
@@ -30,13 +37,14 @@ pub(crate) enum State {
     Delayed {
         until: TimestampMs,
     },
+    /// A transactional message that is not committed yet. `next` is the time of its next check.
     Half {
         next: TimestampMs,
         check_count: u32,
         is_exhausted: bool,
     },
     /// Acked, and retained for a rewind.
-    Done,
+    Retained,
 }
 
 #[derive(Clone, Debug)]
@@ -47,11 +55,11 @@ pub(crate) struct Message {
     pub(crate) sent: TimestampMs,
     pub(crate) enqueued: TimestampMs,
     pub(crate) state: State,
-    pub(crate) order: Order,
+    pub(crate) lane_key: LaneKey,
     pub(crate) attempts: DeliveryAttempts,
     /// Id and name of the queue in which it became a dead letter.
     pub(crate) origin: Option<(QueueId, String)>,
-    /// It must not become visible again.
+    /// Whether it was purged while it was leased. It must not become visible again.
     pub(crate) is_purged: bool,
     pub(crate) is_expired: bool,
 }
@@ -74,23 +82,24 @@ pub(crate) struct Queue {
     pub(crate) is_deleted: bool,
     /// Decided half messages: whether they were committed.
     decided: BTreeMap<MessageId, bool>,
-    /// Dead letters by age are not sent again before this.
+    /// After a blocked move, messages that are dead letters because of their age wait until this
+    /// time.
     age_retry_at: TimestampMs,
-    /// By lane: messages below this position are not retained when they are acked.
-    done_floors: BTreeMap<Order, u64>,
+    /// For each lane, the position below which messages are not retained when they are acked.
+    retained_floors: BTreeMap<LaneKey, u64>,
     /// Lanes of visible messages that were dropped and are not erased yet.
-    stale: BTreeSet<Order>,
+    stale: BTreeSet<LaneKey>,
     /// Lanes of retained messages that were dropped and are not erased yet.
-    stale_done: BTreeSet<Order>,
+    stale_retained: BTreeSet<LaneKey>,
     lanes: Lanes,
     /// Maps a message group (used only with `dedup_per_group`) and a deduplication id to the end of
     /// the window, the message, and its FIFO sequence number.
-    seen: BTreeMap<(String, String), (TimestampMs, MessageId, u64)>,
-    /// By idempotency key: until when, and the reply.
+    dedup_ids: BTreeMap<(String, String), (TimestampMs, MessageId, u64)>,
+    /// For each idempotency key of a send, until when it is remembered, and the reply.
     sends: BTreeMap<String, (TimestampMs, Reply)>,
     pub(crate) role: Role,
     /// Failed forwards since the last successful one, and when the next is tried.
-    pub(crate) held_back: (u32, TimestampMs),
+    pub(crate) forward_backoff: (u32, TimestampMs),
     sent: u64,
     delivered: u64,
 }
@@ -104,7 +113,7 @@ pub(crate) struct Model {
 }
 
 /// A message that was just sent and is visible.
-fn fresh(id: MessageId, seq: u64, order: Order, now: TimestampMs) -> Message {
+fn visible_message(id: MessageId, seq: u64, lane_key: LaneKey, now: TimestampMs) -> Message {
     let (state, attempts, origin) = (State::Visible, DeliveryAttempts::default(), None);
     Message {
         id,
@@ -112,7 +121,7 @@ fn fresh(id: MessageId, seq: u64, order: Order, now: TimestampMs) -> Message {
         sent: now,
         enqueued: now,
         state,
-        order,
+        lane_key,
         attempts,
         origin,
         is_purged: false,
@@ -121,7 +130,7 @@ fn fresh(id: MessageId, seq: u64, order: Order, now: TimestampMs) -> Message {
 }
 
 impl Queue {
-    fn id_of_next(&mut self, group: u64) -> MessageId {
+    fn assign_id(&mut self, group: u64) -> MessageId {
         self.sent += 1;
         self.totals.sent += 1;
         self.totals.sent_bytes += 1;
@@ -129,20 +138,20 @@ impl Queue {
     }
 
     /// Creates the lane of a message, after all others.
-    fn open(&mut self, order: &Order) {
-        self.lanes.open(order, self.delivered + 1);
+    fn open(&mut self, lane_key: &LaneKey) {
+        self.lanes.open(lane_key, self.delivered + 1);
     }
 
-    fn next_seq(&mut self, order: &Order) -> u64 {
-        self.open(order);
-        self.lanes.next_seq(order)
+    fn next_seq(&mut self, lane_key: &LaneKey) -> u64 {
+        self.open(lane_key);
+        self.lanes.next_seq(lane_key)
     }
 
     /// Removes lanes without messages.
     fn remove_unused_lanes(&mut self) {
-        let mut used: BTreeSet<Order> =
-            self.messages.iter().map(|message| message.order.clone()).collect();
-        used.extend(self.stale.iter().chain(&self.stale_done).cloned());
+        let mut used: BTreeSet<LaneKey> =
+            self.messages.iter().map(|message| message.lane_key.clone()).collect();
+        used.extend(self.stale.iter().chain(&self.stale_retained).cloned());
         self.lanes.close_unused(&used);
     }
 
@@ -154,29 +163,37 @@ impl Queue {
 
     /// Whether a message waits for a leased one of its message group.
     fn is_blocked(&self, message: &Message) -> bool {
-        let blocks = |it: &Message| {
-            let is_earlier = it.seq < message.seq && !it.is_purged && !it.is_expired;
-            it.order == message.order
-                && matches!(it.state, State::Held { .. } | State::Parked { .. })
+        let blocks = |candidate: &Message| {
+            let is_earlier =
+                candidate.seq < message.seq && !candidate.is_purged && !candidate.is_expired;
+            candidate.lane_key == message.lane_key
+                && matches!(candidate.state, State::Leased { .. } | State::Parked { .. })
                 && (is_earlier || !self.attributes.group_batches)
         };
-        !message.order.2.is_empty() && self.messages.iter().any(blocks)
+        !message.lane_key.group.is_empty() && self.messages.iter().any(blocks)
     }
 
     /// The messages that are received next: one, or a batch of its message group.
-    fn next(&self) -> Vec<usize> {
-        let is_ready = |it: &Message| it.state == State::Visible && !self.is_blocked(it);
-        let ready = || self.messages.iter().enumerate().filter(|(_, it)| is_ready(it));
-        let first = ready().min_by_key(|(_, it)| (self.lanes.turn(&it.order), it.seq));
+    fn next_to_deliver(&self) -> Vec<usize> {
+        let is_ready =
+            |candidate: &Message| candidate.state == State::Visible && !self.is_blocked(candidate);
+        let ready =
+            || self.messages.iter().enumerate().filter(|(_, candidate)| is_ready(candidate));
+        let first = ready()
+            .min_by_key(|(_, candidate)| (self.lanes.turn(&candidate.lane_key), candidate.seq));
         let Some((at, first)) = first else { return Vec::new() };
-        if first.order.2.is_empty() || !self.attributes.group_batches {
+        if first.lane_key.group.is_empty() || !self.attributes.group_batches {
             return vec![at];
         }
-        let batch = ready().filter(|(_, it)| it.order == first.order);
-        batch.map(|(at, it)| (it.seq, at)).collect::<BTreeMap<_, _>>().into_values().collect()
+        let batch = ready().filter(|(_, candidate)| candidate.lane_key == first.lane_key);
+        batch
+            .map(|(at, candidate)| (candidate.seq, at))
+            .collect::<BTreeMap<_, _>>()
+            .into_values()
+            .collect()
     }
 
-    /// `None`: the message is not deduplicated.
+    /// The deduplication key of a message, or `None` if it is not deduplicated.
     fn dedup_key(&self, message: &NewMessage) -> Option<(String, String)> {
         let group = if self.attributes.dedup_per_group { message.group.as_str() } else { "" };
         let is_deduplicated = self.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty();
@@ -184,27 +201,39 @@ impl Queue {
     }
 
     /// The message that was sent with the same deduplication id, and its FIFO sequence number.
-    fn former(&self, message: &NewMessage, now: TimestampMs) -> Option<(MessageId, u64)> {
-        let seen = self.seen.get(&self.dedup_key(message)?).filter(|(until, ..)| now < *until);
-        seen.map(|(_, id, sequence)| (*id, *sequence))
+    fn original(&self, message: &NewMessage, now: TimestampMs) -> Option<(MessageId, u64)> {
+        let entry =
+            self.dedup_ids.get(&self.dedup_key(message)?).filter(|(until, ..)| now < *until);
+        entry.map(|(_, id, sequence)| (*id, *sequence))
     }
 
     /// The messages that are not duplicates.
-    fn new_ones<'a>(&self, messages: &'a [NewMessage], now: TimestampMs) -> Vec<&'a NewMessage> {
-        let mut fresh = BTreeSet::new();
+    fn non_duplicates<'a>(
+        &self,
+        messages: &'a [NewMessage],
+        now: TimestampMs,
+    ) -> Vec<&'a NewMessage> {
+        let mut new_keys = BTreeSet::new();
         let is_new = |message: &&NewMessage| {
             let key = self.dedup_key(message);
-            key.is_none_or(|key| self.former(message, now).is_none() && fresh.insert(key))
+            key.is_none_or(|key| self.original(message, now).is_none() && new_keys.insert(key))
         };
         messages.iter().filter(is_new).collect()
     }
 
-    /// When a new message becomes visible. `None`: at once.
-    fn due(&self, message: &NewMessage, order: &Order, now: TimestampMs) -> Option<TimestampMs> {
+    /// When a new message becomes visible. Returns `None` if it is visible at once.
+    fn due(
+        &self,
+        message: &NewMessage,
+        lane_key: &LaneKey,
+        now: TimestampMs,
+    ) -> Option<TimestampMs> {
         let delay_ms = message.delay_ms.unwrap_or(u64::from(self.attributes.delay_s) * 1_000);
-        let keeps_order = self.attributes.group_batches && !order.2.is_empty();
-        let earlier = self.messages.iter().filter_map(|it| match it.state {
-            State::Delayed { until } if keeps_order && it.order == *order => Some(until.max(now)),
+        let keeps_order = self.attributes.group_batches && !lane_key.group.is_empty();
+        let earlier = self.messages.iter().filter_map(|candidate| match candidate.state {
+            State::Delayed { until } if keeps_order && candidate.lane_key == *lane_key => {
+                Some(until.max(now))
+            }
             _ => None,
         });
         earlier.chain((delay_ms > 0).then(|| now.plus(delay_ms))).max()
@@ -219,14 +248,14 @@ impl Queue {
             self.remove(at);
         } else {
             let message = &mut self.messages[at];
-            (message.state, message.attempts) = (State::Done, DeliveryAttempts::default());
+            (message.state, message.attempts) = (State::Retained, DeliveryAttempts::default());
         }
     }
 
     fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
         match self.role {
             Role::Named => {}
-            Role::Pushed { attempts: most } => return attempts.failed >= most,
+            Role::Pushed { attempts: max_attempts } => return attempts.failed >= max_attempts,
             Role::Forwarded { .. } => return false,
         }
         self.attributes.dead_letter.as_ref().is_some_and(|policy| match policy.count {
@@ -236,7 +265,7 @@ impl Queue {
         })
     }
 
-    fn outlives(&self, message: &Message, now: TimestampMs) -> bool {
+    fn is_past_retention(&self, message: &Message, now: TimestampMs) -> bool {
         now >= message.enqueued.plus(u64::from(self.attributes.retention_s) * 1_000)
     }
 
@@ -251,56 +280,62 @@ impl Queue {
 
     fn is_half_expired(&self, message: &Message, now: TimestampMs) -> bool {
         let State::Half { next, is_exhausted, .. } = message.state else { return false };
-        self.outlives(message, now) || (is_exhausted && next <= now)
+        self.is_past_retention(message, now) || (is_exhausted && next <= now)
     }
 
     fn is_too_old_for_rewind(&self, message: &Message, now: TimestampMs) -> bool {
         now >= message.enqueued.plus(u64::from(self.attributes.rewind_s) * 1_000)
     }
 
-    /// Messages that count as held.
-    fn held(&self) -> usize {
-        self.messages.iter().filter(|message| message.state != State::Done).count()
+    /// The number of messages that count towards `max_messages`.
+    fn message_count(&self) -> usize {
+        self.messages.iter().filter(|message| message.state != State::Retained).count()
     }
 
     /// Whether a message that is acked at this position is not retained.
     fn is_forgotten(&self, message: &Message) -> bool {
-        self.done_floors.get(&message.order).is_some_and(|floor| message.seq < *floor)
+        self.retained_floors.get(&message.lane_key).is_some_and(|floor| message.seq < *floor)
     }
 
     /// Drops retained messages of a lane up to `seq`.
-    fn forget(&mut self, order: &Order, seq: u64) {
-        let goes = |it: &Message| it.state == State::Done && it.order == *order && it.seq <= seq;
-        if self.messages.iter().any(goes) {
-            self.stale_done.insert(order.clone());
+    fn forget(&mut self, lane_key: &LaneKey, seq: u64) {
+        let is_removed = |candidate: &Message| {
+            candidate.state == State::Retained
+                && candidate.lane_key == *lane_key
+                && candidate.seq <= seq
+        };
+        if self.messages.iter().any(is_removed) {
+            self.stale_retained.insert(lane_key.clone());
         }
-        if self.stale_done.contains(order) {
-            let floor = self.done_floors.entry(order.clone()).or_default();
+        if self.stale_retained.contains(lane_key) {
+            let floor = self.retained_floors.entry(lane_key.clone()).or_default();
             *floor = (*floor).max(seq + 1);
         }
-        self.messages.retain(|message| !goes(message));
+        self.messages.retain(|message| !is_removed(message));
     }
 
     /// Drops all retained messages.
     pub(crate) fn forget_all(&mut self) {
-        let done = self.messages.iter().filter(|message| message.state == State::Done);
-        let places: Vec<(Order, u64)> =
-            done.map(|message| (message.order.clone(), message.seq)).collect();
-        for (order, seq) in places {
-            self.forget(&order, seq);
+        let retained = self.messages.iter().filter(|message| message.state == State::Retained);
+        let positions: Vec<(LaneKey, u64)> =
+            retained.map(|message| (message.lane_key.clone(), message.seq)).collect();
+        for (lane_key, seq) in positions {
+            self.forget(&lane_key, seq);
         }
     }
 
     /// Forgets the floors of lanes without retained or unerased messages.
     fn remove_floors(&mut self) {
-        let done = self.messages.iter().filter(|message| message.state == State::Done);
-        let kept: BTreeSet<Order> = done.map(|message| message.order.clone()).collect();
-        self.done_floors.retain(|order, _| kept.contains(order) || self.stale_done.contains(order));
+        let retained = self.messages.iter().filter(|message| message.state == State::Retained);
+        let kept: BTreeSet<LaneKey> = retained.map(|message| message.lane_key.clone()).collect();
+        self.retained_floors.retain(|lane_key, _| {
+            kept.contains(lane_key) || self.stale_retained.contains(lane_key)
+        });
     }
 
-    fn find(&self, receipt: DeliveryNumber, now: TimestampMs) -> Option<usize> {
+    fn find_lease(&self, receipt: DeliveryNumber, now: TimestampMs) -> Option<usize> {
         self.messages.iter().position(
-            |message| matches!(message.state, State::Held { receipt: held, until } if held == receipt && now < until),
+            |message| matches!(message.state, State::Leased { receipt: current, until } if current == receipt && now < until),
         )
     }
 
@@ -317,10 +352,10 @@ impl Queue {
         };
         MessageCounts {
             visible: count(|state| matches!(state, State::Visible)),
-            leased: count(|state| matches!(state, State::Held { .. })),
+            leased: count(|state| matches!(state, State::Leased { .. })),
             delayed: count(|state| matches!(state, State::Parked { .. } | State::Delayed { .. })),
             half: count(|state| matches!(state, State::Half { .. })),
-            rewindable: count(|state| matches!(state, State::Done)),
+            rewindable: count(|state| matches!(state, State::Retained)),
             stale: 0,
             arriving: 0,
         }
@@ -341,14 +376,14 @@ impl Model {
             is_deleted: false,
             decided: BTreeMap::new(),
             age_retry_at: TimestampMs(0),
-            done_floors: BTreeMap::new(),
+            retained_floors: BTreeMap::new(),
             stale: BTreeSet::new(),
-            stale_done: BTreeSet::new(),
+            stale_retained: BTreeSet::new(),
             lanes: Lanes::new(),
-            seen: BTreeMap::new(),
+            dedup_ids: BTreeMap::new(),
             sends: BTreeMap::new(),
             role: Role::Named,
-            held_back: (0, TimestampMs(0)),
+            forward_backoff: (0, TimestampMs(0)),
             sent: 0,
             delivered: 0,
         });
@@ -369,7 +404,8 @@ impl Model {
     }
 
     fn log(&mut self, queue: QueueId, id: MessageId, kinds: &[EventKind]) {
-        if !self.queues.iter().any(|it| it.id == queue && it.attributes.trace) {
+        if !self.queues.iter().any(|candidate| candidate.id == queue && candidate.attributes.trace)
+        {
             return;
         }
         let events = self.events.entry(id).or_default();
@@ -378,8 +414,10 @@ impl Model {
 
     pub(crate) fn send(&mut self, at: usize, messages: &[NewMessage], now: TimestampMs) -> Reply {
         let queue = &self.queues[at];
-        let new = queue.new_ones(messages, now);
-        if !new.is_empty() && (queue.held() + new.len()) as u64 > queue.attributes.max_messages {
+        let new = queue.non_duplicates(messages, now);
+        if !new.is_empty()
+            && (queue.message_count() + new.len()) as u64 > queue.attributes.max_messages
+        {
             return Reply::Refused(Refusal::QueueFull);
         }
         let policy = queue.attributes.transaction;
@@ -392,7 +430,7 @@ impl Model {
         let (mut ids, mut first_seq, mut duplicates) = (Vec::new(), 0, Vec::new());
         let mut sequences = Vec::new();
         for (index, message) in (0..).zip(messages) {
-            if let Some((id, sequence)) = self.queues[at].former(message, now) {
+            if let Some((id, sequence)) = self.queues[at].original(message, now) {
                 self.log(self.queues[at].id, id, &[EventKind::Duplicate]);
                 ids.push(id);
                 sequences.push(sequence);
@@ -407,7 +445,7 @@ impl Model {
             sequences.push(sequence);
             let until = now.plus(u64::from(queue.attributes.dedup_window_s) * 1_000);
             let key = queue.dedup_key(message);
-            queue.seen.extend(key.map(|key| (key, (until, id, sequence))));
+            queue.dedup_ids.extend(key.map(|key| (key, (until, id, sequence))));
         }
         if sequences.iter().all(|sequence| *sequence == 0) {
             sequences.clear();
@@ -439,10 +477,14 @@ impl Model {
     /// Adds a new message. Returns its id and position, 0 if it has none yet.
     fn store(&mut self, at: usize, message: &NewMessage, now: TimestampMs) -> (MessageId, u64) {
         let queue = &mut self.queues[at];
-        let id = queue.id_of_next(7);
-        let order = (message.priority, message.tenant.clone(), message.group.clone());
-        queue.open(&order);
-        let due = queue.due(message, &order, now);
+        let id = queue.assign_id(GROUP.0.into());
+        let lane_key = LaneKey {
+            priority: message.priority,
+            tenant: message.tenant.clone(),
+            group: message.group.clone(),
+        };
+        queue.open(&lane_key);
+        let due = queue.due(message, &lane_key, now);
         let enqueued = due.unwrap_or(now);
         let (seq, state, kinds): (_, _, &[EventKind]) = if message.is_half {
             queue.totals.half_sent += 1;
@@ -450,11 +492,11 @@ impl Model {
             let next = now.plus(u64::from(first_s) * 1_000);
             (0, State::Half { next, check_count: 0, is_exhausted: false }, &[EventKind::HalfSent])
         } else if due.is_none() {
-            (queue.next_seq(&order), State::Visible, &[EventKind::Sent])
+            (queue.next_seq(&lane_key), State::Visible, &[EventKind::Sent])
         } else {
             (0, State::Delayed { until: enqueued }, &[EventKind::Sent, EventKind::Delayed])
         };
-        queue.messages.push(Message { enqueued, state, ..fresh(id, seq, order, now) });
+        queue.messages.push(Message { enqueued, state, ..visible_message(id, seq, lane_key, now) });
         let queue = queue.id;
         self.log(queue, id, kinds);
         (id, seq)
@@ -472,13 +514,13 @@ impl Model {
         let mut batch = Vec::new();
         while deliveries.len() < count {
             if batch.is_empty() {
-                batch = queue.next();
+                batch = queue.next_to_deliver();
                 batch.reverse();
             }
             let Some(at) = batch.pop() else { break };
             queue.delivered += 1;
             let message = &mut queue.messages[at];
-            queue.lanes.serve(&message.order, queue.delivered + 1);
+            queue.lanes.serve(&message.lane_key, queue.delivered + 1);
             let receipt = DeliveryNumber(u64::from(queue.id.0) << 44 | queue.delivered);
             let first_received =
                 if message.attempts.received == 0 { now } else { message.attempts.first_received };
@@ -488,7 +530,7 @@ impl Model {
                 ..message.attempts
             };
             let deadline = now.plus(lease_ms);
-            message.state = State::Held { receipt, until: deadline };
+            message.state = State::Leased { receipt, until: deadline };
             queue.totals.received += 1;
             queue.totals.redelivered += u64::from(message.attempts.received > 1);
             deliveries.push(LeasedMessage {
@@ -520,7 +562,7 @@ impl Model {
         } else {
             (State::Visible, &[EventKind::LeaseEnded, EventKind::Visible])
         };
-        let message = queue.messages.iter_mut().find(|it| it.id == delivery.id);
+        let message = queue.messages.iter_mut().find(|candidate| candidate.id == delivery.id);
         let message = message.expect("it was just received");
         (message.state, message.attempts) = (state, attempts);
         let queue = queue.id;
@@ -534,7 +576,7 @@ impl Model {
         now: TimestampMs,
     ) -> Result<(), Refusal> {
         let queue = &mut self.queues[at];
-        if queue.find(receipt, now).is_some() {
+        if queue.find_lease(receipt, now).is_some() {
             match action {
                 SettleAction::Ack | SettleAction::AckLate => self.ack(at, &[receipt], now),
                 SettleAction::SetLease(0) => self.release(at, receipt, (0, false), now),
@@ -542,14 +584,16 @@ impl Model {
             };
             return Ok(());
         }
-        let is_it = |it: &Message| it.id == id && !it.is_purged && !it.is_expired;
-        let found = queue.messages.iter().position(is_it).ok_or(Refusal::MessageMissing)?;
+        let is_wanted = |candidate: &Message| {
+            candidate.id == id && !candidate.is_purged && !candidate.is_expired
+        };
+        let found = queue.messages.iter().position(is_wanted).ok_or(Refusal::MessageMissing)?;
         let Message { state, attempts, .. } = queue.messages[found];
         match state {
-            State::Held { receipt: own, .. } | State::Parked { receipt: own, .. }
+            State::Leased { receipt: own, .. } | State::Parked { receipt: own, .. }
                 if own == receipt => {}
             State::Visible if attempts.received > 0 => {}
-            State::Held { .. } | State::Parked { .. } if attempts.received > 1 => {
+            State::Leased { .. } | State::Parked { .. } if attempts.received > 1 => {
                 return Err(Refusal::ReceivedAgain);
             }
             _ => return Err(Refusal::MessageMissing),
@@ -573,7 +617,7 @@ impl Model {
         let mut results = Vec::new();
         for receipt in receipts {
             let queue = &mut self.queues[at];
-            let found = queue.find(*receipt, now);
+            let found = queue.find_lease(*receipt, now);
             if let Some(at) = found {
                 let id = queue.messages[at].id;
                 self.acked.insert(id);
@@ -592,28 +636,31 @@ impl Model {
         if queue.attributes.rewind_s == 0 {
             return Reply::Refused(Refusal::RewindOff);
         }
-        let mut revived = Vec::new();
-        let is_back = |it: &Message| {
-            it.state == State::Done && it.enqueued >= to && lanes.contains(&(it.seq >> 40))
+        let mut restored = Vec::new();
+        let is_restored = |candidate: &Message| {
+            candidate.state == State::Retained
+                && candidate.enqueued >= to
+                && lanes.contains(&(candidate.seq >> 40))
         };
-        for message in queue.messages.iter_mut().filter(|it| is_back(it)) {
+        for message in queue.messages.iter_mut().filter(|candidate| is_restored(candidate)) {
             message.state = State::Visible;
-            revived.push(message.id);
+            restored.push(message.id);
         }
-        queue.totals.rewound += revived.len() as u64;
+        queue.totals.rewound += restored.len() as u64;
         queue.remove_floors();
         let queue = queue.id;
-        for id in &revived {
+        for id in &restored {
             self.acked.remove(id);
             self.log(queue, *id, &[EventKind::Rewound]);
         }
-        Reply::Rewound { messages: revived.len() as u64 }
+        Reply::Rewound { messages: restored.len() as u64 }
     }
 
     /// Numbers of the lanes with retained messages.
     pub(crate) fn retained_lanes(&self, at: usize) -> BTreeSet<u64> {
-        let done = self.queues[at].messages.iter().filter(|message| message.state == State::Done);
-        done.map(|message| message.seq >> 40).collect()
+        let retained =
+            self.queues[at].messages.iter().filter(|message| message.state == State::Retained);
+        retained.map(|message| message.seq >> 40).collect()
     }
 
     pub(crate) fn confirm(
@@ -636,22 +683,22 @@ impl Model {
         now: TimestampMs,
     ) -> Result<(), Refusal> {
         let queue = &mut self.queues[at];
-        if let Some(former) = queue.decided.get(&id) {
-            return if *former == is_commit { Ok(()) } else { Err(Refusal::HalfSettled) };
+        if let Some(was_committed) = queue.decided.get(&id) {
+            return if *was_committed == is_commit { Ok(()) } else { Err(Refusal::HalfSettled) };
         }
-        let (birth, count) = (id.0 >> 36 & 0xf_ffff, id.0 & 0xf_ffff_ffff);
-        if birth != u64::from(queue.id.0) || count == 0 || count > queue.sent {
+        let (origin_queue, count) = (id.0 >> 36 & 0xf_ffff, id.0 & 0xf_ffff_ffff);
+        if origin_queue != u64::from(queue.id.0) || count == 0 || count > queue.sent {
             return Err(Refusal::HalfUnknown);
         }
-        let is_it =
+        let is_wanted =
             |message: &Message| message.id == id && matches!(message.state, State::Half { .. });
-        let found = queue.messages.iter().position(is_it);
+        let found = queue.messages.iter().position(is_wanted);
         let found = found.filter(|found| !queue.is_half_expired(&queue.messages[*found], now));
         let found = found.ok_or(Refusal::HalfSettled)?;
         queue.decided.insert(id, is_commit);
         let kind = if is_commit {
             queue.totals.half_committed += 1;
-            let seq = queue.next_seq(&queue.messages[found].order.clone());
+            let seq = queue.next_seq(&queue.messages[found].lane_key.clone());
             let message = &mut queue.messages[found];
             (message.seq, message.state, message.enqueued) = (seq, State::Visible, now);
             EventKind::Committed
@@ -684,7 +731,7 @@ impl Model {
             let Some(found) = queue.messages.iter().position(|message| message.id == id) else {
                 continue;
             };
-            if queue.outlives(&queue.messages[found], now) {
+            if queue.is_past_retention(&queue.messages[found], now) {
                 continue;
             }
             let message = &mut queue.messages[found];
@@ -712,10 +759,10 @@ impl Model {
     ) -> Reply {
         let queue = &mut self.queues[at];
         let deadline = now.plus(lease_ms);
-        let Some(at) = queue.find(receipt, now) else {
+        let Some(at) = queue.find_lease(receipt, now) else {
             return Reply::Extended { deadline, results: vec![Some(Refusal::StaleReceipt)] };
         };
-        queue.messages[at].state = State::Held { receipt, until: deadline };
+        queue.messages[at].state = State::Leased { receipt, until: deadline };
         let (queue, id) = (queue.id, queue.messages[at].id);
         self.log(queue, id, &[EventKind::Extended]);
         Reply::Extended { deadline, results: vec![None] }
@@ -729,14 +776,14 @@ impl Model {
         now: TimestampMs,
     ) -> Reply {
         let queue = &mut self.queues[at];
-        let Some(at) = queue.find(receipt, now) else {
+        let Some(at) = queue.find_lease(receipt, now) else {
             return Reply::Settled { results: vec![Some(Refusal::StaleReceipt)] };
         };
         queue.messages[at].attempts.failed += u32::from(failed);
         let message = queue.messages[at].clone();
         let is_exhausted = queue.has_exhausted_attempts(&message.attempts);
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
-        let then = if message.is_purged || message.is_expired {
+        let next_event = if message.is_purged || message.is_expired {
             queue.drop_at(at);
             Some(if message.is_purged { EventKind::Purged } else { EventKind::Expired })
         } else if is_exhausted {
@@ -751,19 +798,19 @@ impl Model {
         };
         let queue = queue.id;
         self.log(queue, message.id, &[kind]);
-        self.log(queue, message.id, then.as_slice());
+        self.log(queue, message.id, next_event.as_slice());
         Reply::Settled { results: vec![None] }
     }
 
-    /// The consumer never saw the message.
-    pub(crate) fn take_back(
+    /// Returns a message that never reached its consumer. The delivery does not count.
+    pub(crate) fn return_undelivered(
         &mut self,
         at: usize,
         receipt: DeliveryNumber,
         now: TimestampMs,
     ) -> Reply {
         let queue = &mut self.queues[at];
-        let Some(at) = queue.find(receipt, now) else {
+        let Some(at) = queue.find_lease(receipt, now) else {
             return Reply::Settled { results: vec![Some(Refusal::StaleReceipt)] };
         };
         let message = &mut queue.messages[at];
@@ -776,27 +823,27 @@ impl Model {
         if is_purged || is_expired {
             queue.drop_at(at);
         }
-        let then = match (is_purged, is_expired) {
+        let next_event = match (is_purged, is_expired) {
             (true, _) => EventKind::Purged,
             (false, true) => EventKind::Expired,
             (false, false) => EventKind::Visible,
         };
         let queue = queue.id;
-        self.log(queue, id, &[EventKind::Released, then]);
+        self.log(queue, id, &[EventKind::Released, next_event]);
         Reply::Settled { results: vec![None] }
     }
 
     pub(crate) fn purge(&mut self, at: usize) -> Reply {
         let queue = &mut self.queues[at];
         queue.forget_all();
-        queue.seen.clear();
-        let (held, dropped): (Vec<Message>, Vec<Message>) = queue
+        queue.dedup_ids.clear();
+        let (leased, dropped): (Vec<Message>, Vec<Message>) = queue
             .messages
             .drain(..)
-            .partition(|message| matches!(message.state, State::Held { .. }));
-        queue.messages = held;
+            .partition(|message| matches!(message.state, State::Leased { .. }));
+        queue.messages = leased;
         let visible = dropped.iter().filter(|message| message.state == State::Visible);
-        queue.stale.extend(visible.map(|message| message.order.clone()));
+        queue.stale.extend(visible.map(|message| message.lane_key.clone()));
         for message in &mut queue.messages {
             message.is_purged = true;
         }
@@ -811,17 +858,17 @@ impl Model {
     }
 
     /// Reserves the queue id that a topic uses.
-    pub(crate) fn reserve(&mut self) -> u32 {
+    pub(crate) fn reserve_topic_id(&mut self) -> u32 {
         let id = self.create("", Attributes::default());
         self.queues[id.0 as usize - 1].is_deleted = true;
         id.0
     }
 
     /// Adds a copy to the queue of a subscription.
-    pub(crate) fn copy(&mut self, at: usize, now: TimestampMs) {
+    pub(crate) fn add_copy(&mut self, at: usize, now: TimestampMs) {
         let queue = &mut self.queues[at];
-        let (id, seq) = (queue.id_of_next(7), queue.next_seq(&plain()));
-        queue.messages.push(fresh(id, seq, plain(), now));
+        let (id, seq) = (queue.assign_id(GROUP.0.into()), queue.next_seq(&default_lane()));
+        queue.messages.push(visible_message(id, seq, default_lane(), now));
         let queue = queue.id;
         self.log(queue, id, &[EventKind::Sent]);
     }

@@ -1,5 +1,6 @@
-//! Refusals in precedence. The first command of each table violates all rules, and each following
-//! one violates one rule fewer.
+//! The order of precedence of refusals: if a command violates several rules, which refusal it gets.
+//! The first command of each table violates all rules, and each following one violates one rule
+//! fewer.
 
 use bytes::Bytes;
 use queue_core::limits::{
@@ -11,11 +12,11 @@ use queue_core::{
     DueWork, Header, MessageId, NewMessage, QueueId, Refusal, Reply, TransactionPolicy,
 };
 
-use crate::test_group::{START, TestGroup, message, policy};
+use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
 
-const NOWHERE: QueueId = QueueId(99);
+const MISSING_QUEUE: QueueId = QueueId(99);
 
-fn refused(test: &mut TestGroup, command: &Command, expected: Refusal) {
+fn assert_refused(test: &mut TestGroup, command: &Command, expected: Refusal) {
     let before = test.machine().clone();
     assert_eq!(test.run(command), Reply::Refused(expected), "{command:?}");
     assert_eq!(test.machine(), &before, "a refused command changes nothing");
@@ -24,8 +25,9 @@ fn refused(test: &mut TestGroup, command: &Command, expected: Refusal) {
 /// Corrects one attribute.
 type Correction = fn(&mut Attributes);
 
-/// Attributes that violate all rules, corrected one by one.
-fn attribute_fixes(own_name: &str) -> Vec<(Attributes, Refusal)> {
+/// Attributes with the refusal that they cause. The first violate all rules, and each following
+/// entry corrects one violation.
+fn invalid_attributes(own_name: &str) -> Vec<(Attributes, Refusal)> {
     let dead_letter_queue = |queue: &str, limit| DeadLetterPolicy {
         group: None,
         queue: queue.to_owned(),
@@ -48,30 +50,30 @@ fn attribute_fixes(own_name: &str) -> Vec<(Attributes, Refusal)> {
     };
     let corrections: [(Correction, Refusal); 7] = [
         (|_| {}, Refusal::MaxMessagesOutOfRange),
-        (|it| it.max_messages = 1, Refusal::PollingWaitOutOfRange),
-        (|it| it.polling_wait_s = 30, Refusal::VisibilityTimeoutOutOfRange),
-        (|it| it.visibility_timeout_s = 43_200, Refusal::MaxMessageBytesOutOfRange),
-        (|it| it.max_message_bytes = 1_048_576, Refusal::RetentionOutOfRange),
-        (|it| it.retention_s = 60, Refusal::RewindOutOfRange),
-        (|it| it.rewind_s = 60, Refusal::DeadLetterLimitOutOfRange),
+        (|attributes| attributes.max_messages = 1, Refusal::PollingWaitOutOfRange),
+        (|attributes| attributes.polling_wait_s = 30, Refusal::VisibilityTimeoutOutOfRange),
+        (|attributes| attributes.visibility_timeout_s = 43_200, Refusal::MaxMessageBytesOutOfRange),
+        (|attributes| attributes.max_message_bytes = 1_048_576, Refusal::RetentionOutOfRange),
+        (|attributes| attributes.retention_s = 60, Refusal::RewindOutOfRange),
+        (|attributes| attributes.rewind_s = 60, Refusal::DeadLetterLimitOutOfRange),
     ];
     let mut corrected = broken;
-    let mut ladder = Vec::new();
+    let mut cases = Vec::new();
     for (correct, refusal) in corrections {
         correct(&mut corrected);
-        ladder.push((corrected.clone(), refusal));
+        cases.push((corrected.clone(), refusal));
     }
     corrected.dead_letter = None;
     let with = |policy| Attributes { dead_letter: Some(policy), ..corrected.clone() };
-    ladder.push((with(dead_letter_queue(own_name, 1_000)), Refusal::DeadLetterQueueIsItself));
-    ladder.push((with(dead_letter_queue("nobody", 1_000)), Refusal::DeadLetterQueueMissing));
-    ladder.push((corrected.clone(), Refusal::DedupWindowOutOfRange));
+    cases.push((with(dead_letter_queue(own_name, 1_000)), Refusal::DeadLetterQueueIsItself));
+    cases.push((with(dead_letter_queue("nobody", 1_000)), Refusal::DeadLetterQueueMissing));
+    cases.push((corrected.clone(), Refusal::DedupWindowOutOfRange));
     corrected.dedup_window_s = 0;
     corrected.transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
-    ladder.push((corrected.clone(), Refusal::DelayInTransaction));
+    cases.push((corrected.clone(), Refusal::DelayInTransaction));
     corrected.transaction = None;
-    ladder.push((corrected, Refusal::DefaultDelayOutOfRange));
-    ladder
+    cases.push((corrected, Refusal::DefaultDelayOutOfRange));
+    cases
 }
 
 fn changes(attributes: Attributes) -> AttributeChanges {
@@ -103,29 +105,30 @@ fn create_is_refused_in_precedence() {
         name: name.to_owned(),
         attributes,
     };
-    let worst = attribute_fixes("new").swap_remove(0).0;
-    refused(&mut test, &create("1 bad name", worst.clone()), Refusal::NameInvalid);
-    refused(&mut test, &create("orders", worst), Refusal::QueueExists);
-    let ladder = attribute_fixes("new");
-    for (attributes, refusal) in ladder.clone() {
-        refused(&mut test, &create("new", attributes), refusal);
+    let most_invalid = invalid_attributes("new").swap_remove(0).0;
+    assert_refused(&mut test, &create("1 bad name", most_invalid.clone()), Refusal::NameInvalid);
+    assert_refused(&mut test, &create("orders", most_invalid), Refusal::QueueExists);
+    let cases = invalid_attributes("new");
+    for (attributes, refusal) in cases.clone() {
+        assert_refused(&mut test, &create("new", attributes), refusal);
     }
     for transaction in broken_transactions() {
         let attributes = Attributes { transaction: Some(transaction), ..Attributes::default() };
-        refused(&mut test, &create("new", attributes), Refusal::TransactionOutOfRange);
+        assert_refused(&mut test, &create("new", attributes), Refusal::TransactionOutOfRange);
     }
-    let worst = Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
+    let most_invalid =
+        Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
     test.insert_rows([(vec![0x10], [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec()].concat())]);
-    refused(&mut test, &create("new", worst.clone()), Refusal::NumbersExhausted);
+    assert_refused(&mut test, &create("new", most_invalid.clone()), Refusal::NumbersExhausted);
 
     let mut test = TestGroup::new();
     for number in 0..MAX_QUEUES {
-        test.run_fast(&create(&format!("q{number}"), Attributes::default()));
+        test.run_without_reload(&create(&format!("q{number}"), Attributes::default()));
     }
-    refused(&mut test, &create("new", ladder[8].0.clone()), Refusal::DeadLetterQueueMissing);
-    refused(&mut test, &create("new", worst), Refusal::TooManyQueues);
+    assert_refused(&mut test, &create("new", cases[8].0.clone()), Refusal::DeadLetterQueueMissing);
+    assert_refused(&mut test, &create("new", most_invalid), Refusal::TooManyQueues);
     test.run(&Command::DeleteQueue { name: "q5".to_owned() });
-    test.create("new", policy("q6", DeadLetterCount::Failed, 1_000));
+    test.create("new", with_dead_letter_queue("q6", DeadLetterCount::Failed, 1_000));
 }
 
 #[test]
@@ -135,11 +138,11 @@ fn set_attributes_and_delete_are_refused_in_precedence() {
         name: name.to_owned(),
         changes: changes(attributes),
     };
-    let ladder = attribute_fixes("orders");
-    refused(&mut test, &set("1 bad name", ladder[0].0.clone()), Refusal::NameInvalid);
-    refused(&mut test, &set("nobody", ladder[0].0.clone()), Refusal::QueueMissing);
-    for (attributes, refusal) in ladder {
-        refused(&mut test, &set("orders", attributes), refusal);
+    let cases = invalid_attributes("orders");
+    assert_refused(&mut test, &set("1 bad name", cases[0].0.clone()), Refusal::NameInvalid);
+    assert_refused(&mut test, &set("nobody", cases[0].0.clone()), Refusal::QueueMissing);
+    for (attributes, refusal) in cases {
+        assert_refused(&mut test, &set("orders", attributes), refusal);
     }
     for transaction in broken_transactions() {
         let changes = AttributeChanges {
@@ -147,10 +150,14 @@ fn set_attributes_and_delete_are_refused_in_precedence() {
             ..AttributeChanges::default()
         };
         let set = Command::SetQueueAttributes { name: "orders".to_owned(), changes };
-        refused(&mut test, &set, Refusal::TransactionOutOfRange);
+        assert_refused(&mut test, &set, Refusal::TransactionOutOfRange);
     }
-    refused(&mut test, &Command::DeleteQueue { name: String::new() }, Refusal::NameInvalid);
-    refused(&mut test, &Command::DeleteQueue { name: "nobody".to_owned() }, Refusal::QueueMissing);
+    assert_refused(&mut test, &Command::DeleteQueue { name: String::new() }, Refusal::NameInvalid);
+    assert_refused(
+        &mut test,
+        &Command::DeleteQueue { name: "nobody".to_owned() },
+        Refusal::QueueMissing,
+    );
 }
 
 #[test]
@@ -171,28 +178,28 @@ fn send_is_refused_in_precedence() {
     let good = message("x", 0);
     let late = new(&Bytes::new(), MAX_DELAY_MS + 1, &unnamed);
     let empty = new(&Bytes::new(), MAX_DELAY_MS, &unnamed);
-    let fat = new(&large, 0, &unnamed);
+    let too_large = new(&large, 0, &unnamed);
     let table: Vec<(QueueId, Vec<NewMessage>, Refusal)> = vec![
-        (NOWHERE, vec![], Refusal::CountOutOfRange),
-        (NOWHERE, vec![late.clone(); 129], Refusal::CountOutOfRange),
-        (NOWHERE, vec![late.clone()], Refusal::QueueMissing),
+        (MISSING_QUEUE, vec![], Refusal::CountOutOfRange),
+        (MISSING_QUEUE, vec![late.clone(); 129], Refusal::CountOutOfRange),
+        (MISSING_QUEUE, vec![late.clone()], Refusal::QueueMissing),
         (
             queue,
-            vec![good.clone(), new(&Bytes::new(), 0, &unnamed), fat.clone(), late],
+            vec![good.clone(), new(&Bytes::new(), 0, &unnamed), too_large.clone(), late],
             Refusal::DelayOutOfRange,
         ),
-        (queue, vec![good.clone(), fat.clone(), empty], Refusal::BodyEmpty),
-        (queue, vec![good.clone(), new(&good.body, 0, &unnamed), fat], Refusal::BodyTooLarge),
+        (queue, vec![good.clone(), too_large.clone(), empty], Refusal::BodyEmpty),
+        (queue, vec![good.clone(), new(&good.body, 0, &unnamed), too_large], Refusal::BodyTooLarge),
         (queue, vec![new(&good.body, 0, &unnamed); 3], Refusal::HeadersOutOfRange),
         (queue, vec![new(&good.body, 0, &long); 3], Refusal::HeadersOutOfRange),
         (queue, vec![new(&good.body, 0, &vec![header("h", 1); 17]); 3], Refusal::HeadersOutOfRange),
         (queue, vec![message("x", 1); 3], Refusal::QueueFull),
     ];
     for (queue, messages, refusal) in table {
-        refused(&mut test, &Command::Send { queue, messages }, refusal);
+        assert_refused(&mut test, &Command::Send { queue, messages }, refusal);
     }
     test.send(queue, &[("x", 0), ("x", 0)]);
-    refused(&mut test, &Command::Send { queue, messages: vec![good] }, Refusal::QueueFull);
+    assert_refused(&mut test, &Command::Send { queue, messages: vec![good] }, Refusal::QueueFull);
 }
 
 #[test]
@@ -203,7 +210,7 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     let megabyte = NewMessage { body, ..NewMessage::default() };
     let mut messages = vec![megabyte; 16];
     messages.push(message("x", 1));
-    refused(&mut test, &Command::Send { queue, messages }, Refusal::SendTooLarge);
+    assert_refused(&mut test, &Command::Send { queue, messages }, Refusal::SendTooLarge);
 
     let span = |count: u64| {
         let key =
@@ -212,7 +219,7 @@ fn send_is_refused_at_the_limits_of_large_queues() {
         [(key, [vec![1], 0_u32.to_be_bytes().to_vec(), count.to_be_bytes().to_vec()].concat())]
     };
     test.insert_rows(span(MAX_DELAYED_PER_QUEUE - 1));
-    refused(
+    assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 1); 2] },
         Refusal::TooManyDelayed,
@@ -224,13 +231,13 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     test.insert_rows([counters(&test, queue, |row| {
         row[1..9].copy_from_slice(&((1_u64 << MESSAGE_BITS) - 1).to_be_bytes());
     })]);
-    refused(
+    assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 0); 2] },
         Refusal::NumbersExhausted,
     );
     test.send(queue, &[("the last", 0)]);
-    refused(
+    assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 0)] },
         Refusal::NumbersExhausted,
@@ -252,7 +259,8 @@ fn counters(
     (key.to_vec(), value)
 }
 
-/// Rows with the attempts of messages that do not exist.
+/// Returns a function that creates a row with the attempts of a message that does not exist. Each
+/// such row counts towards the limit on unsettled (received and not acked) messages.
 fn attempts_row(queue: QueueId) -> impl Fn(u64) -> (Vec<u8>, Vec<u8>) {
     move |number| {
         let key =
@@ -273,21 +281,21 @@ fn receive_is_refused_in_precedence() {
         row[9..17].copy_from_slice(&(1_u64 << 44).to_be_bytes());
     })]);
     let table = [
-        (receive(NOWHERE, 0, 0), Refusal::CountOutOfRange),
-        (receive(NOWHERE, 129, 0), Refusal::CountOutOfRange),
-        (receive(NOWHERE, 1, MAX_LEASE_MS + 1), Refusal::QueueMissing),
+        (receive(MISSING_QUEUE, 0, 0), Refusal::CountOutOfRange),
+        (receive(MISSING_QUEUE, 129, 0), Refusal::CountOutOfRange),
+        (receive(MISSING_QUEUE, 1, MAX_LEASE_MS + 1), Refusal::QueueMissing),
         (receive(queue, 1, MAX_LEASE_MS + 1), Refusal::LeaseOutOfRange),
         (receive(queue, 128, MAX_LEASE_MS), Refusal::TooManyLeased),
     ];
     for (command, refusal) in table {
-        refused(&mut test, &command, refusal);
+        assert_refused(&mut test, &command, refusal);
     }
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("x", 0)]);
     test.insert_rows([counters(&test, queue, |row| {
         row[9..17].copy_from_slice(&(1_u64 << 44).to_be_bytes());
     })]);
-    refused(&mut test, &receive(queue, 1, 1), Refusal::NumbersExhausted);
+    assert_refused(&mut test, &receive(queue, 1, 1), Refusal::NumbersExhausted);
 }
 
 #[test]
@@ -295,10 +303,10 @@ fn redeliveries_are_possible_at_the_limit_of_unsettled_messages() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("tried", 0), ("fresh", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    test.release(queue, receipt, 0, false);
+    test.release(queue, receipt, 0);
     test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-    assert_eq!(test.take(queue, 128, 1_000), ["tried"]);
-    refused(
+    assert_eq!(test.receive_bodies(queue, 128, 1_000), ["tried"]);
+    assert_refused(
         &mut test,
         &Command::Receive { queue, count: 1, lease_ms: None },
         Refusal::TooManyLeased,
@@ -307,23 +315,24 @@ fn redeliveries_are_possible_at_the_limit_of_unsettled_messages() {
 
 #[test]
 fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
-    let of = |body, priority, tenant: &str| NewMessage {
+    let in_lane = |body, priority, tenant: &str| NewMessage {
         priority,
         tenant: tenant.to_owned(),
         ..message(body, 0)
     };
-    // More or fewer lanes are skipped than have redeliveries.
+    // The priorities of the new messages. They occupy fewer lanes than the redeliveries in the
+    // first case, and more in the second.
     for new in [&[9][..], &[9, 8, 7, 6]] {
         let mut test = TestGroup::new();
         let queue = test.create("orders", Attributes::default());
         test.run(&Command::Send {
             queue,
-            messages: vec![of("b", 3, "t"), of("a", 4, ""), of("c", 3, "u")],
+            messages: vec![in_lane("b", 3, "t"), in_lane("a", 4, ""), in_lane("c", 3, "u")],
         });
         for delivery in test.receive(queue, 3, 1_000) {
-            test.release(queue, delivery.receipt, 0, false);
+            test.release(queue, delivery.receipt, 0);
         }
-        let messages = new.iter().map(|priority| of("new", *priority, "")).collect();
+        let messages = new.iter().map(|priority| in_lane("new", *priority, "")).collect();
         test.run(&Command::Send { queue, messages });
         test.insert_rows((3..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
         let receive = Command::Receive { queue, count: 2, lease_ms: None };
@@ -332,11 +341,11 @@ fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
             first.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
             ["a", "b"]
         );
-        assert_eq!(test.take(queue, 2, 60_000), ["c"]);
-        refused(&mut test, &receive, Refusal::TooManyLeased);
+        assert_eq!(test.receive_bodies(queue, 2, 60_000), ["c"]);
+        assert_refused(&mut test, &receive, Refusal::TooManyLeased);
         test.ack(queue, &[first[0].receipt]);
         assert_eq!(
-            test.take(queue, 2, 60_000),
+            test.receive_bodies(queue, 2, 60_000),
             ["new"],
             "one more can be received, and it is next"
         );
@@ -345,32 +354,28 @@ fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
 
 #[test]
 fn redelivery_passes_new_messages_at_the_limit() {
-    {
-        let mut test = TestGroup::new();
-        let queue = test.create("orders", Attributes { rewind_s: 60, ..Attributes::default() });
-        test.send(queue, &[("acked", 0), ("tried", 0)]);
-        let taken = test.receive(queue, 2, 1_000);
-        test.ack(queue, &[taken[0].receipt]);
-        test.release(queue, taken[1].receipt, 0, false);
-        test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-        let places = test
-            .machine()
-            .rewind_positions(&test.store, queue, START, None)
-            .expect("rows can be read");
-        assert_eq!(
-            test.run(&Command::Rewind { queue, to: START, positions: places }),
-            Reply::Rewound { messages: 1 }
-        );
-        let receive = Command::Receive { queue, count: 9, lease_ms: None };
-        let taken = test.receive(queue, 9, 60_000);
-        assert_eq!(
-            taken.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
-            ["tried"]
-        );
-        refused(&mut test, &receive, Refusal::TooManyLeased);
-        test.ack(queue, &[taken[0].receipt]);
-        assert_eq!(test.take(queue, 9, 60_000), ["acked"], "one more can be received");
-    }
+    let mut test = TestGroup::new();
+    let queue = test.create("orders", Attributes { rewind_s: 60, ..Attributes::default() });
+    test.send(queue, &[("acked", 0), ("tried", 0)]);
+    let deliveries = test.receive(queue, 2, 1_000);
+    test.ack(queue, &[deliveries[0].receipt]);
+    test.release(queue, deliveries[1].receipt, 0);
+    test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
+    let positions =
+        test.machine().rewind_positions(&test.store, queue, START, None).expect("rows can be read");
+    assert_eq!(
+        test.run(&Command::Rewind { queue, to: START, positions }),
+        Reply::Rewound { messages: 1 }
+    );
+    let receive = Command::Receive { queue, count: 9, lease_ms: None };
+    let deliveries = test.receive(queue, 9, 60_000);
+    assert_eq!(
+        deliveries.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
+        ["tried"]
+    );
+    assert_refused(&mut test, &receive, Refusal::TooManyLeased);
+    test.ack(queue, &[deliveries[0].receipt]);
+    assert_eq!(test.receive_bodies(queue, 9, 60_000), ["acked"], "one more can be received");
 }
 
 #[test]
@@ -389,23 +394,23 @@ fn commands_with_receipts_are_refused_in_precedence() {
         delay_ms,
         failed: true,
     };
-    let give_back =
+    let return_undelivered =
         |queue, count| Command::ReturnUndelivered { queue, receipts: vec![receipt; count] };
     let table = [
-        (ack(NOWHERE, 0), Refusal::CountOutOfRange),
-        (ack(NOWHERE, 129), Refusal::CountOutOfRange),
-        (ack(NOWHERE, 128), Refusal::QueueMissing),
-        (extend(NOWHERE, 0, 0), Refusal::CountOutOfRange),
-        (extend(NOWHERE, 1, 0), Refusal::QueueMissing),
+        (ack(MISSING_QUEUE, 0), Refusal::CountOutOfRange),
+        (ack(MISSING_QUEUE, 129), Refusal::CountOutOfRange),
+        (ack(MISSING_QUEUE, 128), Refusal::QueueMissing),
+        (extend(MISSING_QUEUE, 0, 0), Refusal::CountOutOfRange),
+        (extend(MISSING_QUEUE, 1, 0), Refusal::QueueMissing),
         (extend(queue, 1, 0), Refusal::LeaseOutOfRange),
         (extend(queue, 1, MAX_LEASE_MS + 1), Refusal::LeaseOutOfRange),
-        (release(NOWHERE, 129, MAX_DELAY_MS + 1), Refusal::CountOutOfRange),
-        (release(NOWHERE, 1, MAX_DELAY_MS + 1), Refusal::QueueMissing),
+        (release(MISSING_QUEUE, 129, MAX_DELAY_MS + 1), Refusal::CountOutOfRange),
+        (release(MISSING_QUEUE, 1, MAX_DELAY_MS + 1), Refusal::QueueMissing),
         (release(queue, 1, MAX_DELAY_MS + 1), Refusal::DelayOutOfRange),
-        (give_back(NOWHERE, 0), Refusal::CountOutOfRange),
-        (give_back(NOWHERE, 129), Refusal::CountOutOfRange),
-        (give_back(NOWHERE, 128), Refusal::QueueMissing),
-        (Command::Purge { queue: NOWHERE }, Refusal::QueueMissing),
+        (return_undelivered(MISSING_QUEUE, 0), Refusal::CountOutOfRange),
+        (return_undelivered(MISSING_QUEUE, 129), Refusal::CountOutOfRange),
+        (return_undelivered(MISSING_QUEUE, 128), Refusal::QueueMissing),
+        (Command::Purge { queue: MISSING_QUEUE }, Refusal::QueueMissing),
         (Command::Tick { items: vec![] }, Refusal::CountOutOfRange),
         (
             Command::Tick { items: vec![DueWork::Erase { queue }; MAX_TICK_ITEMS + 1] },
@@ -413,7 +418,7 @@ fn commands_with_receipts_are_refused_in_precedence() {
         ),
     ];
     for (command, refusal) in table {
-        refused(&mut test, &command, refusal);
+        assert_refused(&mut test, &command, refusal);
     }
     let stale = vec![Some(Refusal::StaleReceipt)];
     assert_eq!(test.ack(queue, &[receipt]), stale);
@@ -426,7 +431,7 @@ fn commands_with_receipts_are_refused_in_precedence() {
         test.run(&release(queue, 1, MAX_DELAY_MS)),
         Reply::Settled { results: stale.clone() }
     );
-    assert_eq!(test.run(&give_back(queue, 1)), Reply::Settled { results: stale });
+    assert_eq!(test.run(&return_undelivered(queue, 1)), Reply::Settled { results: stale });
 }
 
 #[test]
@@ -453,16 +458,16 @@ fn half_messages_are_refused_in_precedence() {
         (send(transactional_queue, vec![half(0)]), Refusal::TooManyHalfMessages),
         (send(plain, vec![half(0)]), Refusal::NotTransactional),
         (send(plain, vec![half(1)]), Refusal::NotTransactional),
-        (confirm(NOWHERE, 0), Refusal::CountOutOfRange),
-        (confirm(NOWHERE, 129), Refusal::CountOutOfRange),
-        (confirm(NOWHERE, 1), Refusal::QueueMissing),
-        (take_checks(NOWHERE, 0), Refusal::CountOutOfRange),
-        (take_checks(NOWHERE, 129), Refusal::CountOutOfRange),
-        (take_checks(NOWHERE, 1), Refusal::QueueMissing),
+        (confirm(MISSING_QUEUE, 0), Refusal::CountOutOfRange),
+        (confirm(MISSING_QUEUE, 129), Refusal::CountOutOfRange),
+        (confirm(MISSING_QUEUE, 1), Refusal::QueueMissing),
+        (take_checks(MISSING_QUEUE, 0), Refusal::CountOutOfRange),
+        (take_checks(MISSING_QUEUE, 129), Refusal::CountOutOfRange),
+        (take_checks(MISSING_QUEUE, 1), Refusal::QueueMissing),
         (take_checks(plain, 1), Refusal::NotTransactional),
     ];
     for (command, refusal) in table {
-        refused(&mut test, &command, refusal);
+        assert_refused(&mut test, &command, refusal);
     }
     test.send(transactional_queue, &[("plain", 0)]);
 }
@@ -470,16 +475,16 @@ fn half_messages_are_refused_in_precedence() {
 #[test]
 fn rewind_is_refused_in_precedence() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    let rewind = |queue, places| Command::Rewind { queue, to: START, positions: places };
-    refused(
+    let rewind = |queue, positions| Command::Rewind { queue, to: START, positions };
+    assert_refused(
         &mut test,
-        &rewind(NOWHERE, vec![1; MAX_REWIND_POSITIONS + 1]),
+        &rewind(MISSING_QUEUE, vec![1; MAX_REWIND_POSITIONS + 1]),
         Refusal::CountOutOfRange,
     );
-    refused(&mut test, &rewind(NOWHERE, vec![1]), Refusal::QueueMissing);
-    refused(&mut test, &rewind(queue, vec![1]), Refusal::RewindOff);
+    assert_refused(&mut test, &rewind(MISSING_QUEUE, vec![1]), Refusal::QueueMissing);
+    assert_refused(&mut test, &rewind(queue, vec![1]), Refusal::RewindOff);
     let changes = AttributeChanges { rewind_s: Some(1), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
-    refused(&mut test, &rewind(queue, vec![1]), Refusal::RewindPositionChanged);
+    assert_refused(&mut test, &rewind(queue, vec![1]), Refusal::RewindPositionChanged);
     assert_eq!(test.run(&rewind(queue, vec![])), Reply::Rewound { messages: 0 });
 }

@@ -13,14 +13,14 @@ fn queue_with_rewind(rewind_s: u32) -> (TestGroup, QueueId) {
 }
 
 /// Sends a message every second.
-fn fill(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) {
+fn send_each_second(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) {
     for body in bodies {
         test.send(queue, &[(body, 0)]);
-        test.pass(1_000);
+        test.advance_ms(1_000);
     }
 }
 
-fn consume(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<String> {
+fn receive_and_ack(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<String> {
     let deliveries = test.receive(queue, count, 60_000);
     let receipts: Vec<_> = deliveries.iter().map(|delivery| delivery.receipt).collect();
     if !receipts.is_empty() {
@@ -66,12 +66,12 @@ fn rewind_restores_acked_messages_in_order() {
         (0, vec!["f"]),
     ] {
         let (mut test, queue) = queue_with_rewind(3_600);
-        fill(&mut test, queue, &["a", "b", "c", "d", "e", "f"]);
-        assert_eq!(consume(&mut test, queue, 5), ["a", "b", "c", "d", "e"]);
+        send_each_second(&mut test, queue, &["a", "b", "c", "d", "e", "f"]);
+        assert_eq!(receive_and_ack(&mut test, queue, 5), ["a", "b", "c", "d", "e"]);
         assert_eq!((test.counts(queue), rewindable(&test, queue)), ((1, 0, 0), 5));
         let to = test.now.minus(ago_ms);
         assert_eq!(rewind(&mut test, queue, to), expected.len() as u64 - 1, "{ago_ms} ms ago");
-        assert_eq!(consume(&mut test, queue, 9), expected, "{ago_ms} ms ago");
+        assert_eq!(receive_and_ack(&mut test, queue, 9), expected, "{ago_ms} ms ago");
         assert_eq!(test.status(queue).totals.rewound, expected.len() as u64 - 1);
     }
 }
@@ -81,7 +81,7 @@ fn rewound_message_starts_again_and_can_be_rewound_again() {
     let (mut test, queue) = queue_with_rewind(3_600);
     test.send(queue, &[("a", 0)]);
     let first = test.receive(queue, 1, 1_000)[0];
-    test.release(queue, first.receipt, 0, true);
+    test.release_failed(queue, first.receipt, 0);
     let second = test.receive(queue, 1, 1_000)[0];
     assert_eq!(test.ack(queue, &[second.receipt]), [None]);
     for _ in 0..3 {
@@ -107,48 +107,52 @@ fn rewind_does_not_change_leased_and_delayed_messages() {
     );
     let deliveries = test.receive(queue, 3, 30_000);
     test.ack(queue, &[deliveries[0].receipt]);
-    test.release(queue, deliveries[2].receipt, 60_000, false);
+    test.release(queue, deliveries[2].receipt, 60_000);
     assert_eq!(rewind(&mut test, queue, START), 1);
     assert_eq!(test.counts(queue), (2, 1, 2));
     assert_eq!(test.ack(queue, &[deliveries[1].receipt]), [None], "its lease is still valid");
-    assert_eq!(consume(&mut test, queue, 9), ["acked", "unread"]);
+    assert_eq!(receive_and_ack(&mut test, queue, 9), ["acked", "unread"]);
 }
 
 #[test]
 fn ack_after_the_lookup_is_rewound_too() {
     let (mut test, queue) = queue_with_rewind(3_600);
-    fill(&mut test, queue, &["a", "b"]);
+    send_each_second(&mut test, queue, &["a", "b"]);
     let deliveries = test.receive(queue, 2, 60_000);
     test.ack(queue, &[deliveries[1].receipt]);
     let command = rewind_command(&test, queue, START);
     test.ack(queue, &[deliveries[0].receipt]);
     assert_eq!(test.run(&command), Reply::Rewound { messages: 2 });
-    assert_eq!(consume(&mut test, queue, 9), ["a", "b"]);
+    assert_eq!(receive_and_ack(&mut test, queue, 9), ["a", "b"]);
 }
 
 #[test]
 fn lookup_of_rewind_positions_continues_after_a_given_lane() {
     let (mut test, queue) = queue_with_rewind(3_600);
-    let of = |tenant: &str| NewMessage { tenant: tenant.to_owned(), ..message("x", 0) };
-    test.run(&Command::Send { queue, messages: vec![of("a"), of("b"), of("c")] });
-    consume(&mut test, queue, 9);
+    let of_tenant = |tenant: &str| NewMessage { tenant: tenant.to_owned(), ..message("x", 0) };
+    test.run(&Command::Send {
+        queue,
+        messages: vec![of_tenant("a"), of_tenant("b"), of_tenant("c")],
+    });
+    receive_and_ack(&mut test, queue, 9);
     let positions = |test: &TestGroup, after| {
         let positions = test.machine().rewind_positions(&test.store, queue, START, after);
         positions.expect("rows can be read")
     };
-    let all = positions(&test, None);
-    let first_two_lanes = Command::Rewind { queue, to: START, positions: all[..2].to_vec() };
+    let all_positions = positions(&test, None);
+    let first_two_lanes =
+        Command::Rewind { queue, to: START, positions: all_positions[..2].to_vec() };
     assert_eq!(test.run(&first_two_lanes), Reply::Rewound { messages: 2 });
-    consume(&mut test, queue, 9);
-    assert_eq!(positions(&test, None), all, "it can be rewound again");
-    assert_eq!(positions(&test, Some(all[1])), all[2..]);
+    receive_and_ack(&mut test, queue, 9);
+    assert_eq!(positions(&test, None), all_positions, "it can be rewound again");
+    assert_eq!(positions(&test, Some(all_positions[1])), all_positions[2..]);
 }
 
 #[test]
 fn rewind_with_outdated_positions_is_refused() {
     let (mut test, queue) = queue_with_rewind(3_600);
-    fill(&mut test, queue, &["a", "b"]);
-    consume(&mut test, queue, 2);
+    send_each_second(&mut test, queue, &["a", "b"]);
+    receive_and_ack(&mut test, queue, 2);
     let Command::Rewind { positions, .. } = rewind_command(&test, queue, START) else {
         panic!("it is a rewind")
     };
@@ -170,8 +174,8 @@ fn rewind_with_outdated_positions_is_refused() {
 #[test]
 fn acked_messages_are_retained_and_then_erased() {
     let (mut test, queue) = queue_with_rewind(60);
-    fill(&mut test, queue, &["a", "b", "c", "d"]);
-    consume(&mut test, queue, 3);
+    send_each_second(&mut test, queue, &["a", "b", "c", "d"]);
+    receive_and_ack(&mut test, queue, 3);
     test.tick();
     assert_eq!(
         test.machine().next_due(),
@@ -184,10 +188,10 @@ fn acked_messages_are_retained_and_then_erased() {
     test.tick();
     assert_eq!((rewindable(&test, queue), test.store.bodies().count()), (1, 2));
     assert_eq!(rewind(&mut test, queue, START), 1);
-    assert_eq!(consume(&mut test, queue, 9), ["c", "d"]);
+    assert_eq!(receive_and_ack(&mut test, queue, 9), ["c", "d"]);
     test.now = START.plus(70_000);
     test.tick();
-    assert_eq!((rewindable(&test, queue), test.remains()), (0, 0), "nothing is left");
+    assert_eq!((rewindable(&test, queue), test.leftover_rows()), (0, 0), "nothing is left");
 }
 
 #[test]
@@ -195,7 +199,10 @@ fn switching_rewinds_off_drops_all_retained_messages() {
     let (mut test, queue) = queue_with_rewind(3_600);
     let batches = usize::try_from(3 * PAGE).expect("a page is small") / MAX_BATCH;
     for _ in 0..batches {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+        test.run_without_reload(&Command::Send {
+            queue,
+            messages: vec![message("x", 0); MAX_BATCH],
+        });
         let receipts: Vec<_> =
             test.receive(queue, 128, 60_000).iter().map(|delivery| delivery.receipt).collect();
         test.ack(queue, &receipts);
@@ -204,7 +211,7 @@ fn switching_rewinds_off_drops_all_retained_messages() {
     assert_eq!((rewindable(&test, queue), memory.retained_ranges, memory.runs), (3 * PAGE, 1, 1));
     test.send(queue, &[("unread", 0), ("leased", 0)]);
     let leased = test.receive(queue, 2, 60_000);
-    test.release(queue, leased[0].receipt, 0, false);
+    test.release(queue, leased[0].receipt, 0);
     set_rewind_s(&mut test, 0);
     assert_eq!((rewindable(&test, queue), test.status(queue).counts.stale), (0, 3 * PAGE));
     assert_eq!(test.run(&rewind_command(&test, queue, START)), Reply::Refused(Refusal::RewindOff));
@@ -219,11 +226,14 @@ fn switching_rewinds_off_drops_all_retained_messages() {
 fn rewind_of_a_long_queue_changes_few_rows() {
     let (mut test, queue) = queue_with_rewind(3_600);
     for _ in 0..80 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+        test.run_without_reload(&Command::Send {
+            queue,
+            messages: vec![message("x", 0); MAX_BATCH],
+        });
         let receipts: Vec<_> =
             test.receive(queue, 128, 60_000).iter().map(|delivery| delivery.receipt).collect();
         test.ack(queue, &receipts);
-        test.pass(1_000);
+        test.advance_ms(1_000);
     }
     assert_eq!(rewind(&mut test, queue, START.plus(40_000)), 40 * MAX_BATCH as u64);
     let status = test.status(queue);
@@ -237,12 +247,12 @@ fn rewind_of_a_long_queue_changes_few_rows() {
 #[test]
 fn purge_drops_retained_messages() {
     let (mut test, queue) = queue_with_rewind(3_600);
-    fill(&mut test, queue, &["a", "b", "c"]);
-    consume(&mut test, queue, 2);
+    send_each_second(&mut test, queue, &["a", "b", "c"]);
+    receive_and_ack(&mut test, queue, 2);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 1 });
     assert_eq!((rewindable(&test, queue), rewind(&mut test, queue, START)), (0, 0));
     test.tick();
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
@@ -252,8 +262,8 @@ fn rewound_message_expires_as_before() {
         retention_s: 60,
         ..Attributes::default()
     });
-    fill(&mut test, queue, &["a", "b"]);
-    consume(&mut test, queue, 1);
+    send_each_second(&mut test, queue, &["a", "b"]);
+    receive_and_ack(&mut test, queue, 1);
     test.now = START.plus(59_000);
     assert_eq!(rewind(&mut test, queue, START), 1);
     test.now = START.plus(60_000);
@@ -270,27 +280,27 @@ fn rewound_older_message_expires_in_time() {
     });
     for (body, pause_ms) in [("zero", 10_000), ("one", 30_000), ("two", 20_000)] {
         test.send(queue, &[(body, 0)]);
-        test.pass(pause_ms);
+        test.advance_ms(pause_ms);
     }
-    consume(&mut test, queue, 2);
+    receive_and_ack(&mut test, queue, 2);
     // This tick records "two" as the oldest visible message. The rewind then restores "one", which
     // is older and must expire first.
     test.tick();
     assert_eq!(rewind(&mut test, queue, START), 1);
-    test.pass(10_000);
+    test.advance_ms(10_000);
     test.tick();
     assert_eq!((test.counts(queue), test.status(queue).totals.expired), ((1, 0, 0), 1));
-    assert_eq!(consume(&mut test, queue, 9), ["two"]);
+    assert_eq!(receive_and_ack(&mut test, queue, 9), ["two"]);
 }
 
 #[test]
 fn deleted_queue_leaves_no_rows() {
     let (mut test, queue) = queue_with_rewind(3_600);
-    fill(&mut test, queue, &["a", "b", "c"]);
-    consume(&mut test, queue, 2);
+    send_each_second(&mut test, queue, &["a", "b", "c"]);
+    receive_and_ack(&mut test, queue, 2);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
@@ -301,11 +311,11 @@ fn retained_messages_do_not_count_and_can_be_peeked() {
         ..Attributes::default()
     });
     test.send(queue, &[("a", 0), ("b", 0)]);
-    consume(&mut test, queue, 2);
+    receive_and_ack(&mut test, queue, 2);
     test.send(queue, &[("c", 0), ("d", 0)]);
     let peeked = test.peek(queue, PeekState::Rewindable)[1..].to_vec();
     let bodies: Vec<_> = peeked.iter().map(|peeked| test.body(peeked.message.id)).collect();
     assert_eq!(bodies, ["b"]);
     assert_eq!(rewind(&mut test, queue, START), 2, "a rewind may exceed max_messages");
-    assert_eq!(consume(&mut test, queue, 9), ["a", "b", "c", "d"]);
+    assert_eq!(receive_and_ack(&mut test, queue, 9), ["a", "b", "c", "d"]);
 }

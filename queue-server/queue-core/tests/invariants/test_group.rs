@@ -1,5 +1,8 @@
-//! A state machine with rows in memory. After every command it is loaded from its rows again and
-//! must be equal.
+//! The test harness: the queue state machine of one replication group, with its rows in memory and
+//! a clock that the test advances.
+//!
+//! After every command, the state machine is loaded from its rows again, and must equal the running
+//! one. So every test also checks that a restart loses nothing.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,7 @@ use queue_core::{
     QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, TopicCommand,
 };
 
-/// The group of all tests.
+/// The id of the replication group in which a test runs, unless it creates further groups.
 pub(crate) const GROUP: GroupId = GroupId(7);
 /// The time at which a test starts.
 pub(crate) const START: TimestampMs = TimestampMs(1_700_000_000_000);
@@ -28,24 +31,24 @@ pub(crate) struct TestGroup {
     index: u64,
 }
 
-/// The reply to a successful release.
-pub(crate) fn released() -> Reply {
+/// The reply to a release, ack or commit of one message that succeeds.
+pub(crate) fn settled_ok() -> Reply {
     Reply::Settled { results: vec![None] }
 }
 
 impl TestGroup {
     pub(crate) fn new() -> Self {
-        Self::of(GROUP)
+        Self::with_id(GROUP)
     }
 
-    /// Another group.
-    pub(crate) fn of(group: GroupId) -> Self {
+    /// An empty replication group with the id `group`.
+    pub(crate) fn with_id(group: GroupId) -> Self {
         let store = MemoryStore::default();
         let host = store.host(group).expect("empty store");
         Self { store, host, now: START, group, index: 0 }
     }
 
-    /// A group with one queue.
+    /// A group with one queue, named `orders`.
     pub(crate) fn with_queue(attributes: Attributes) -> (Self, QueueId) {
         let mut test = Self::new();
         let queue = test.create("orders", attributes);
@@ -57,15 +60,15 @@ impl TestGroup {
     }
 
     /// Applies a command in an entry of its own, without loading the rows again.
-    pub(crate) fn run_fast(&mut self, command: &Command) -> Reply {
+    pub(crate) fn run_without_reload(&mut self, command: &Command) -> Reply {
         self.index += 1;
         let applied = self.store.run(&mut self.host, LogIndex(self.index), self.now, command);
         applied.expect("command and reply are valid")
     }
 
-    /// Applies a command in an entry of its own.
+    /// Applies a command in a log entry of its own, and checks that a reload gives the same state.
     pub(crate) fn run(&mut self, command: &Command) -> Reply {
-        let reply = self.run_fast(command);
+        let reply = self.run_without_reload(command);
         self.check_reload();
         reply
     }
@@ -84,7 +87,7 @@ impl TestGroup {
         reply
     }
 
-    pub(crate) fn topic(&mut self, command: TopicCommand) -> Reply {
+    pub(crate) fn run_topic(&mut self, command: TopicCommand) -> Reply {
         self.run(&Command::Topic(command))
     }
 
@@ -93,7 +96,8 @@ impl TestGroup {
         assert_eq!(rebuilt.machine(), self.machine(), "the state must be a function of the rows");
     }
 
-    /// Adds rows that would need a very long test, and loads the state machine.
+    /// Writes rows directly, to set up a state that would take very many commands, and reloads the
+    /// state machine.
     pub(crate) fn insert_rows(&mut self, inserted: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {
         let mut rows: BTreeMap<Key, Bytes> =
             self.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -103,13 +107,14 @@ impl TestGroup {
         self.host = self.store.host(self.group).expect("rows are valid");
     }
 
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now = self.now.plus(ms);
     }
 
-    /// Applies ticks until nothing is due. Returns how many items did something.
+    /// Applies ticks until nothing is due. A tick is the command that does the work that depends on
+    /// time. Returns how many of their items changed the state.
     pub(crate) fn tick(&mut self) -> u32 {
-        let mut all = 0;
+        let mut total_applied = 0;
         while let Some(command) =
             self.machine().due(&self.store, self.now).expect("rows in memory can be read")
         {
@@ -117,9 +122,9 @@ impl TestGroup {
                 panic!("a tick is not refused")
             };
             assert!(applied > 0, "a due item does something: {command:?}");
-            all += applied;
+            total_applied += applied;
         }
-        all
+        total_applied
     }
 
     pub(crate) fn create(&mut self, name: &str, attributes: Attributes) -> QueueId {
@@ -129,7 +134,7 @@ impl TestGroup {
     }
 
     /// Changes the attributes of the queue `orders`.
-    pub(crate) fn set(&mut self, changes: AttributeChanges) -> Reply {
+    pub(crate) fn set_attributes(&mut self, changes: AttributeChanges) -> Reply {
         self.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes })
     }
 
@@ -140,6 +145,15 @@ impl TestGroup {
         messages: &[(&'static str, u64)],
     ) -> Vec<MessageId> {
         let messages = messages.iter().map(|(body, delay_ms)| message(body, *delay_ms)).collect();
+        self.send_messages(queue, messages)
+    }
+
+    /// Sends messages that must be accepted. Returns their ids.
+    pub(crate) fn send_messages(
+        &mut self,
+        queue: QueueId,
+        messages: Vec<NewMessage>,
+    ) -> Vec<MessageId> {
         let reply = self.run(&Command::Send { queue, messages });
         let Reply::Sent { ids, .. } = reply else { panic!("unexpected reply {reply:?}") };
         ids
@@ -154,12 +168,17 @@ impl TestGroup {
         match self.run(&Command::Receive { queue, count, lease_ms: Some(lease_ms) }) {
             Reply::Received { deliveries } => deliveries,
             Reply::Empty => Vec::new(),
-            other => panic!("unexpected other {other:?}"),
+            other => panic!("unexpected reply {other:?}"),
         }
     }
 
     /// Receives messages and reads their bodies.
-    pub(crate) fn take(&mut self, queue: QueueId, count: u32, lease_ms: u64) -> Vec<String> {
+    pub(crate) fn receive_bodies(
+        &mut self,
+        queue: QueueId,
+        count: u32,
+        lease_ms: u64,
+    ) -> Vec<String> {
         let deliveries = self.receive(queue, count, lease_ms);
         deliveries.iter().map(|delivery| self.body(delivery.id)).collect()
     }
@@ -184,14 +203,23 @@ impl TestGroup {
         results
     }
 
+    /// Releases a message without counting a failure.
     pub(crate) fn release(
         &mut self,
         queue: QueueId,
         receipt: DeliveryNumber,
         delay_ms: u64,
-        failed: bool,
     ) -> Reply {
-        self.run(&Command::Release { queue, receipts: vec![receipt], delay_ms, failed })
+        self.run(&Command::Release { queue, receipts: vec![receipt], delay_ms, failed: false })
+    }
+
+    pub(crate) fn release_failed(
+        &mut self,
+        queue: QueueId,
+        receipt: DeliveryNumber,
+        delay_ms: u64,
+    ) -> Reply {
+        self.run(&Command::Release { queue, receipts: vec![receipt], delay_ms, failed: true })
     }
 
     pub(crate) fn status(&self, queue: QueueId) -> QueueStatus {
@@ -200,27 +228,28 @@ impl TestGroup {
 
     /// All messages in a state.
     pub(crate) fn peek(&self, queue: QueueId, state: PeekState) -> Vec<MessageView> {
-        let (mut found, mut after) = (Vec::new(), None);
+        let (mut messages, mut after) = (Vec::new(), None);
         loop {
             let selection = (state, &SearchFilter::default());
             let page = self.machine().search(&self.store, queue, selection, after, 2);
             let page = page.expect("rows in memory can be read");
-            found.extend(page.messages);
+            messages.extend(page.messages);
             after = page.next;
             if after.is_none() {
-                return found;
+                return messages;
             }
         }
     }
 
-    /// Visible, leased, delayed.
+    /// The numbers of visible, leased and delayed messages, in this order.
     pub(crate) fn counts(&self, queue: QueueId) -> (u64, u64, u64) {
         let MessageCounts { visible, leased, delayed, .. } = self.status(queue).counts;
         (visible, leased, delayed)
     }
 
-    /// Rows of messages and their state, and bodies; without definitions, counters and topics.
-    pub(crate) fn remains(&self) -> usize {
+    /// The number of stored bodies, plus the rows of messages and their state. The definitions and
+    /// counters of queues and topics are not counted. It is 0 if the messages left nothing behind.
+    pub(crate) fn leftover_rows(&self) -> usize {
         let rows = self
             .store
             .rows()
@@ -230,12 +259,25 @@ impl TestGroup {
     }
 }
 
+/// A message with a priority, a tenant and a message group, which together select its lane.
+pub(crate) fn in_lane(
+    body: &'static str,
+    (priority, tenant, group): (u8, &str, &str),
+) -> NewMessage {
+    NewMessage { priority, tenant: tenant.to_owned(), group: group.to_owned(), ..message(body, 0) }
+}
+
 pub(crate) fn message(body: &'static str, delay_ms: u64) -> NewMessage {
     let delay_ms = (delay_ms > 0).then_some(delay_ms);
     NewMessage { body: Bytes::from_static(body.as_bytes()), delay_ms, ..NewMessage::default() }
 }
 
-pub(crate) fn policy(queue: &str, count: DeadLetterCount, limit: u32) -> Attributes {
+/// Default attributes, with a dead-letter policy that refers to `queue`.
+pub(crate) fn with_dead_letter_queue(
+    queue: &str,
+    count: DeadLetterCount,
+    limit: u32,
+) -> Attributes {
     let dead_letter = Some(DeadLetterPolicy { group: None, queue: queue.to_owned(), count, limit });
     Attributes { dead_letter, ..Attributes::default() }
 }

@@ -1,5 +1,5 @@
-//! Refusals of topics and redrives in precedence. Each row of a table violates one rule fewer than
-//! the one before.
+//! The order of precedence of the refusals of topics and redrives: if a command violates several
+//! rules, which refusal it gets. Each case violates one rule fewer than the one before.
 
 use bytes::Bytes;
 use machine::GroupId;
@@ -17,7 +17,7 @@ use queue_core::{
 use crate::test_group::{TestGroup, message};
 use crate::topics::{address, create_topic, publication, pushed, subscribe, with_tags};
 
-fn refused(test: &mut TestGroup, command: TopicCommand, expected: Refusal) {
+fn assert_refused(test: &mut TestGroup, command: TopicCommand, expected: Refusal) {
     let before = test.machine().clone();
     let command = Command::Topic(command);
     assert_eq!(test.run(&command), queue_core::Reply::Refused(expected), "{command:?}");
@@ -45,20 +45,20 @@ fn create_topic_is_refused_in_precedence() {
         retention_s: 86_401,
         ..TopicAttributes::default()
     };
-    let less = TopicAttributes { max_message_bytes: 1_048_576, ..bad };
-    let good = TopicAttributes { retention_s: 86_400, ..less };
+    let bad_retention = TopicAttributes { max_message_bytes: 1_048_576, ..bad };
+    let good = TopicAttributes { retention_s: 86_400, ..bad_retention };
     let create = |text: &str, attributes| TopicCommand::Create { name: name(text), attributes };
-    refused(&mut test, create("a b", bad), Refusal::NameInvalid);
-    refused(&mut test, create("news", bad), Refusal::MaxMessageBytesOutOfRange);
-    refused(&mut test, create("news", less), Refusal::RetentionOutOfRange);
-    refused(&mut test, create("news", good), Refusal::TopicExists);
+    assert_refused(&mut test, create("a b", bad), Refusal::NameInvalid);
+    assert_refused(&mut test, create("news", bad), Refusal::MaxMessageBytesOutOfRange);
+    assert_refused(&mut test, create("news", bad_retention), Refusal::RetentionOutOfRange);
+    assert_refused(&mut test, create("news", good), Refusal::TopicExists);
     for number in 1..MAX_TOPICS {
-        test.run_fast(&Command::Topic(create(&format!("t{number}"), good)));
+        test.run_without_reload(&Command::Topic(create(&format!("t{number}"), good)));
     }
-    refused(&mut test, create("news", good), Refusal::TopicExists);
-    refused(&mut test, create("more", good), Refusal::TooManyTopics);
+    assert_refused(&mut test, create("news", good), Refusal::TopicExists);
+    assert_refused(&mut test, create("more", good), Refusal::TooManyTopics);
     use_up_ids(&mut test);
-    refused(&mut test, create("news", good), Refusal::NumbersExhausted);
+    assert_refused(&mut test, create("news", good), Refusal::NumbersExhausted);
 }
 
 #[test]
@@ -74,29 +74,36 @@ fn set_and_delete_topic_are_refused_in_precedence() {
             trace: None,
         },
     };
-    refused(&mut test, set("", 0, 0), Refusal::NameInvalid);
-    refused(&mut test, set("nobody", 0, 0), Refusal::MaxMessageBytesOutOfRange);
-    refused(&mut test, set("nobody", 1_024, 59), Refusal::RetentionOutOfRange);
-    refused(&mut test, set("nobody", 1_024, 60), Refusal::TopicMissing);
-    refused(&mut test, TopicCommand::Delete { name: name("") }, Refusal::NameInvalid);
-    refused(&mut test, TopicCommand::Delete { name: name("nobody") }, Refusal::TopicMissing);
-    refused(&mut test, TopicCommand::Delete { name: name("news") }, Refusal::TopicHasSubscriptions);
+    assert_refused(&mut test, set("", 0, 0), Refusal::NameInvalid);
+    assert_refused(&mut test, set("nobody", 0, 0), Refusal::MaxMessageBytesOutOfRange);
+    assert_refused(&mut test, set("nobody", 1_024, 59), Refusal::RetentionOutOfRange);
+    assert_refused(&mut test, set("nobody", 1_024, 60), Refusal::TopicMissing);
+    assert_refused(&mut test, TopicCommand::Delete { name: name("") }, Refusal::NameInvalid);
+    assert_refused(&mut test, TopicCommand::Delete { name: name("nobody") }, Refusal::TopicMissing);
+    assert_refused(
+        &mut test,
+        TopicCommand::Delete { name: name("news") },
+        Refusal::TopicHasSubscriptions,
+    );
 }
 
-/// Attributes of a subscription that violate all rules, corrected one by one.
-fn ladder(filter: FilterKind) -> Vec<(SubscriptionAttributes, Refusal)> {
+/// Attributes of a subscription with the refusal that they cause. The first violate all rules, and
+/// each following entry corrects one violation.
+fn invalid_subscriptions(filter: FilterKind) -> Vec<(SubscriptionAttributes, Refusal)> {
     let (bad_filter, refusal) = match filter {
         FilterKind::Tags => ("x".repeat(17), Refusal::TagsOutOfRange),
         FilterKind::Routing => (".".repeat(16), Refusal::BindingKeysOutOfRange),
     };
-    let worst = SubscriptionAttributes {
+    let most_invalid = SubscriptionAttributes {
         endpoint: SubscriptionEndpoint::Queue(in_directory_group("not a name")),
         filters: vec![bad_filter],
         dead_letter: Some(address("nobody")),
         ..pushed()
     };
-    let dead_letter_queue =
-        SubscriptionAttributes { dead_letter: Some(in_directory_group("dead")), ..worst.clone() };
+    let dead_letter_queue = SubscriptionAttributes {
+        dead_letter: Some(in_directory_group("dead")),
+        ..most_invalid.clone()
+    };
     let groups = SubscriptionAttributes {
         endpoint: SubscriptionEndpoint::Queue(address("not a name")),
         dead_letter: Some(address("dead")),
@@ -112,7 +119,7 @@ fn ladder(filter: FilterKind) -> Vec<(SubscriptionAttributes, Refusal)> {
         ..filters.clone()
     };
     vec![
-        (worst, Refusal::DeadLetterQueueMissing),
+        (most_invalid, Refusal::DeadLetterQueueMissing),
         (dead_letter_queue, Refusal::GroupOutOfRange),
         (groups, refusal),
         (filters.clone(), Refusal::EndpointInvalid),
@@ -131,31 +138,43 @@ fn subscribe_is_refused_in_precedence() {
         test.create("dead", Attributes::default());
         create_topic(&mut test, "news", TopicAttributes { filter, ..TopicAttributes::default() });
         subscribe(&mut test, "news", "first", pushed());
-        let make = |topic: &str, text: &str, attributes: &SubscriptionAttributes| {
+        let command = |topic: &str, text: &str, attributes: &SubscriptionAttributes| {
             TopicCommand::Subscribe {
                 topic: name(topic),
                 name: name(text),
                 attributes: attributes.clone(),
             }
         };
-        let ladder = ladder(filter);
-        let (worst, groups, good_groups) = (&ladder[0].0, &ladder[1].0, &ladder[2].0);
-        refused(&mut test, make("a b", "s", worst), Refusal::NameInvalid);
-        refused(&mut test, make("nobody", "a b", worst), Refusal::NameInvalid);
-        refused(&mut test, make("nobody", "s", worst), Refusal::DeadLetterQueueMissing);
-        refused(&mut test, make("nobody", "s", groups), Refusal::GroupOutOfRange);
-        refused(&mut test, make("nobody", "s", good_groups), Refusal::TopicMissing);
-        refused(&mut test, make("news", "first", good_groups), Refusal::SubscriptionExists);
-        for (attributes, refusal) in &ladder {
-            refused(&mut test, make("news", "s", attributes), *refusal);
+        let cases = invalid_subscriptions(filter);
+        let (most_invalid, groups, good_groups) = (&cases[0].0, &cases[1].0, &cases[2].0);
+        assert_refused(&mut test, command("a b", "s", most_invalid), Refusal::NameInvalid);
+        assert_refused(&mut test, command("nobody", "a b", most_invalid), Refusal::NameInvalid);
+        assert_refused(
+            &mut test,
+            command("nobody", "s", most_invalid),
+            Refusal::DeadLetterQueueMissing,
+        );
+        assert_refused(&mut test, command("nobody", "s", groups), Refusal::GroupOutOfRange);
+        assert_refused(&mut test, command("nobody", "s", good_groups), Refusal::TopicMissing);
+        assert_refused(
+            &mut test,
+            command("news", "first", good_groups),
+            Refusal::SubscriptionExists,
+        );
+        for (attributes, refusal) in &cases {
+            assert_refused(&mut test, command("news", "s", attributes), *refusal);
         }
         for number in 1..MAX_SUBSCRIPTIONS_PER_TOPIC {
-            test.run_fast(&Command::Topic(make("news", &format!("s{number}"), &pushed())));
+            test.run_without_reload(&Command::Topic(command(
+                "news",
+                &format!("s{number}"),
+                &pushed(),
+            )));
         }
-        refused(&mut test, make("news", "s", &ladder[8].0), Refusal::EndpointQueueMissing);
-        refused(&mut test, make("news", "s", &pushed()), Refusal::TooManySubscriptions);
+        assert_refused(&mut test, command("news", "s", &cases[8].0), Refusal::EndpointQueueMissing);
+        assert_refused(&mut test, command("news", "s", &pushed()), Refusal::TooManySubscriptions);
         use_up_ids(&mut test);
-        refused(&mut test, make("news", "s", groups), Refusal::NumbersExhausted);
+        assert_refused(&mut test, command("news", "s", groups), Refusal::NumbersExhausted);
     }
 }
 
@@ -177,22 +196,22 @@ fn set_subscription_and_unsubscribe_are_refused_in_precedence() {
             },
         }
     };
-    let ladder = ladder(FilterKind::Tags);
-    refused(&mut test, set("", "s", &ladder[0].0), Refusal::NameInvalid);
-    refused(&mut test, set("nobody", "s", &ladder[0].0), Refusal::DeadLetterQueueMissing);
-    refused(&mut test, set("nobody", "s", &ladder[1].0), Refusal::GroupOutOfRange);
-    refused(&mut test, set("nobody", "s", &ladder[2].0), Refusal::TopicMissing);
-    refused(&mut test, set("news", "x", &ladder[2].0), Refusal::SubscriptionMissing);
-    for (attributes, refusal) in &ladder {
-        refused(&mut test, set("news", "s", attributes), *refusal);
+    let cases = invalid_subscriptions(FilterKind::Tags);
+    assert_refused(&mut test, set("", "s", &cases[0].0), Refusal::NameInvalid);
+    assert_refused(&mut test, set("nobody", "s", &cases[0].0), Refusal::DeadLetterQueueMissing);
+    assert_refused(&mut test, set("nobody", "s", &cases[1].0), Refusal::GroupOutOfRange);
+    assert_refused(&mut test, set("nobody", "s", &cases[2].0), Refusal::TopicMissing);
+    assert_refused(&mut test, set("news", "x", &cases[2].0), Refusal::SubscriptionMissing);
+    for (attributes, refusal) in &cases {
+        assert_refused(&mut test, set("news", "s", attributes), *refusal);
     }
-    let end = |topic: &str, text: &str| TopicCommand::Unsubscribe {
+    let unsubscribe = |topic: &str, text: &str| TopicCommand::Unsubscribe {
         topic: name(topic),
         name: name(text),
     };
-    refused(&mut test, end("news", ""), Refusal::NameInvalid);
-    refused(&mut test, end("nobody", "s"), Refusal::TopicMissing);
-    refused(&mut test, end("news", "x"), Refusal::SubscriptionMissing);
+    assert_refused(&mut test, unsubscribe("news", ""), Refusal::NameInvalid);
+    assert_refused(&mut test, unsubscribe("nobody", "s"), Refusal::TopicMissing);
+    assert_refused(&mut test, unsubscribe("news", "x"), Refusal::SubscriptionMissing);
 }
 
 #[test]
@@ -200,42 +219,62 @@ fn publish_is_refused_in_precedence() {
     let mut test = TestGroup::new();
     let small = TopicAttributes { max_message_bytes: 1_024, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", small);
-    let nowhere = TopicId(99);
-    let make = |topic, messages: Vec<Publication>| TopicCommand::Publish { topic, messages };
+    let missing_topic = TopicId(99);
+    let command = |topic, messages: Vec<Publication>| TopicCommand::Publish { topic, messages };
     let bad_headers = vec![Header { name: String::new(), value: String::new() }];
-    let worst = Publication {
+    let most_invalid = Publication {
         body: Bytes::new(),
         attribute_bytes: 0,
         headers: bad_headers,
         tags: vec![String::new()],
         routing_key: ".".repeat(16),
     };
-    let large = Publication { body: Bytes::from(vec![b'x'; 1_025]), ..worst.clone() };
-    let headers = Publication { body: Bytes::from_static(b"x"), ..worst.clone() };
+    let large = Publication { body: Bytes::from(vec![b'x'; 1_025]), ..most_invalid.clone() };
+    let headers = Publication { body: Bytes::from_static(b"x"), ..most_invalid.clone() };
     let tags = Publication { headers: vec![], ..headers.clone() };
     let key = Publication { tags: vec![name("t")], ..tags.clone() };
     let good = publication("x", &["t"]);
-    refused(&mut test, make(nowhere, vec![]), Refusal::CountOutOfRange);
-    refused(&mut test, make(nowhere, vec![worst.clone(); MAX_BATCH + 1]), Refusal::CountOutOfRange);
-    refused(&mut test, make(nowhere, vec![large.clone(), worst]), Refusal::BodyEmpty);
-    refused(&mut test, make(topic, vec![headers.clone(), large]), Refusal::BodyTooLarge);
-    refused(&mut test, make(nowhere, vec![tags.clone(), headers]), Refusal::HeadersOutOfRange);
-    refused(&mut test, make(nowhere, vec![key.clone(), tags.clone()]), Refusal::TopicMissing);
-    refused(&mut test, make(topic, vec![key.clone(), tags]), Refusal::TagsOutOfRange);
-    refused(&mut test, make(topic, vec![good.clone(), key]), Refusal::RoutingKeyOutOfRange);
-    refused(&mut test, make(topic, vec![good.clone()]), Refusal::NoSubscription);
-    subscribe(&mut test, "news", "s", with_tags(&["t"], pushed()));
-    refused(
+    assert_refused(&mut test, command(missing_topic, vec![]), Refusal::CountOutOfRange);
+    assert_refused(
         &mut test,
-        make(topic, vec![good.clone(), publication("x", &["u"])]),
+        command(missing_topic, vec![most_invalid.clone(); MAX_BATCH + 1]),
+        Refusal::CountOutOfRange,
+    );
+    assert_refused(
+        &mut test,
+        command(missing_topic, vec![large.clone(), most_invalid]),
+        Refusal::BodyEmpty,
+    );
+    assert_refused(&mut test, command(topic, vec![headers.clone(), large]), Refusal::BodyTooLarge);
+    assert_refused(
+        &mut test,
+        command(missing_topic, vec![tags.clone(), headers]),
+        Refusal::HeadersOutOfRange,
+    );
+    assert_refused(
+        &mut test,
+        command(missing_topic, vec![key.clone(), tags.clone()]),
+        Refusal::TopicMissing,
+    );
+    assert_refused(&mut test, command(topic, vec![key.clone(), tags]), Refusal::TagsOutOfRange);
+    assert_refused(
+        &mut test,
+        command(topic, vec![good.clone(), key]),
+        Refusal::RoutingKeyOutOfRange,
+    );
+    assert_refused(&mut test, command(topic, vec![good.clone()]), Refusal::NoSubscription);
+    subscribe(&mut test, "news", "s", with_tags(&["t"], pushed()));
+    assert_refused(
+        &mut test,
+        command(topic, vec![good.clone(), publication("x", &["u"])]),
         Refusal::NothingMatches,
     );
     let row = [vec![0x2b], topic.0.to_be_bytes().to_vec()].concat();
     let counters = |next: u64| [vec![1], next.to_be_bytes().to_vec(), vec![0; 16]].concat();
     test.insert_rows([(row, counters(1 << MESSAGE_BITS))]);
-    refused(
+    assert_refused(
         &mut test,
-        make(topic, vec![publication("x", &[&"t".repeat(17)])]),
+        command(topic, vec![publication("x", &[&"t".repeat(17)])]),
         Refusal::NumbersExhausted,
     );
 }
@@ -251,13 +290,13 @@ fn publish_is_refused_if_it_would_write_too_much() {
     for number in 0..16 {
         subscribe(&mut test, "news", &format!("s{number}"), pushed());
     }
-    refused(&mut test, publish(17), Refusal::SendTooLarge);
-    refused(&mut test, publish(max_copies / 16 + 1), Refusal::PublishTooLarge);
+    assert_refused(&mut test, publish(17), Refusal::SendTooLarge);
+    assert_refused(&mut test, publish(max_copies / 16 + 1), Refusal::PublishTooLarge);
     let small = TopicCommand::Publish { topic, messages: vec![publication("x", &[]); MAX_BATCH] };
     for number in 16..129 {
         subscribe(&mut test, "news", &format!("s{number}"), pushed());
     }
-    refused(&mut test, small, Refusal::PublishTooLarge);
+    assert_refused(&mut test, small, Refusal::PublishTooLarge);
 }
 
 #[test]
@@ -276,52 +315,65 @@ fn redrive_and_stop_are_refused_in_precedence() {
     let mut test = TestGroup::new();
     let queue = test.create("orders", Attributes::default());
     let header = |text: &str| Some(Header { name: name(text), value: String::new() });
-    let order = |header, to: QueueAddress, rate| RedriveOptions {
+    let redrive_options = |header, to: QueueAddress, rate| RedriveOptions {
         to: Some(to),
         filter: RedriveFilter { header, ..RedriveFilter::default() },
         max_messages: None,
         rate: Some(rate),
         ..RedriveOptions::default()
     };
-    let redrive = |queue, order| TopicCommand::Redrive { queue, options: order };
+    let redrive = |queue, options| TopicCommand::Redrive { queue, options };
     let stop = |queue| TopicCommand::StopRedrive { queue, id: String::new() };
-    refused(
+    assert_refused(
         &mut test,
-        redrive(QueueId(99), order(header(""), in_directory_group("orders"), 0)),
+        redrive(QueueId(99), redrive_options(header(""), in_directory_group("orders"), 0)),
         Refusal::QueueMissing,
     );
-    refused(
+    assert_refused(
         &mut test,
-        redrive(queue, order(header(""), in_directory_group("orders"), 0)),
+        redrive(queue, redrive_options(header(""), in_directory_group("orders"), 0)),
         Refusal::HeadersOutOfRange,
     );
-    refused(
+    assert_refused(
         &mut test,
-        redrive(queue, order(header("h"), in_directory_group("orders"), 0)),
+        redrive(queue, redrive_options(header("h"), in_directory_group("orders"), 0)),
         Refusal::GroupOutOfRange,
     );
-    refused(&mut test, redrive(queue, order(None, address("orders"), 0)), Refusal::RateOutOfRange);
-    let too_fast = order(None, address("orders"), MAX_REDRIVE_RATE + 1);
-    refused(&mut test, redrive(queue, too_fast), Refusal::RateOutOfRange);
-    let none = RedriveOptions { max_messages: Some(0), ..order(None, address("orders"), 1) };
-    refused(&mut test, redrive(queue, none), Refusal::RateOutOfRange);
-    refused(
+    assert_refused(
         &mut test,
-        redrive(queue, order(None, address("orders"), MAX_REDRIVE_RATE)),
+        redrive(queue, redrive_options(None, address("orders"), 0)),
+        Refusal::RateOutOfRange,
+    );
+    let too_fast = redrive_options(None, address("orders"), MAX_REDRIVE_RATE + 1);
+    assert_refused(&mut test, redrive(queue, too_fast), Refusal::RateOutOfRange);
+    let zero_messages =
+        RedriveOptions { max_messages: Some(0), ..redrive_options(None, address("orders"), 1) };
+    assert_refused(&mut test, redrive(queue, zero_messages), Refusal::RateOutOfRange);
+    assert_refused(
+        &mut test,
+        redrive(queue, redrive_options(None, address("orders"), MAX_REDRIVE_RATE)),
         Refusal::RedriveToItself,
     );
-    refused(
+    assert_refused(
         &mut test,
-        redrive(queue, order(None, address("nobody"), 1)),
+        redrive(queue, redrive_options(None, address("nobody"), 1)),
         Refusal::RedriveTargetMissing,
     );
     let far = QueueAddress { group: Some(GroupId(3)), queue: name("not a name") };
-    refused(&mut test, redrive(queue, order(None, far, 1)), Refusal::RedriveTargetMissing);
-    refused(&mut test, stop(QueueId(99)), Refusal::QueueMissing);
-    refused(&mut test, stop(queue), Refusal::RedriveMissing);
+    assert_refused(
+        &mut test,
+        redrive(queue, redrive_options(None, far, 1)),
+        Refusal::RedriveTargetMissing,
+    );
+    assert_refused(&mut test, stop(QueueId(99)), Refusal::QueueMissing);
+    assert_refused(&mut test, stop(queue), Refusal::RedriveMissing);
     test.create("other", Attributes::default());
-    test.topic(redrive(queue, order(None, address("other"), 1)));
-    refused(&mut test, redrive(queue, order(None, address("nobody"), 0)), Refusal::RedriveRunning);
+    test.run_topic(redrive(queue, redrive_options(None, address("other"), 1)));
+    assert_refused(
+        &mut test,
+        redrive(queue, redrive_options(None, address("nobody"), 0)),
+        Refusal::RedriveRunning,
+    );
 }
 
 #[test]

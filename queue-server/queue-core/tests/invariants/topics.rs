@@ -1,4 +1,8 @@
 //! Topics: which subscriptions get a message, how it is delivered, and what happens if that fails.
+//!
+//! Each subscription buffers its *copies* of the published messages in a queue of its own, which
+//! the tests call `copies`. From there they are *pushed* to a URL or *forwarded* to a queue. The
+//! tests play the part of the pusher by receiving from that queue.
 
 use bytes::Bytes;
 use queue_core::limits::SECRET_OVERLAP_MS;
@@ -50,7 +54,7 @@ pub(crate) fn create_topic(
     name: &str,
     attributes: TopicAttributes,
 ) -> TopicId {
-    let reply = test.topic(TopicCommand::Create { name: name.to_owned(), attributes });
+    let reply = test.run_topic(TopicCommand::Create { name: name.to_owned(), attributes });
     let Reply::TopicCreated { topic } = reply else { panic!("{name} is created, not {reply:?}") };
     topic
 }
@@ -63,7 +67,7 @@ pub(crate) fn subscribe(
 ) -> QueueId {
     let command =
         TopicCommand::Subscribe { topic: topic.to_owned(), name: name.to_owned(), attributes };
-    let reply = test.topic(command);
+    let reply = test.run_topic(command);
     let Reply::Subscribed { queue } = reply else { panic!("{name} subscribes, not {reply:?}") };
     queue
 }
@@ -74,13 +78,13 @@ pub(crate) fn publish(
     messages: &[(&'static str, &[&str])],
 ) -> Reply {
     let messages = messages.iter().map(|(body, tags)| publication(body, tags)).collect();
-    test.topic(TopicCommand::Publish { topic, messages })
+    test.run_topic(TopicCommand::Publish { topic, messages })
 }
 
-fn change(test: &mut TestGroup, name: &str, changes: SubscriptionChanges) {
+fn set_subscription(test: &mut TestGroup, name: &str, changes: SubscriptionChanges) {
     let command =
         TopicCommand::SetSubscription { topic: "news".to_owned(), name: name.to_owned(), changes };
-    assert_eq!(test.topic(command), Reply::Done);
+    assert_eq!(test.run_topic(command), Reply::Done);
 }
 
 fn with_topic() -> (TestGroup, TopicId) {
@@ -99,7 +103,7 @@ fn each_matching_subscription_gets_a_copy() {
         panic!("unexpected reply {reply:?}")
     };
     assert_eq!((ids.len(), copies, readied), (3, 5, vec![all, red]));
-    assert_eq!(test.take(all, 9, 1_000), ["a", "b", "c"]);
+    assert_eq!(test.receive_bodies(all, 9, 1_000), ["a", "b", "c"]);
     let deliveries = test.receive(red, 9, 1_000);
     let row =
         test.machine().message(&test.store, red, deliveries[1].seq).expect("rows can be read");
@@ -125,10 +129,10 @@ fn routing_topic_matches_binding_keys() {
     let hash = subscribe(&mut test, "news", "hash", with_tags(&["x", "a.#"], pushed()));
     for (body, key) in [("1", "a"), ("2", "a.b"), ("3", "a.b.c"), ("4", "x")] {
         let message = Publication { routing_key: key.to_owned(), ..publication(body, &["a.b"]) };
-        test.topic(TopicCommand::Publish { topic, messages: vec![message] });
+        test.run_topic(TopicCommand::Publish { topic, messages: vec![message] });
     }
-    assert_eq!(test.take(star, 9, 1_000), ["2"]);
-    assert_eq!(test.take(hash, 9, 1_000), ["1", "2", "3", "4"]);
+    assert_eq!(test.receive_bodies(star, 9, 1_000), ["2"]);
+    assert_eq!(test.receive_bodies(hash, 9, 1_000), ["1", "2", "3", "4"]);
 }
 
 #[test]
@@ -163,7 +167,7 @@ fn messages_are_forwarded_in_order() {
     let row = row.expect("a leased message has a row");
     assert_eq!((delivery.attempts.received, row.origin.clone()), (1, None));
     assert_eq!(row.published.expect("it has a topic").tags, ["t"]);
-    assert_eq!(test.take(orders, 9, 1_000), ["b", "c"]);
+    assert_eq!(test.receive_bodies(orders, 9, 1_000), ["b", "c"]);
     let (of_copies, of_orders) = (test.status(copies).totals, test.status(orders).totals);
     assert_eq!((of_copies.sent, of_copies.forwarded, of_orders.arrived), (3, 3, 3));
 }
@@ -187,9 +191,9 @@ fn missing_or_full_queue_delays_forwarded_messages() {
         let failing = status.failing.expect("it fails");
         assert_eq!((failing.since, failing.times, failing.blocked), (START, 1, Some(blocked)));
         for wait_ms in [1_000, 2_000, 4_000] {
-            test.pass(wait_ms - 1);
+            test.advance_ms(wait_ms - 1);
             assert_eq!(test.tick(), 0, "it is not tried again at once");
-            test.pass(1);
+            test.advance_ms(1);
             assert_eq!(test.tick(), 1);
         }
         if is_full {
@@ -201,10 +205,10 @@ fn missing_or_full_queue_delays_forwarded_messages() {
         } else {
             test.create("orders", Attributes::default());
         }
-        test.pass(8_000);
+        test.advance_ms(8_000);
         test.tick();
         let orders = test.machine().queue_id("orders").expect("it exists");
-        assert_eq!(test.take(orders, 9, 1_000), ["a", "b"]);
+        assert_eq!(test.receive_bodies(orders, 9, 1_000), ["a", "b"]);
         assert_eq!(
             test.machine().subscription_status(copies).and_then(|status| status.failing),
             None
@@ -220,9 +224,9 @@ fn undelivered_copy_expires_after_the_topic_retention() {
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     publish(&mut test, topic, &[("a", &[])]);
     let changes = TopicChanges { retention_s: Some(60), ..TopicChanges::default() };
-    assert_eq!(test.topic(TopicCommand::Set { name: "news".to_owned(), changes }), Reply::Done);
+    assert_eq!(test.run_topic(TopicCommand::Set { name: "news".to_owned(), changes }), Reply::Done);
     for _ in 0..60 {
-        test.pass(1_000);
+        test.advance_ms(1_000);
         test.tick();
     }
     assert_eq!((test.counts(copies), test.status(copies).totals.expired), ((0, 0, 0), 1));
@@ -230,29 +234,29 @@ fn undelivered_copy_expires_after_the_topic_retention() {
 
 #[test]
 fn failed_push_becomes_a_dead_letter_or_is_dropped() {
-    for has_letters in [true, false] {
+    for has_dead_letter_queue in [true, false] {
         let (mut test, topic) = with_topic();
         let dead = test.create("dead", Attributes::default());
-        let dead_letter = has_letters.then(|| address("dead"));
+        let dead_letter = has_dead_letter_queue.then(|| address("dead"));
         let copies =
             subscribe(&mut test, "news", "web", SubscriptionAttributes { dead_letter, ..pushed() });
         publish(&mut test, topic, &[("a", &[])]);
         for attempt in 1..=4_u32 {
             let delivery = test.receive(copies, 1, 15_000)[0];
             assert_eq!(delivery.attempts.failed + 1, attempt);
-            test.release(copies, delivery.receipt, 10_000, true);
+            test.release_failed(copies, delivery.receipt, 10_000);
             let failing =
                 test.machine().subscription_status(copies).and_then(|status| status.failing);
             assert_eq!(
                 failing.map(|failing| (failing.since, failing.times)),
                 Some((START, attempt))
             );
-            test.pass(10_000);
+            test.advance_ms(10_000);
             test.tick();
         }
         let totals = test.status(copies).totals;
         assert_eq!(test.counts(copies), (0, 0, 0));
-        if has_letters {
+        if has_dead_letter_queue {
             assert_eq!((totals.dead_lettered, totals.given_up), (1, 0));
             let delivery = test.receive(dead, 1, 1_000)[0];
             let row =
@@ -264,7 +268,7 @@ fn failed_push_becomes_a_dead_letter_or_is_dropped() {
             );
             assert_eq!(origin.attempts.failed, 4);
         } else {
-            assert_eq!((totals.dead_lettered, totals.given_up, test.remains()), (0, 1, 0));
+            assert_eq!((totals.dead_lettered, totals.given_up, test.leftover_rows()), (0, 1, 0));
         }
     }
 }
@@ -280,12 +284,12 @@ fn push_that_never_completes_becomes_a_dead_letter() {
         subscribe(&mut test, "news", "web", SubscriptionAttributes { dead_letter, ..pushed() });
     publish(&mut test, topic, &[("tried", &[]), ("waiting", &[])]);
     let receipt = test.receive(copies, 1, 30_000)[0].receipt;
-    test.pass(15_000);
-    test.release(copies, receipt, 20_000, true);
-    test.pass(44_999);
+    test.advance_ms(15_000);
+    test.release_failed(copies, receipt, 20_000);
+    test.advance_ms(44_999);
     test.tick();
     assert_eq!((test.counts(copies), test.counts(dead)), ((2, 0, 0), (0, 0, 0)));
-    test.pass(1);
+    test.advance_ms(1);
     test.tick();
     assert_eq!((test.counts(copies), test.status(copies).totals.expired), ((0, 0, 0), 0));
     let peeked = test.peek(dead, PeekState::Visible);
@@ -295,7 +299,7 @@ fn push_that_never_completes_becomes_a_dead_letter() {
         .map(|origin| origin.reason)
         .collect();
     assert_eq!(reasons, [Some(DeadLetterCount::Age); 2]);
-    assert_eq!(test.take(dead, 9, 1_000), ["tried", "waiting"]);
+    assert_eq!(test.receive_bodies(dead, 9, 1_000), ["tried", "waiting"]);
 }
 
 #[test]
@@ -304,7 +308,7 @@ fn successful_push_clears_the_failure() {
     let copies = subscribe(&mut test, "news", "web", pushed());
     publish(&mut test, topic, &[("a", &[])]);
     test.receive(copies, 1, 1_000);
-    test.pass(1_000);
+    test.advance_ms(1_000);
     test.tick();
     let failing = |test: &TestGroup| {
         test.machine().subscription_status(copies).and_then(|status| status.failing)
@@ -316,7 +320,7 @@ fn successful_push_clears_the_failure() {
     );
     let receipt = test.receive(copies, 1, 1_000)[0].receipt;
     test.ack(copies, &[receipt]);
-    assert_eq!((failing(&test), test.remains()), (None, 0));
+    assert_eq!((failing(&test), test.leftover_rows()), (None, 0));
 }
 
 #[test]
@@ -327,13 +331,20 @@ fn former_secret_is_valid_for_a_day() {
         let status = test.machine().subscription_status(copies).expect("it exists");
         (status.attributes.secret, status.former_secret)
     };
-    let (one, two) = (pushed().secret, Secret::new("whsec_two".to_owned()));
-    assert_eq!(secrets(&test), (one.clone(), None));
-    let secret = Some(two.clone());
-    change(&mut test, "web", SubscriptionChanges { secret, ..SubscriptionChanges::default() });
-    assert_eq!(secrets(&test), (two.clone(), Some((one.clone(), START.plus(SECRET_OVERLAP_MS)))));
-    change(&mut test, "web", SubscriptionChanges::default());
-    assert_eq!(secrets(&test).0, two);
+    let (old_secret, new_secret) = (pushed().secret, Secret::new("whsec_two".to_owned()));
+    assert_eq!(secrets(&test), (old_secret.clone(), None));
+    let secret = Some(new_secret.clone());
+    set_subscription(
+        &mut test,
+        "web",
+        SubscriptionChanges { secret, ..SubscriptionChanges::default() },
+    );
+    assert_eq!(
+        secrets(&test),
+        (new_secret.clone(), Some((old_secret.clone(), START.plus(SECRET_OVERLAP_MS))))
+    );
+    set_subscription(&mut test, "web", SubscriptionChanges::default());
+    assert_eq!(secrets(&test).0, new_secret);
 }
 
 #[test]
@@ -347,18 +358,22 @@ fn new_endpoint_receives_waiting_messages() {
         group: Some(GROUP),
         queue: "orders".to_owned(),
     }));
-    change(
+    set_subscription(
         &mut test,
         "all",
         SubscriptionChanges { endpoint, filters: Some(vec![]), ..SubscriptionChanges::default() },
     );
     assert_eq!(test.machine().pushable(), []);
     test.tick();
-    assert_eq!(test.take(orders, 9, 60_000), ["b"], "a leased message is not forwarded");
-    test.release(copies, receipt, 0, true);
+    assert_eq!(test.receive_bodies(orders, 9, 60_000), ["b"], "a leased message is not forwarded");
+    test.release_failed(copies, receipt, 0);
     publish(&mut test, topic, &[("c", &[])]);
     test.tick();
-    assert_eq!(test.take(orders, 9, 60_000), ["a", "c"], "without tags it matches everything");
+    assert_eq!(
+        test.receive_bodies(orders, 9, 60_000),
+        ["a", "c"],
+        "without tags it matches everything"
+    );
 }
 
 #[test]
@@ -369,10 +384,10 @@ fn unsubscribe_drops_waiting_messages() {
     test.receive(copies, 1, 60_000);
     let unsubscribe =
         TopicCommand::Unsubscribe { topic: "news".to_owned(), name: "web".to_owned() };
-    assert_eq!(test.topic(unsubscribe), Reply::Done);
+    assert_eq!(test.run_topic(unsubscribe), Reply::Done);
     test.tick();
-    assert_eq!((test.remains(), test.machine().status(copies)), (0, None));
-    assert_eq!(test.topic(TopicCommand::Delete { name: "news".to_owned() }), Reply::Done);
+    assert_eq!((test.leftover_rows(), test.machine().status(copies)), (0, None));
+    assert_eq!(test.run_topic(TopicCommand::Delete { name: "news".to_owned() }), Reply::Done);
     let rows =
         test.store.rows().filter(|(key, _)| key.first().is_some_and(|kind| *kind > 0x10)).count();
     assert_eq!((rows, test.machine().topic_id("news")), (0, None), "nothing is left");
@@ -412,7 +427,10 @@ fn reads_show_topics_and_subscriptions() {
     assert_eq!(machine.oldest_visible(&test.store, web), Ok(Some(START)));
     assert_eq!(machine.subscription_queue(topic, "web"), Some(web));
     let pushable = machine.pushable();
-    assert_eq!(pushable.iter().map(|it| (it.queue, it.ready)).collect::<Vec<_>>(), [(web, 2)]);
+    assert_eq!(
+        pushable.iter().map(|backlog| (backlog.queue, backlog.ready)).collect::<Vec<_>>(),
+        [(web, 2)]
+    );
     assert_eq!(machine.queues("", 0, 9).total, 1, "the queues of subscriptions have no names");
     assert_eq!(machine.queue_id("news/web"), None);
 }

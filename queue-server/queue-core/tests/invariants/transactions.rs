@@ -1,5 +1,6 @@
-//! Transactions: half messages are invisible until their producer commits them. Transaction checks
-//! are repeated at growing intervals.
+//! Transactions: a *half message* is invisible until its producer commits it. While it is
+//! undecided, *transaction checks* request a decision from the producer. They are repeated at
+//! growing intervals.
 
 use queue_core::limits::{
     MAX_CHECK_INTERVAL_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_TRANSACTION_OUTCOMES,
@@ -10,6 +11,10 @@ use queue_core::{
 };
 
 use crate::test_group::{START, TestGroup, message};
+
+/// The values of `is_commit`.
+const COMMIT: bool = true;
+const ROLL_BACK: bool = false;
 
 fn transactional_queue(first_check_s: u32, max_checks: u32) -> (TestGroup, QueueId) {
     let transaction = Some(TransactionPolicy { first_check_s, max_checks });
@@ -41,11 +46,11 @@ fn confirm(
     results
 }
 
-fn ask(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<TransactionCheck> {
+fn take_checks(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<TransactionCheck> {
     match test.run(&Command::TakeTransactionChecks { queue, count }) {
         Reply::TransactionChecks { checks } => checks,
         Reply::Empty => Vec::new(),
-        other => panic!("unexpected other {other:?}"),
+        other => panic!("unexpected reply {other:?}"),
     }
 }
 
@@ -56,9 +61,9 @@ fn half_message_is_visible_after_its_commit() {
     assert_eq!((test.counts(queue), test.status(queue).counts.half), ((0, 0, 0), 3));
     assert!(!test.machine().has_ready(queue));
     test.send(queue, &[("plain", 0)]);
-    test.pass(1_000);
-    assert_eq!(confirm(&mut test, queue, &[ids[1], ids[0]], true), [None, None]);
-    assert_eq!(confirm(&mut test, queue, &[ids[2]], false), [None]);
+    test.advance_ms(1_000);
+    assert_eq!(confirm(&mut test, queue, &[ids[1], ids[0]], COMMIT), [None, None]);
+    assert_eq!(confirm(&mut test, queue, &[ids[2]], ROLL_BACK), [None]);
     let deliveries = test.receive(queue, 9, 60_000);
     let bodies: Vec<_> = deliveries.iter().map(|delivery| test.body(delivery.id)).collect();
     assert_eq!(bodies, ["plain", "second", "first"], "in the order of their commits");
@@ -84,35 +89,40 @@ fn decision_can_be_repeated_but_not_changed() {
     let future = MessageId(plain.0 + 1);
     type Row<'a> = (&'a [MessageId], bool, &'a [Option<Refusal>]);
     let table: [Row<'_>; 6] = [
-        (&[ids[0], ids[0]], true, &[None, None]),
-        (&[ids[0]], true, &[None]),
-        (&[ids[0]], false, &[Some(HalfSettled)]),
-        (&[ids[1]], false, &[None]),
-        (&[ids[1], plain], true, &[Some(HalfSettled), Some(HalfSettled)]),
-        (&[foreign, future, MessageId(0)], true, &[Some(HalfUnknown); 3]),
+        (&[ids[0], ids[0]], COMMIT, &[None, None]),
+        (&[ids[0]], COMMIT, &[None]),
+        (&[ids[0]], ROLL_BACK, &[Some(HalfSettled)]),
+        (&[ids[1]], ROLL_BACK, &[None]),
+        (&[ids[1], plain], COMMIT, &[Some(HalfSettled), Some(HalfSettled)]),
+        (&[foreign, future, MessageId(0)], COMMIT, &[Some(HalfUnknown); 3]),
     ];
     for (ids, is_commit, results) in table {
         assert_eq!(confirm(&mut test, queue, ids, is_commit), results, "{ids:?} {is_commit}");
     }
-    assert_eq!(test.take(queue, 9, 1_000), ["plain", "a"]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["plain", "a"]);
 }
 
 #[test]
 fn queue_remembers_a_limited_number_of_decisions() {
     let (mut test, queue) = transactional_queue(5, 3);
-    let mut all = Vec::new();
+    let mut all_ids = Vec::new();
     for _ in 0..=MAX_TRANSACTION_OUTCOMES.div_ceil(128) {
         let ids = send_half_messages(&mut test, queue, &["x"; 128]);
-        assert!(confirm(&mut test, queue, &ids, false).iter().all(Option::is_none));
-        all.extend(ids);
+        assert!(confirm(&mut test, queue, &ids, ROLL_BACK).iter().all(Option::is_none));
+        all_ids.extend(ids);
     }
-    assert_eq!(confirm(&mut test, queue, &all[all.len() - 1..], false), [None]);
+    assert_eq!(confirm(&mut test, queue, &all_ids[all_ids.len() - 1..], ROLL_BACK), [None]);
     assert_eq!(
-        confirm(&mut test, queue, &all[all.len() - MAX_TRANSACTION_OUTCOMES..][..1], false),
+        confirm(
+            &mut test,
+            queue,
+            &all_ids[all_ids.len() - MAX_TRANSACTION_OUTCOMES..][..1],
+            ROLL_BACK
+        ),
         [None]
     );
     assert_eq!(
-        confirm(&mut test, queue, &all[..1], false),
+        confirm(&mut test, queue, &all_ids[..1], ROLL_BACK),
         [Some(Refusal::HalfSettled)],
         "the decision is forgotten"
     );
@@ -120,43 +130,55 @@ fn queue_remembers_a_limited_number_of_decisions() {
     assert_eq!(rows, MAX_TRANSACTION_OUTCOMES);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
 fn transaction_checks_are_repeated_in_doubling_intervals() {
     let (mut test, queue) = transactional_queue(5, 3);
     let ids = send_half_messages(&mut test, queue, &["a", "b"]);
-    assert_eq!(ask(&mut test, queue, 9), []);
+    assert_eq!(take_checks(&mut test, queue, 9), []);
     assert_eq!(test.machine().next_transaction_check(queue), Some(START.plus(5_000)));
-    test.pass(5_000);
+    test.advance_ms(5_000);
     let transaction_check =
         |id, check_count, next| TransactionCheck { id, sent: START, check_count, next };
-    assert_eq!(ask(&mut test, queue, 1), [transaction_check(ids[0], 1, START.plus(15_000))]);
-    assert_eq!(ask(&mut test, queue, 9), [transaction_check(ids[1], 1, START.plus(15_000))]);
-    assert_eq!(ask(&mut test, queue, 9), []);
-    confirm(&mut test, queue, &ids[1..], true);
-    test.pass(10_000);
-    assert_eq!(ask(&mut test, queue, 9), [transaction_check(ids[0], 2, START.plus(35_000))]);
-    test.pass(20_000);
-    assert_eq!(ask(&mut test, queue, 9), [transaction_check(ids[0], 3, START.plus(75_000))]);
-    assert_eq!(test.machine().next_transaction_check(queue), None, "that was the last check");
-    test.pass(39_999);
     assert_eq!(
-        (ask(&mut test, queue, 9), test.tick(), test.status(queue).counts.half),
+        take_checks(&mut test, queue, 1),
+        [transaction_check(ids[0], 1, START.plus(15_000))]
+    );
+    assert_eq!(
+        take_checks(&mut test, queue, 9),
+        [transaction_check(ids[1], 1, START.plus(15_000))]
+    );
+    assert_eq!(take_checks(&mut test, queue, 9), []);
+    confirm(&mut test, queue, &ids[1..], COMMIT);
+    test.advance_ms(10_000);
+    assert_eq!(
+        take_checks(&mut test, queue, 9),
+        [transaction_check(ids[0], 2, START.plus(35_000))]
+    );
+    test.advance_ms(20_000);
+    assert_eq!(
+        take_checks(&mut test, queue, 9),
+        [transaction_check(ids[0], 3, START.plus(75_000))]
+    );
+    assert_eq!(test.machine().next_transaction_check(queue), None, "that was the last check");
+    test.advance_ms(39_999);
+    assert_eq!(
+        (take_checks(&mut test, queue, 9), test.tick(), test.status(queue).counts.half),
         (vec![], 0, 1)
     );
-    test.pass(1);
+    test.advance_ms(1);
     assert_eq!(
-        confirm(&mut test, queue, &ids[..1], true),
+        confirm(&mut test, queue, &ids[..1], COMMIT),
         [Some(Refusal::HalfSettled)],
         "the time of the entry decides, not the tick"
     );
     assert_eq!(test.tick(), 1);
     let status = test.status(queue);
     assert_eq!((status.counts.half, status.totals.half_expired), (0, 1));
-    assert_eq!(confirm(&mut test, queue, &ids[..1], false), [None], "the same outcome");
-    assert_eq!(test.take(queue, 9, 1_000), ["b"]);
+    assert_eq!(confirm(&mut test, queue, &ids[..1], ROLL_BACK), [None], "the same outcome");
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["b"]);
 }
 
 #[test]
@@ -167,7 +189,7 @@ fn interval_between_transaction_checks_is_limited() {
         let next = test.machine().next_transaction_check(queue).expect("it has a check");
         assert_eq!(next.since(test.now), MAX_CHECK_INTERVAL_MS);
         test.now = next;
-        assert_eq!(ask(&mut test, queue, 1).len(), 1);
+        assert_eq!(take_checks(&mut test, queue, 1).len(), 1);
     }
 }
 
@@ -177,12 +199,12 @@ fn retention_purge_and_deletion_drop_half_messages() {
     let attributes = Attributes { transaction, retention_s: 60, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
     let ids = send_half_messages(&mut test, queue, &["a", "b"]);
-    test.pass(59_999);
+    test.advance_ms(59_999);
     assert_eq!((test.machine().next_due(), test.tick()), (Some(START.plus(60_000)), 0));
-    test.pass(1);
+    test.advance_ms(1);
     assert_eq!(test.tick(), 2);
     assert_eq!((test.status(queue).totals.expired, test.store.bodies().count()), (2, 0));
-    assert_eq!(confirm(&mut test, queue, &ids, true), [Some(Refusal::HalfSettled); 2]);
+    assert_eq!(confirm(&mut test, queue, &ids, COMMIT), [Some(Refusal::HalfSettled); 2]);
 
     send_half_messages(&mut test, queue, &["c", "d"]);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 2 });
@@ -191,7 +213,7 @@ fn retention_purge_and_deletion_drop_half_messages() {
     send_half_messages(&mut test, queue, &["e"]);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
-    assert_eq!(test.remains(), 0);
+    assert_eq!(test.leftover_rows(), 0);
 }
 
 #[test]
@@ -200,10 +222,10 @@ fn half_messages_count_as_messages() {
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { max_messages: 2, transaction, ..Attributes::default() });
     let ids = send_half_messages(&mut test, queue, &["a", "b"]);
-    let more = Command::Send { queue, messages: vec![message("c", 0)] };
-    assert_eq!(test.run(&more), Reply::Refused(Refusal::QueueFull));
+    let another_send = Command::Send { queue, messages: vec![message("c", 0)] };
+    assert_eq!(test.run(&another_send), Reply::Refused(Refusal::QueueFull));
     assert_eq!(
-        confirm(&mut test, queue, &ids, true),
+        confirm(&mut test, queue, &ids, COMMIT),
         [None, None],
         "a commit is not refused by the limit"
     );
@@ -221,8 +243,8 @@ fn half_messages_can_be_decided_without_the_policy() {
         test.run(&Command::TakeTransactionChecks { queue, count: 1 }),
         Reply::Refused(Refusal::NotTransactional)
     );
-    assert_eq!(confirm(&mut test, queue, &ids, true), [None]);
-    assert_eq!(test.take(queue, 9, 1_000), ["a"]);
+    assert_eq!(confirm(&mut test, queue, &ids, COMMIT), [None]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["a"]);
 }
 
 #[test]
@@ -231,10 +253,10 @@ fn queue_has_a_limited_number_of_half_messages() {
     let half = NewMessage { is_half: true, ..message("x", 0) };
     let full = usize::try_from(MAX_HALF_MESSAGES_PER_QUEUE).expect("the limit is small");
     for _ in 0..full / 100 {
-        test.run_fast(&Command::Send { queue, messages: vec![half.clone(); 100] });
+        test.run_without_reload(&Command::Send { queue, messages: vec![half.clone(); 100] });
     }
-    let more = Command::Send { queue, messages: vec![message("plain", 0), half] };
-    assert_eq!(test.run(&more), Reply::Refused(Refusal::TooManyHalfMessages));
+    let another_send = Command::Send { queue, messages: vec![message("plain", 0), half] };
+    assert_eq!(test.run(&another_send), Reply::Refused(Refusal::TooManyHalfMessages));
     test.send(queue, &[("plain", 0)]);
 }
 
@@ -243,13 +265,18 @@ fn half_messages_can_be_peeked() {
     let (mut test, queue) = transactional_queue(5, 3);
     let ids = send_half_messages(&mut test, queue, &["a", "b", "c"]);
     let peeked = test.peek(queue, PeekState::Half)[1..].to_vec();
-    let seen: Vec<_> = peeked.iter().map(|peeked| (peeked.message.id, peeked.until)).collect();
-    assert_eq!(seen, [(ids[1], Some(START.plus(5_000))), (ids[2], Some(START.plus(5_000)))]);
-    test.pass(5_000);
-    let checks = ask(&mut test, queue, 3);
-    confirm(&mut test, queue, &ids[1..2], false);
+    let ids_and_times: Vec<_> =
+        peeked.iter().map(|peeked| (peeked.message.id, peeked.until)).collect();
+    assert_eq!(
+        ids_and_times,
+        [(ids[1], Some(START.plus(5_000))), (ids[2], Some(START.plus(5_000)))]
+    );
+    test.advance_ms(5_000);
+    let checks = take_checks(&mut test, queue, 3);
+    confirm(&mut test, queue, &ids[1..2], ROLL_BACK);
     let listed =
         test.machine().half_messages(&test.store, queue, &checks).expect("rows can be read");
-    let seen: Vec<_> = listed.iter().map(|peeked| (peeked.message.id, peeked.until)).collect();
-    assert_eq!(seen, [(ids[0], Some(checks[0].next)), (ids[2], Some(checks[2].next))]);
+    let ids_and_times: Vec<_> =
+        listed.iter().map(|peeked| (peeked.message.id, peeked.until)).collect();
+    assert_eq!(ids_and_times, [(ids[0], Some(checks[0].next)), (ids[2], Some(checks[2].next))]);
 }

@@ -1,8 +1,8 @@
 //! The time that the state machine needs for a message. `cargo bench -p queue-core` runs
 //! everything, `cargo bench -p queue-core -- WORD` only benchmarks whose names contain the word.
 //!
-//! Every replica applies every command, without log, network or disk here. The commit of rows in
-//! memory is measured separately.
+//! This measures only the apply step, which every replica does for every command. There is no log,
+//! network or disk. The commit of the rows to a store in memory is measured separately.
 #![expect(
     clippy::disallowed_types,
     clippy::print_stdout,
@@ -22,7 +22,7 @@ use queue_core::{
 const QUEUE: QueueId = QueueId(1);
 const ROUNDS: usize = 4_000;
 
-struct Shard {
+struct BenchGroup {
     store: MemoryStore,
     host: Host<QueueMachine>,
     index: u64,
@@ -37,15 +37,15 @@ struct Cost {
     row_bytes: usize,
 }
 
-impl Shard {
+impl BenchGroup {
     fn new() -> Self {
         let store = MemoryStore::default();
         let host = store.host(GroupId(1)).expect("empty store");
-        let mut shard = Self { store, host, index: 0 };
+        let mut group = Self { store, host, index: 0 };
         let create =
             Command::CreateQueue { name: "q".to_owned(), attributes: Attributes::default() };
-        shard.apply(&create, &mut Cost::default());
-        shard
+        group.apply(&create, &mut Cost::default());
+        group
     }
 
     fn apply(&mut self, command: &Command, cost: &mut Cost) -> Reply {
@@ -76,13 +76,13 @@ impl Shard {
 impl Cost {
     fn print(mut self, name: &str, batch: usize) {
         self.applying.sort_unstable();
-        let each =
+        let ns_per_message =
             |time: Duration, count: usize| time.as_nanos() / u128::try_from(count).expect("small");
         println!(
             "{name:<28} {:>6} ns best {:>6} ns median | commit {:>5} ns | {:>2}.{:02} rows of {:>4} bytes in all",
-            each(self.applying[0], batch),
-            each(self.applying[self.applying.len() / 2], batch),
-            each(self.committing, ROUNDS * batch),
+            ns_per_message(self.applying[0], batch),
+            ns_per_message(self.applying[self.applying.len() / 2], batch),
+            ns_per_message(self.committing, ROUNDS * batch),
             self.rows / (ROUNDS * batch),
             self.rows * 100 / (ROUNDS * batch) % 100,
             self.row_bytes / (ROUNDS * batch),
@@ -102,7 +102,7 @@ fn measure(name: &str, batch: usize, waiting: usize, message: &NewMessage) {
     if !words.iter().all(|word| name.contains(word)) {
         return;
     }
-    let mut shard = Shard::new();
+    let mut group = BenchGroup::new();
     let send = Command::Send { queue: QUEUE, messages: vec![message.clone(); batch] };
     let receive = Command::Receive {
         queue: QUEUE,
@@ -110,14 +110,14 @@ fn measure(name: &str, batch: usize, waiting: usize, message: &NewMessage) {
         lease_ms: None,
     };
     for _ in 0..waiting {
-        shard.apply(&send, &mut Cost::default());
+        group.apply(&send, &mut Cost::default());
     }
     let (mut sending, mut receiving, mut acking) =
         (Cost::default(), Cost::default(), Cost::default());
     for _ in 0..ROUNDS {
-        shard.apply(&send, &mut sending);
-        let receipts = receipts(shard.apply(&receive, &mut receiving));
-        shard.apply(&Command::Ack { queue: QUEUE, receipts }, &mut acking);
+        group.apply(&send, &mut sending);
+        let receipts = receipts(group.apply(&receive, &mut receiving));
+        group.apply(&Command::Ack { queue: QUEUE, receipts }, &mut acking);
     }
     sending.print(&format!("{name}: send"), batch);
     receiving.print(&format!("{name}: receive"), batch);

@@ -3,79 +3,98 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Priority, tenant, message group.
-pub(crate) type Order = (u8, String, String);
+/// What the messages of a lane have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LaneKey {
+    pub(crate) priority: u8,
+    pub(crate) tenant: String,
+    /// The message group, or empty if the messages have none.
+    pub(crate) group: String,
+}
 
 /// The default lane.
-pub(crate) fn plain() -> Order {
-    (4, String::new(), String::new())
+pub(crate) fn default_lane() -> LaneKey {
+    LaneKey { priority: 4, tenant: String::new(), group: String::new() }
 }
 
 #[derive(Clone, Debug)]
 struct Lane {
     number: u64,
-    placed: u64,
+    last_position: u64,
+    /// The value of the delivery counter when the lane was created or last served.
     turn: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Lanes {
-    lanes: BTreeMap<Order, Lane>,
+    lanes: BTreeMap<LaneKey, Lane>,
+    /// The turn of each tenant, by priority and name.
     tenants: BTreeMap<(u8, String), u64>,
     /// The largest position of all removed lanes.
-    fresh: u64,
+    last_removed_position: u64,
 }
 
 impl Lanes {
     pub(crate) fn new() -> Self {
         Self {
-            lanes: BTreeMap::from([(plain(), Lane { number: 0, placed: 0, turn: 0 })]),
+            lanes: BTreeMap::from([(
+                default_lane(),
+                Lane { number: 0, last_position: 0, turn: 0 },
+            )]),
             tenants: BTreeMap::from([((4, String::new()), 0)]),
-            fresh: 0,
+            last_removed_position: 0,
         }
     }
 
-    /// Creates a lane after all others.
-    pub(crate) fn open(&mut self, order: &Order, turn: u64) {
-        self.tenants.entry((order.0, order.1.clone())).or_insert(turn);
-        if !self.lanes.contains_key(order) {
+    /// Creates a lane unless it exists. It is served after all others.
+    pub(crate) fn open(&mut self, lane_key: &LaneKey, turn: u64) {
+        self.tenants.entry((lane_key.priority, lane_key.tenant.clone())).or_insert(turn);
+        if !self.lanes.contains_key(lane_key) {
             let number =
                 (1..).find(|number| self.lanes.values().all(|lane| lane.number != *number));
             let number = number.expect("numbers are not exhausted");
-            self.lanes.insert(order.clone(), Lane { number, placed: self.fresh, turn });
+            self.lanes.insert(
+                lane_key.clone(),
+                Lane { number, last_position: self.last_removed_position, turn },
+            );
         }
     }
 
     /// Removes all lanes except the default one and those in use.
-    pub(crate) fn close_unused(&mut self, used: &BTreeSet<Order>) {
-        let is_kept = |order: &Order| *order == plain() || used.contains(order);
-        for lane in self.lanes.iter().filter(|(order, _)| !is_kept(order)).map(|(_, lane)| lane) {
-            self.fresh = self.fresh.max(lane.placed);
+    pub(crate) fn close_unused(&mut self, used: &BTreeSet<LaneKey>) {
+        let is_kept = |lane_key: &LaneKey| *lane_key == default_lane() || used.contains(lane_key);
+        for lane in
+            self.lanes.iter().filter(|(lane_key, _)| !is_kept(lane_key)).map(|(_, lane)| lane)
+        {
+            self.last_removed_position = self.last_removed_position.max(lane.last_position);
         }
-        self.lanes.retain(|order, _| is_kept(order));
+        self.lanes.retain(|lane_key, _| is_kept(lane_key));
         self.tenants.retain(|tenant, _| {
-            self.lanes.keys().any(|order| (order.0, order.1.clone()) == *tenant)
+            self.lanes
+                .keys()
+                .any(|lane_key| (lane_key.priority, lane_key.tenant.clone()) == *tenant)
         });
     }
 
     /// The next position of a lane.
-    pub(crate) fn next_seq(&mut self, order: &Order) -> u64 {
-        let lane = self.lanes.get_mut(order).expect("it was opened");
-        lane.placed += 1;
-        lane.number << 40 | lane.placed
+    pub(crate) fn next_seq(&mut self, lane_key: &LaneKey) -> u64 {
+        let lane = self.lanes.get_mut(lane_key).expect("it was opened");
+        lane.last_position += 1;
+        lane.number << 40 | lane.last_position
     }
 
-    /// The sort key of the lane: the least is received first.
-    pub(crate) fn turn(&self, order: &Order) -> impl Ord + use<> {
-        let (priority, tenant, _) = order;
+    /// The sort key of the lane. The lane with the lowest key is served first.
+    pub(crate) fn turn(&self, lane_key: &LaneKey) -> impl Ord + use<> {
+        let LaneKey { priority, tenant, .. } = lane_key;
         let tenant_turn = self.tenants[&(*priority, tenant.clone())];
-        let lane = &self.lanes[order];
+        let lane = &self.lanes[lane_key];
         (9 - priority, tenant_turn, tenant.clone(), lane.turn, lane.number)
     }
 
-    /// A message of a lane was delivered.
-    pub(crate) fn serve(&mut self, order: &Order, turn: u64) {
-        self.lanes.get_mut(order).expect("a message has a lane").turn = turn;
-        self.tenants.insert((order.0, order.1.clone()), turn);
+    /// Records that a message of a lane was delivered, which moves the lane and its tenant to the
+    /// back.
+    pub(crate) fn serve(&mut self, lane_key: &LaneKey, turn: u64) {
+        self.lanes.get_mut(lane_key).expect("a message has a lane").turn = turn;
+        self.tenants.insert((lane_key.priority, lane_key.tenant.clone()), turn);
     }
 }

@@ -9,7 +9,7 @@ use super::{Message, Model, Queue, Role, State};
 
 impl Model {
     /// Applies one item of a tick, if it is due.
-    pub(crate) fn move_due(&mut self, item: &DueWork, now: TimestampMs) {
+    pub(crate) fn apply_due_work(&mut self, item: &DueWork, now: TimestampMs) {
         match item {
             DueWork::Lease { queue, delivery, seq, .. } => {
                 self.end_lease(*queue, *delivery, *seq, now);
@@ -17,13 +17,15 @@ impl Model {
             DueWork::Delay { queue: id, due, id: message, .. } => {
                 let (id, message) = (*id, *message);
                 let Some(queue) = self.live(id) else { return };
-                let is_it =
-                    |it: &Message| it.id == message && matches!(it.state, State::Delayed { .. });
-                let found = queue.messages.iter().position(is_it);
+                let is_wanted = |candidate: &Message| {
+                    candidate.id == message && matches!(candidate.state, State::Delayed { .. })
+                };
+                let found = queue.messages.iter().position(is_wanted);
                 if let Some(at) = found.filter(|_| *due <= now) {
-                    let seq = queue.next_seq(&queue.messages[at].order.clone());
-                    let it = &mut queue.messages[at];
-                    (it.seq, it.state, it.enqueued) = (seq, State::Visible, now);
+                    let seq = queue.next_seq(&queue.messages[at].lane_key.clone());
+                    let candidate = &mut queue.messages[at];
+                    (candidate.seq, candidate.state, candidate.enqueued) =
+                        (seq, State::Visible, now);
                     self.log(id, message, &[EventKind::Visible]);
                 }
             }
@@ -32,9 +34,9 @@ impl Model {
             DueWork::DeadLetterByAge { queue: id, seq, .. } => {
                 let (id, seq) = (*id, *seq);
                 let Some(queue) = self.live(id) else { return };
-                let is_it =
+                let is_wanted =
                     |message: &Message| message.seq == seq && message.state == State::Visible;
-                let Some(at) = queue.messages.iter().position(is_it) else { return };
+                let Some(at) = queue.messages.iter().position(is_wanted) else { return };
                 if queue.age_retry_at <= now
                     && queue.is_dead_letter_by_age(&queue.messages[at], now)
                 {
@@ -43,23 +45,23 @@ impl Model {
             }
             DueWork::ExpireRetained { queue, seq } => {
                 let Some(queue) = self.live(*queue) else { return };
-                let is_it =
-                    |message: &&Message| message.seq == *seq && message.state == State::Done;
-                let Some(last) = queue.messages.iter().find(is_it).cloned() else { return };
+                let is_wanted =
+                    |message: &&Message| message.seq == *seq && message.state == State::Retained;
+                let Some(last) = queue.messages.iter().find(is_wanted).cloned() else { return };
                 if queue.is_too_old_for_rewind(&last, now) {
-                    queue.forget(&last.order, *seq);
+                    queue.forget(&last.lane_key, *seq);
                 }
             }
             DueWork::Erase { queue } => {
                 let Some(queue) = self.live(*queue) else { return };
                 queue.stale.clear();
-                queue.stale_done.clear();
+                queue.stale_retained.clear();
                 queue.remove_unused_lanes();
                 queue.remove_floors();
             }
             DueWork::Events { .. } | DueWork::DedupWindow { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
-            DueWork::Migrate { .. } => panic!("these queues are of one group"),
+            DueWork::Migrate { .. } => panic!("these histories have no migrations"),
             DueWork::Redrive { .. } => panic!("redrives are applied elsewhere"),
         }
     }
@@ -68,34 +70,38 @@ impl Model {
         let Some(queue) = self.live(id) else { return };
         let is_last = |message: &&Message| message.seq == seq && message.state == State::Visible;
         let Some(last) = queue.messages.iter().find(is_last).cloned() else { return };
-        if !queue.outlives(&last, now) {
+        if !queue.is_past_retention(&last, now) {
             return;
         }
-        let is_past = |message: &Message| {
+        let is_in_range = |message: &Message| {
             message.seq >> 40 == seq >> 40 && message.seq != 0 && message.seq <= seq
         };
-        let goes = |message: &Message| message.state == State::Visible && is_past(message);
-        let (gone, left): (Vec<Message>, Vec<Message>) = queue.messages.drain(..).partition(goes);
-        queue.messages = left;
-        queue.totals.expired += gone.len() as u64;
-        queue.stale.insert(last.order.clone());
-        queue.forget(&last.order, seq);
-        for message in queue.messages.iter_mut().filter(|message| is_past(message)) {
+        let is_removed =
+            |message: &Message| message.state == State::Visible && is_in_range(message);
+        let (expired, remaining): (Vec<Message>, Vec<Message>) =
+            queue.messages.drain(..).partition(is_removed);
+        queue.messages = remaining;
+        queue.totals.expired += expired.len() as u64;
+        queue.stale.insert(last.lane_key.clone());
+        queue.forget(&last.lane_key, seq);
+        for message in queue.messages.iter_mut().filter(|message| is_in_range(message)) {
             message.is_expired = true;
         }
-        for message in gone {
+        for message in expired {
             self.log(id, message.id, &[EventKind::Expired]);
         }
     }
 
     fn end_half(&mut self, id: QueueId, message: MessageId, now: TimestampMs) {
         let Some(queue) = self.live(id) else { return };
-        let found =
-            queue.messages.iter().position(|it| it.id == message && queue.is_half_expired(it, now));
+        let found = queue
+            .messages
+            .iter()
+            .position(|candidate| candidate.id == message && queue.is_half_expired(candidate, now));
         let Some(found) = found else { return };
-        let it = queue.remove(found);
+        let candidate = queue.remove(found);
         let is_unanswered =
-            matches!(it.state, State::Half { next, is_exhausted: true, .. } if next <= now);
+            matches!(candidate.state, State::Half { next, is_exhausted: true, .. } if next <= now);
         queue.decided.insert(message, false);
         let total =
             if is_unanswered { &mut queue.totals.half_expired } else { &mut queue.totals.expired };
@@ -109,22 +115,23 @@ impl Model {
 
     fn end_lease(&mut self, id: QueueId, delivery: DeliveryNumber, seq: u64, now: TimestampMs) {
         let Some(queue) = self.live(id) else { return };
-        let is_it = |message: &Message| {
-            let (State::Held { receipt, until } | State::Parked { receipt, until }) = message.state
+        let is_wanted = |message: &Message| {
+            let (State::Leased { receipt, until } | State::Parked { receipt, until }) =
+                message.state
             else {
                 return false;
             };
             message.seq == seq && receipt == delivery && until <= now
         };
-        let Some(at) = queue.messages.iter().position(is_it) else { return };
-        let is_held = matches!(queue.messages[at].state, State::Held { .. });
-        queue.messages[at].attempts.failed += u32::from(is_held);
+        let Some(at) = queue.messages.iter().position(is_wanted) else { return };
+        let is_leased = matches!(queue.messages[at].state, State::Leased { .. });
+        queue.messages[at].attempts.failed += u32::from(is_leased);
         let message = queue.messages[at].clone();
-        if is_held {
+        if is_leased {
             self.log(id, message.id, &[EventKind::LeaseEnded]);
         }
         let Some(queue) = self.live(id) else { return };
-        if message.is_purged || message.is_expired || queue.outlives(&message, now) {
+        if message.is_purged || message.is_expired || queue.is_past_retention(&message, now) {
             queue.drop_at(at);
             self.log(
                 id,
@@ -144,8 +151,9 @@ impl Model {
     fn move_dead_letter(&mut self, source: QueueId, at: usize, now: TimestampMs) {
         let policy = self.live(source).and_then(|queue| queue.attributes.dead_letter.clone());
         let target = policy.and_then(|policy| self.named(&policy.queue));
-        let has_room = |queue: &Queue| (queue.held() as u64) < queue.attributes.max_messages;
-        let target = target.filter(|target| has_room(&self.queues[*target]));
+        let has_capacity =
+            |queue: &Queue| (queue.message_count() as u64) < queue.attributes.max_messages;
+        let target = target.filter(|target| has_capacity(&self.queues[*target]));
         let Some(queue) = self.live(source) else { return };
         if queue.attributes.dead_letter.is_none() {
             queue.remove(at);
@@ -153,7 +161,7 @@ impl Model {
             return;
         }
         let Some(target) = target else {
-            if let State::Held { receipt, .. } | State::Parked { receipt, .. } =
+            if let State::Leased { receipt, .. } | State::Parked { receipt, .. } =
                 queue.messages[at].state
             {
                 queue.messages[at].state =
@@ -175,9 +183,9 @@ impl Model {
         let target = &mut self.queues[target];
         target.totals.arrived += 1;
         let (seq, state, attempts) =
-            (target.next_seq(&message.order), State::Visible, DeliveryAttempts::default());
+            (target.next_seq(&message.lane_key), State::Visible, DeliveryAttempts::default());
         let (id, target_id) = (message.id, target.id);
-        let fresh = Message {
+        let arrived = Message {
             seq,
             state,
             attempts,
@@ -186,34 +194,34 @@ impl Model {
             is_expired: false,
             ..message
         };
-        target.messages.push(fresh);
+        target.messages.push(arrived);
         self.log(target_id, id, &[EventKind::Arrived]);
     }
 
     /// The index of the queue `name`, if it exists and is not full.
-    fn open(&self, name: &str) -> Option<usize> {
-        let has_room = |at: &usize| {
-            (self.queues[*at].held() as u64) < self.queues[*at].attributes.max_messages
+    fn queue_with_capacity(&self, name: &str) -> Option<usize> {
+        let has_capacity = |at: &usize| {
+            (self.queues[*at].message_count() as u64) < self.queues[*at].attributes.max_messages
         };
-        self.named(name).filter(has_room)
+        self.named(name).filter(has_capacity)
     }
 
     fn forward(&mut self, source: QueueId, seq: u64, now: TimestampMs) {
         let Some(queue) = self.live(source) else { return };
         let Role::Forwarded { to } = queue.role.clone() else { return };
-        let waits = |message: &Message| message.seq == seq && message.state == State::Visible;
-        let Some(at) = queue.messages.iter().position(waits) else { return };
-        if queue.held_back.1 > now || queue.outlives(&queue.messages[at], now) {
+        let is_wanted = |message: &Message| message.seq == seq && message.state == State::Visible;
+        let Some(at) = queue.messages.iter().position(is_wanted) else { return };
+        if queue.forward_backoff.1 > now || queue.is_past_retention(&queue.messages[at], now) {
             return;
         }
-        let target = self.open(&to);
+        let target = self.queue_with_capacity(&to);
         let Some(queue) = self.live(source) else { return };
         let Some(target) = target else {
-            let wait_ms = (1_000 << queue.held_back.0.min(10)).min(60_000);
-            queue.held_back = (queue.held_back.0 + 1, now.plus(wait_ms));
+            let wait_ms = (1_000 << queue.forward_backoff.0.min(10)).min(60_000);
+            queue.forward_backoff = (queue.forward_backoff.0 + 1, now.plus(wait_ms));
             return;
         };
-        queue.held_back = (0, TimestampMs(0));
+        queue.forward_backoff = (0, TimestampMs(0));
         queue.totals.forwarded += 1;
         let message = queue.remove(at);
         self.arrive(target, message, now);
@@ -221,24 +229,24 @@ impl Model {
 
     /// The index of the source of a dead letter, or of a queue with the same name, if it is not
     /// full.
-    fn home(&self, message: &Message) -> Option<usize> {
+    fn origin_with_capacity(&self, message: &Message) -> Option<usize> {
         let (id, name) = message.origin.as_ref()?;
         let same = self.queues.iter().position(|queue| queue.id == *id && !queue.is_deleted);
-        let has_room = |at: &usize| {
-            (self.queues[*at].held() as u64) < self.queues[*at].attributes.max_messages
+        let has_capacity = |at: &usize| {
+            (self.queues[*at].message_count() as u64) < self.queues[*at].attributes.max_messages
         };
-        same.or_else(|| self.named(name)).filter(has_room)
+        same.or_else(|| self.named(name)).filter(has_capacity)
     }
 
-    /// Moves the visible messages at these positions that were enqueued until `until` to the queue
-    /// `to` or to their source, until one is blocked or `most` have moved. Returns how many moved,
-    /// and whether one was blocked.
+    /// Redrives the visible messages at `positions` that were enqueued at or before `until`. They
+    /// move to the queue `to`, or back to their origin if it is `None`. Stops when one is blocked
+    /// or `max_moves` have moved. Returns how many moved, and whether one was blocked.
     pub(crate) fn redrive(
         &mut self,
         source: usize,
-        (now, until, places): (TimestampMs, TimestampMs, &[u64]),
+        (now, until, positions): (TimestampMs, TimestampMs, &[u64]),
         to: Option<&str>,
-        most: u64,
+        max_moves: u64,
     ) -> (u64, bool) {
         let (mut moved, queue) = (0, self.queues[source].id);
         self.queues[source].messages.sort_by_key(|message| message.seq);
@@ -246,16 +254,19 @@ impl Model {
         while let Some(message) = self.queues[source].messages.get(at).cloned() {
             let is_wanted = message.state == State::Visible
                 && message.enqueued <= until
-                && places.contains(&message.seq);
-            let has_home = message.origin.as_ref().is_some_and(|(origin, _)| *origin != queue);
-            if !is_wanted || (to.is_none() && !has_home) {
+                && positions.contains(&message.seq);
+            let has_origin = message.origin.as_ref().is_some_and(|(origin, _)| *origin != queue);
+            if !is_wanted || (to.is_none() && !has_origin) {
                 at += 1;
                 continue;
             }
-            if moved == most {
+            if moved == max_moves {
                 break;
             }
-            let target = to.map_or_else(|| self.home(&message), |to| self.open(to));
+            let target = to.map_or_else(
+                || self.origin_with_capacity(&message),
+                |to| self.queue_with_capacity(to),
+            );
             let Some(target) = target else { return (moved, true) };
             let name = self.queues[source].name.clone();
             let origin = message.origin.or(Some((queue, name)));
@@ -268,20 +279,20 @@ impl Model {
         (moved, false)
     }
 
-    /// Messages that should have moved until `now`.
+    /// Messages that a tick should have handled by `now`.
     pub(crate) fn overdue(&self, now: TimestampMs) -> Vec<(QueueId, Message)> {
         let mut overdue = Vec::new();
         for queue in self.queues.iter().filter(|queue| !queue.is_deleted) {
             let is_overdue = |message: &&Message| match message.state {
                 State::Visible => {
                     let is_forwarded = matches!(queue.role, Role::Forwarded { .. });
-                    queue.outlives(message, now)
+                    queue.is_past_retention(message, now)
                         || (queue.is_dead_letter_by_age(message, now) && queue.age_retry_at <= now)
-                        || (is_forwarded && queue.held_back.1 <= now)
+                        || (is_forwarded && queue.forward_backoff.1 <= now)
                 }
                 State::Half { .. } => queue.is_half_expired(message, now),
-                State::Done => queue.is_too_old_for_rewind(message, now),
-                State::Held { until, .. }
+                State::Retained => queue.is_too_old_for_rewind(message, now),
+                State::Leased { until, .. }
                 | State::Parked { until, .. }
                 | State::Delayed { until } => until <= now,
             };
