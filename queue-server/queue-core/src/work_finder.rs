@@ -188,7 +188,8 @@ impl WorkFinder<'_> {
         // After a rejection, one message is enough to see whether the endpoint accepts messages
         // again.
         let limit = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
-        let max_items = self.free_items().min(limit.saturating_sub(forwards));
+        let max_items =
+            self.free_items().min(limit).min(MAX_TICK_FORWARDS.saturating_sub(forwards));
         for seq in queue.visible_from(0, max_items) {
             match self.read_body_if(is_remote, queue.index.id(seq))? {
                 BodyForTick::Found(body) => {

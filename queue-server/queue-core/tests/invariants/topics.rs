@@ -5,12 +5,13 @@
 //! tests play the part of the pusher by receiving from that queue.
 
 use bytes::Bytes;
+use machine::Machine as _;
 use queue_core::limits::SECRET_OVERLAP_MS;
 use queue_core::{
-    Attributes, BlockedReason, Command, DeadLetterCount, FilterKind, NotifyFormat, PeekState,
-    Publication, QueueAddress, QueueId, Reply, RetryStrategy, Secret, SubscriptionAttributes,
-    SubscriptionChanges, SubscriptionEndpoint, TopicAttributes, TopicChanges, TopicCommand,
-    TopicId,
+    Attributes, BlockedReason, Command, DeadLetterCount, DueWork, FilterKind, NotifyFormat,
+    PeekState, Publication, QueueAddress, QueueId, Reply, RetryStrategy, Secret,
+    SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, TopicAttributes,
+    TopicChanges, TopicCommand, TopicId,
 };
 
 use crate::test_group::{GROUP, START, TestGroup};
@@ -214,6 +215,27 @@ fn missing_or_full_queue_delays_forwarded_messages() {
             None
         );
     }
+}
+
+#[test]
+fn backlog_of_another_subscription_does_not_postpone_a_retry() {
+    let (mut test, topic) = with_topic();
+    test.create("orders", Attributes::default());
+    test.create("mails", Attributes::default());
+    let blocked = subscribe(&mut test, "news", "orders", with_tags(&["o"], to_queue("orders")));
+    subscribe(&mut test, "news", "mails", with_tags(&["m"], to_queue("mails")));
+    test.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    publish(&mut test, topic, &[("a", &["o"])]);
+    test.tick();
+    // This message is due before the retry, so it comes first in the tick.
+    publish(&mut test, topic, &[("b", &["m"])]);
+    test.create("orders", Attributes::default());
+    test.advance_ms(1_000);
+    let tick = test.machine().due(&test.store, test.now).expect("rows can be read");
+    let Some(Command::Tick { items }) = tick else { panic!("no tick is due: {tick:?}") };
+    let is_retry =
+        |item: &DueWork| matches!(item, DueWork::Forward { queue, .. } if *queue == blocked);
+    assert!(items.iter().any(is_retry), "{items:?}");
 }
 
 #[test]
