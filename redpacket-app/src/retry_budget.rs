@@ -8,6 +8,8 @@
 //!
 //! If there is no token, a retry is delayed, not dropped.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -45,7 +47,10 @@ impl RetryBudget {
             .saturating_add(elapsed_ms.saturating_mul(RETRIES_PER_S))
             .min(MAX_RETRY_BURST * MILLITOKENS_PER_RETRY);
         let remaining = millitokens.checked_sub(MILLITOKENS_PER_RETRY);
-        *tokens = Tokens { millitokens: remaining.unwrap_or(millitokens), updated: now };
+        // The fraction of a millisecond stays for the next call. Otherwise calls that are less than
+        // a millisecond apart would never add a token.
+        let updated = tokens.updated + Duration::from_millis(elapsed_ms);
+        *tokens = Tokens { millitokens: remaining.unwrap_or(millitokens), updated };
         remaining.is_some()
     }
 
@@ -60,8 +65,6 @@ impl RetryBudget {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn withdraw_all(budget: &RetryBudget, now: Instant) -> u64 {
@@ -72,12 +75,13 @@ mod tests {
     }
 
     #[test]
-    fn unresponsive_group_gets_no_more_retries_than_the_budget() {
+    fn unresponsive_group_gets_exactly_the_retries_of_the_budget() {
         let start = Instant::now();
         let budget = RetryBudget::new(start);
         assert_eq!(withdraw_all(&budget, start), MAX_RETRY_BURST);
-        let retries =
-            (1..=100).map(|step| withdraw_all(&budget, start + Duration::from_millis(10 * step)));
+        // A thousand waiting requests call much more often than once per millisecond.
+        let retries = (1..=10_000)
+            .map(|step| withdraw_all(&budget, start + Duration::from_micros(100 * step)));
         assert_eq!(retries.sum::<u64>(), RETRIES_PER_S, "in one second");
     }
 

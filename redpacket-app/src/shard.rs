@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ledger::LedgerMachine;
-use machine::{Machine, RequestId, RowSource, TimestampMs};
+use machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
 use packets::PacketsMachine;
 use replica::{Applied, Fsyncs, Group, ProposeError, View};
 use telemetry::Proposal;
@@ -269,6 +269,17 @@ impl<M: TimeCommand> Shard<M> {
         } else {
             sleep(OUTBOX_POLL).await;
         }
+    }
+
+    /// Reads the local state after the command at `index`. That command has been committed, so each
+    /// failure is `Unknown`.
+    pub(crate) async fn read_after_commit<T>(
+        &self,
+        index: u64,
+        read: impl FnOnce(&ShardState<'_, M>) -> Result<T, LoadError>,
+    ) -> Result<T, Failure> {
+        self.wait_applied(index).await.map_err(after_commit)?;
+        self.read_local(read).and_then(|result| Ok(result?)).map_err(after_commit)
     }
 
     /// Waits until this node has applied the entry at `index`. Errors: `NotApplied`.

@@ -37,11 +37,8 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
         other => return Err(unexpected(&other)),
     }
     let shard = app.shards.ledger_for(debit);
-    shard
-        .wait_applied(reply.index)
-        .await
-        .map_err(|failure| Failure::Unknown(failure.to_string()))?;
-    let stored_hold = shard.read_local(|state| LedgerView::over(state.rows).hold(id))??;
+    let stored_hold =
+        shard.read_after_commit(reply.index, |state| LedgerView::over(state.rows).hold(id)).await?;
     Ok(HoldReply { ends_ms: stored_hold.map_or(0, |stored_hold| stored_hold.deadline.0) })
 }
 

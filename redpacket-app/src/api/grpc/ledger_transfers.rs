@@ -143,10 +143,8 @@ async fn booked_at(
     else {
         return Err(unexpected(&effect));
     };
-    shard
-        .wait_applied(reply.index)
-        .await
-        .map_err(|failure| Failure::Unknown(failure.to_string()))?;
-    let entry = shard.read_local(|state| LedgerView::over(state.rows).journal_entry(number))??;
+    let entry = shard
+        .read_after_commit(reply.index, |state| LedgerView::over(state.rows).journal_entry(number))
+        .await?;
     Ok(entry.map_or(TimestampMs(0), |entry| entry.at))
 }

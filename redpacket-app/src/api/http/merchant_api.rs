@@ -177,7 +177,7 @@ fn limit_download<S: Stream>(
     file: S,
 ) -> Result<impl Stream<Item = S::Item> + use<S>, Failure> {
     let permit = budget.of(&id_to_hex(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
-    let permit = permit.ok_or(Failure::Busy { after_ms: 1000 })?;
+    let permit = permit.ok_or(Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS })?;
     Ok(file.inspect(move |_| {
         let _held_until_the_end = &permit;
     }))
