@@ -4,9 +4,8 @@
 //! transfer is sent at once, and there is no timer.
 //!
 //! The transfers of a call are independent. If a transfer is refused or the shared call fails, the
-//! transfer is retried in a call of its own. A single call has two advantages: the server first
-//! books the payer's pending credits (money that is due to the payer but not yet in the balance),
-//! and a refusal includes an error message.
+//! transfer is retried in a call of its own. That call returns the text of a refusal, which a batch
+//! omits, and it does not depend on the shards of the other transfers.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -48,7 +48,7 @@ impl IdGenerator {
         let last = self
             .last
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(advance(last)));
-        // `fetch_update` returns the previous position, so the step is repeated here.
+        // `fetch_update` returns the previous position, so the new one is computed again.
         let (block, counter) = block_and_counter(advance(last.unwrap_or_else(|last| last)));
         let block = u128::from(block) << (u64::BITS + COUNTER_BITS);
         (block | u128::from(self.generator) << COUNTER_BITS | u128::from(counter)).to_be_bytes()

@@ -126,7 +126,7 @@ pub(crate) async fn run(
         if timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok() {
             return;
         }
-        // The long pause comes only between two audits, so a new audit begins now.
+        // `BACKGROUND_AUDIT_EVERY` is the pause between two audits, so the next one begins now.
         if pause == BACKGROUND_AUDIT_EVERY {
             began = Instant::now();
         }

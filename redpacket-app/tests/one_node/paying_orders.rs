@@ -47,7 +47,7 @@ fn packet_needs_the_payment_password_if_there_is_one() {
     let balance =
         || node.get(&format!("/api/balance?user={}", user(1)), None).body["balance_fen"].as_i64();
     assert_eq!(send(1, 0x500, "").status, 200, "no password is set");
-    assert_eq!(send(1, 0x600, "anything").status, 200, "and none is looked at");
+    assert_eq!(send(1, 0x600, "anything").status, 200, "a password in the request is ignored");
     let set = json!({ "user": user(1), "password": PASSWORD });
     assert_eq!(node.post("/api/pay-password", &set, None).status, 200);
     assert_eq!(send(1, 0x700, "").refusal(), (403, 20_029), "the password is required");
@@ -61,12 +61,12 @@ fn packet_needs_the_payment_password_if_there_is_one() {
         (403, 20_029),
         "and needs the password like the first"
     );
-    assert_eq!(send(2, 0x800, "").status, 200, "one user's password is no other's");
+    assert_eq!(send(2, 0x800, "").status, 200, "another user needs no password");
     let large = json!({ "user": user(1), "order": user(0x900), "kind": "lucky", "chat": user(9), "total_fen": 30_000, "shares": 1 });
     assert_eq!(
         node.post("/api/send", &large, None).refusal(),
         (400, 10),
-        "what no packet may be costs no guess"
+        "invalid terms do not count as a password attempt"
     );
     for _ in 0..GUESSES {
         assert_eq!(send(1, 0x900, "111111").refusal(), (403, 20_025));
@@ -91,7 +91,7 @@ fn changing_the_payment_password_counts_as_an_attempt() {
     }
     assert_eq!(set(PASSWORD, NEXT).status, 200, "one guess was left");
     assert_eq!(set("", PASSWORD).refusal(), (403, 20_029), "the current one is needed");
-    assert_eq!(set(PASSWORD, NEXT).refusal(), (403, 20_025), "the new one is not tried, too");
+    assert_eq!(set(PASSWORD, NEXT).refusal(), (403, 20_025), "the previous password is now wrong");
     for _ in 1..GUESSES {
         assert_eq!(set("000000", PASSWORD).refusal(), (403, 20_025));
     }
@@ -136,7 +136,7 @@ impl Fixture {
     async fn restrict(&mut self, account: u128, ceiling_fen: i64) {
         let (account, ceiling_fen) = (id(account), Some(ceiling_fen));
         let restrict = RestrictAccountRequest { account, ceiling_fen, frozen: None };
-        self.ledger_client.restrict_account(restrict).await.expect("bounded");
+        self.ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
     }
 
     async fn balance(&mut self) -> i64 {
@@ -238,7 +238,7 @@ async fn only_one_of_two_payers_with_the_same_order_is_debited() {
                 false
             }
         });
-        assert_ne!(sent[0], sent[1], "order {order:x} is one packet's");
+        assert_ne!(sent[0], sent[1], "exactly one payer gets order {order:x}");
         left = [0, 1].map(|place| left[place] - 10 * i64::from(sent[place]));
     }
     for (user, left) in [PAYER, other].into_iter().zip(left) {

@@ -28,11 +28,11 @@ const SHARE_FEN: i64 = 250;
 /// The first balance of every user.
 const FUND_FEN: i64 = 100_000;
 /// Refusal of the ledger: insufficient funds.
-const SHORT: u16 = 34;
+const INSUFFICIENT_FUNDS: u16 = 34;
 /// Longest wait for a condition.
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(80);
+const POLL_INTERVAL: Duration = Duration::from_millis(80);
 
 type Phone = RedPacketClient<Channel>;
 
@@ -57,7 +57,7 @@ async fn open(phone: &mut Phone, order: u128, user: u128) -> CreditState {
 }
 
 /// Whether the last share of `user` is listed as arrived.
-async fn is_listed(phone: &mut Phone, user: u128) -> bool {
+async fn is_last_share_arrived(phone: &mut Phone, user: u128) -> bool {
     let request =
         ListReceivedRequest { user: id(user), limit: 1, ..ListReceivedRequest::default() };
     // A busy node may reject lists.
@@ -66,6 +66,7 @@ async fn is_listed(phone: &mut Phone, user: u128) -> bool {
     claim.is_some_and(|claim| claim.credit() == CreditState::Arrived)
 }
 
+/// Registers the sender and `users`, and adds them to a chat.
 async fn fixture(phone: &mut Phone, users: &[u128]) {
     for user in [&[SENDER], users].concat() {
         let request = RegisterUserRequest {
@@ -84,21 +85,21 @@ async fn fixture(phone: &mut Phone, users: &[u128]) {
 
 /// An account in the shard of `account`, so that a hold stays within the shard.
 async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128) -> u128 {
-    let mut home = None;
+    let mut account_group = None;
     for number in std::iter::once(account).chain(0x800..) {
         let open =
             OpenAccountRequest { account: id(number), kind: AccountKind::User.into(), currency: 0 };
         let group = ledger.open_account(open).await.expect("opened").into_inner().group;
-        if number != account && home == Some(group) {
+        if number != account && account_group == Some(group) {
             return number;
         }
-        home.get_or_insert(group);
+        account_group.get_or_insert(group);
     }
     unreachable!("there are many accounts")
 }
 
 /// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
-async fn draw(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
+async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // The packet's id is that of its order, without the lowest byte.
     let (mut orders, until) = ((5_u128..).map(|number| number << 8), Instant::now() + DEADLINE);
     for user in users {
@@ -108,25 +109,25 @@ async fn draw(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
             if credit != CreditState::Arrived {
                 break credit;
             }
-            assert!(Instant::now() < until, "the switch is seen in time");
+            assert!(Instant::now() < until, "the node reads the degradation file in time");
             // Each attempt costs the sender a share, and there is money for 400.
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
-        assert_eq!(credit, CreditState::Unknown, "no queue says that it keeps a credit");
+        assert_eq!(credit, CreditState::Unknown, "there is no queue to confirm the credit");
     }
     // Pending credits are indexed asynchronously.
-    let mut standing = Vec::new();
+    let mut spendable = Vec::new();
     for user in users {
         let waiting = SHARE_FEN * users.iter().map(|other| i64::from(other == user)).sum::<i64>();
-        let mut seen = balance(phone, *user).await;
-        while seen.pending_fen != waiting {
-            assert!(Instant::now() < until, "user {user} sees {seen:?}, and {waiting} wait");
-            tokio::time::sleep(LOOK_EVERY).await;
-            seen = balance(phone, *user).await;
+        let mut actual = balance(phone, *user).await;
+        while actual.pending_fen != waiting {
+            assert!(Instant::now() < until, "user {user}: {actual:?}, expected {waiting} pending");
+            tokio::time::sleep(POLL_INTERVAL).await;
+            actual = balance(phone, *user).await;
         }
-        standing.push(seen.balance_fen + waiting);
+        spendable.push(actual.balance_fen + waiting);
     }
-    standing
+    spendable
 }
 
 #[tokio::test]
@@ -134,36 +135,37 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     let (node, channel) = start(&["--open-registration"]).await;
     let (mut phone, mut ledger) =
         (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
-    let (payer, holder, sender, leaver, buyer) = (2, 3, 4, 5, 6);
-    fixture(&mut phone, &[payer, holder, sender, leaver, buyer]).await;
+    let (payer, holder, sender, withdrawer, buyer) = (2, 3, 4, 5, 6);
+    fixture(&mut phone, &[payer, holder, sender, withdrawer, buyer]).await;
     std::fs::write(node.data.path().join("degradation"), "credits queued\n")
         .expect("the file is written");
-    let standing = draw(&mut phone, &[payer, holder, sender, leaver, buyer, payer]).await;
+    let spendable =
+        open_pending_shares(&mut phone, &[payer, holder, sender, withdrawer, buyer, payer]).await;
 
-    let transfer = |id_of: u128, debit: u128, fen: i64| TransferRequest {
-        id: id(id_of),
+    let transfer = |transfer_id: u128, debit: u128, fen: i64| TransferRequest {
+        id: id(transfer_id),
         debit: id(debit),
         credit: id(SENDER),
         amount_fen: fen,
         ..TransferRequest::default()
     };
     let too_much = ledger
-        .transfer(transfer(0x700, payer, standing[0] + 1))
+        .transfer(transfer(0x700, payer, spendable[0] + 1))
         .await
-        .expect_err("more than there will be");
-    assert_eq!(outcome_of(&too_much), Outcome::Refused { number: SHORT });
+        .expect_err("it exceeds the balance and the pending credits");
+    assert_eq!(outcome_of(&too_much), Outcome::Refused { number: INSUFFICIENT_FUNDS });
     assert_eq!(
         balance(&mut phone, payer).await.pending_fen,
         2 * SHARE_FEN,
-        "nothing is forced for what cannot do"
+        "no credit is booked for a payment that the credits cannot cover"
     );
 
     ledger
-        .transfer(transfer(0x701, payer, standing[0]))
+        .transfer(transfer(0x701, payer, spendable[0]))
         .await
         .expect("both shares are booked first");
     let credit = id(account_in_same_shard(&mut ledger, holder).await);
-    let held = TransferRequest { credit, ..transfer(0x702, holder, standing[1]) };
+    let held = TransferRequest { credit, ..transfer(0x702, holder, spendable[1]) };
     let hold = HoldRequest { transfer: Some(held), timeout_ms: 60_000 };
     ledger.hold(hold).await.expect("the share is booked first");
     let packet = SendPacketRequest {
@@ -171,20 +173,20 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
         sender: id(sender),
         kind: PacketKind::GroupLucky.into(),
         chat: id(CHAT),
-        total_fen: standing[2],
+        total_fen: spendable[2],
         shares: 10,
         ..SendPacketRequest::default()
     };
     phone.send_packet(packet).await.expect("the share is booked first");
     let out = WithdrawRequest {
         id: id(0x703),
-        account: id(leaver),
-        amount_fen: standing[3],
+        account: id(withdrawer),
+        amount_fen: spendable[3],
         currency: 0,
     };
     ledger.withdraw(out).await.expect("the share is booked first");
     // The second transfer needs the pending share, and the last one needs everything.
-    let many = [(0x704, buyer, 200), (0x705, buyer, standing[4] - 200), (0x706, payer, 1)];
+    let many = [(0x704, buyer, 200), (0x705, buyer, spendable[4] - 200), (0x706, payer, 1)];
     let many = many.map(|(id, debit, fen)| BatchTransfer {
         transfer: Some(transfer(id, debit, fen)),
         linked: false,
@@ -194,12 +196,14 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     let refusals: Vec<u32> = results.iter().map(|result| result.refusal).collect();
     assert_eq!(
         refusals,
-        [0, 0, u32::from(SHORT)],
+        [0, 0, u32::from(INSUFFICIENT_FUNDS)],
         "the share is booked, and the transfer is repeated"
     );
-    for (user, left) in [(payer, 0), (holder, standing[1]), (sender, 0), (leaver, 0), (buyer, 0)] {
-        let seen = balance(&mut phone, user).await;
-        assert_eq!((seen.balance_fen, seen.pending_fen), (left, 0), "user {user}");
+    for (user, left) in
+        [(payer, 0), (holder, spendable[1]), (sender, 0), (withdrawer, 0), (buyer, 0)]
+    {
+        let actual = balance(&mut phone, user).await;
+        assert_eq!((actual.balance_fen, actual.pending_fen), (left, 0), "user {user}");
     }
     let audit =
         AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
@@ -209,26 +213,29 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
 const GROUPS: [machine::GroupId; 2] = [machine::GroupId(1), machine::GroupId(2)];
 
 /// Whether `user` is in the sender's shard.
-fn is_near(user: u128) -> bool {
+fn is_in_sender_shard(user: u128) -> bool {
     let shard_of = |account| ledger::shard_for(ledger::AccountId(account), &GROUPS);
     shard_of(user) == shard_of(SENDER)
 }
 
 /// Waits for the suspense item of `account`. Returns its group and number.
-async fn parked(ledger_client: &mut LedgerClient<Channel>, account: u128) -> (u32, u64) {
+async fn wait_for_suspense_item(
+    ledger_client: &mut LedgerClient<Channel>,
+    account: u128,
+) -> (u32, u64) {
     let until = Instant::now() + DEADLINE;
     loop {
         for group in [1, 2] {
             let listed = ledger_client
                 .list_suspense_items(ListSuspenseItemsRequest { group, after: 0, limit: 0 })
                 .await;
-            let parked = listed.expect("listed").into_inner().items;
-            if let Some(credit) = parked.iter().find(|credit| credit.account == id(account)) {
+            let items = listed.expect("listed").into_inner().items;
+            if let Some(credit) = items.iter().find(|credit| credit.account == id(account)) {
                 return (group, credit.number);
             }
         }
-        assert!(Instant::now() < until, "the credit is parked in time");
-        tokio::time::sleep(LOOK_EVERY).await;
+        assert!(Instant::now() < until, "the credit is suspended in time");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -237,31 +244,45 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let (mut phone, mut ledger_client) =
         (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
-    let takers =
-        [true, false].map(|near| (2..).find(|user| is_near(*user) == near).expect("endless"));
-    fixture(&mut phone, &takers).await;
-    for (order, taker) in [0x500, 0x600].into_iter().zip(takers) {
-        let bound = |ceiling_fen| {
+    let recipients = [true, false]
+        .map(|same| (2..).find(|user| is_in_sender_shard(*user) == same).expect("endless"));
+    fixture(&mut phone, &recipients).await;
+    for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
+        let max_balance = |ceiling_fen| {
             let ceiling_fen = Some(ceiling_fen);
-            RestrictAccountRequest { account: id(taker), ceiling_fen, frozen: None }
+            RestrictAccountRequest { account: id(recipient), ceiling_fen, frozen: None }
         };
-        ledger_client.restrict_account(bound(FUND_FEN)).await.expect("it can hold no more");
-        assert_ne!(open(&mut phone, order, taker).await, CreditState::Arrived, "user {taker}");
-        let (group, number) = parked(&mut ledger_client, taker).await;
+        ledger_client
+            .restrict_account(max_balance(FUND_FEN))
+            .await
+            .expect("the maximum balance is set");
+        assert_ne!(
+            open(&mut phone, order, recipient).await,
+            CreditState::Arrived,
+            "user {recipient}"
+        );
+        let (group, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;
 
-        ledger_client.restrict_account(bound(0)).await.expect("it can hold more");
+        ledger_client
+            .restrict_account(max_balance(0))
+            .await
+            .expect("the maximum balance is removed");
         let retry =
             RetrySuspenseItemRequest { id: id(order), group, number, account: bytes::Bytes::new() };
-        ledger_client.retry_suspense_item(retry).await.expect("landed");
+        ledger_client.retry_suspense_item(retry).await.expect("the credit is booked");
         // The retry itself updates the claim: nothing opens the packet again, and there is no
         // queue.
         let until = Instant::now() + DEADLINE;
-        while !is_listed(&mut phone, taker).await {
-            assert!(Instant::now() < until, "user {taker} has the share in time");
-            tokio::time::sleep(LOOK_EVERY).await;
+        while !is_last_share_arrived(&mut phone, recipient).await {
+            assert!(Instant::now() < until, "user {recipient} has the share in time");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        assert_eq!(open(&mut phone, order, taker).await, CreditState::Arrived, "user {taker}");
-        assert_eq!(balance(&mut phone, taker).await.balance_fen, FUND_FEN + SHARE_FEN);
+        assert_eq!(
+            open(&mut phone, order, recipient).await,
+            CreditState::Arrived,
+            "user {recipient}"
+        );
+        assert_eq!(balance(&mut phone, recipient).await.balance_fen, FUND_FEN + SHARE_FEN);
     }
     let audit =
         AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();

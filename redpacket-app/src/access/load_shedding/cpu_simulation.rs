@@ -2,7 +2,7 @@
 //! rejections cost time too, and clients respect the retry-after time.
 //!
 //! ```text
-//!  client, unless it must wait longer ─> run queue ─> read, accepted? ─no─> rejected
+//!  client, after its retry-after time ─> run queue ─> read, accepted? ─no─> rejected
 //!                                            ↑              └yes─> end of the queue, step after step ─> done
 //!                                            └── the first delay after the admission is recorded
 //! ```
@@ -26,7 +26,7 @@ const WORK_US: [u64; CLASSES] = [300, 600, 60, 80];
 /// Number of steps of a request, by class. After each step it waits in the run queue again. An open
 /// has the most steps, because it calls three groups.
 const STEPS: [u64; CLASSES] = [10, 30, 1, 1];
-/// Requests by class, in thousandths: the published traffic mix, plus some money requests.
+/// Requests by class, in thousandths: mostly grabs and lists, with few opens and payments.
 const MIX: [u64; CLASSES] = [3, 40, 640, 317];
 const CLIENTS: u64 = 10_000;
 const CLIENT_TIMEOUT_MS: u64 = 5000;
@@ -142,14 +142,14 @@ impl SimulatedNode {
         self.overdraft_us = used_us.saturating_sub(CPU_US_PER_MS);
     }
 
-    /// Runs one step of a request that was admitted `since_us` ago, and returns its cost in
+    /// Runs one step of a request that was admitted `delay_us` ago, and returns its cost in
     /// microseconds.
-    fn run_step(&mut self, mut request: RunnableRequest, since_us: u64, now_ms: u64) -> u64 {
+    fn run_step(&mut self, mut request: RunnableRequest, delay_us: u64, now_ms: u64) -> u64 {
         let class = request.class as usize;
         let step_us = WORK_US[class] / STEPS[class];
         if request.steps == 0 {
-            self.shedder.record_delay(since_us, now_ms);
-            self.queue_delay.record(since_us, now_ms);
+            self.shedder.record_delay(delay_us, now_ms);
+            self.queue_delay.record(delay_us, now_ms);
             self.in_flight += 1;
         }
         request.steps += 1;

@@ -194,7 +194,7 @@ fn opens_tolerate_a_longer_delay_and_recover_first() {
 
 #[test]
 fn requests_are_reduced_in_proportion_when_most_are_money() {
-    // How many opens pass after three windows of overload.
+    // After three overloaded windows: the number of accepted opens, and the limit in thousandths.
     let accepted = |opens: u128| {
         let (mut shedder, mut now) = (LoadShedder::default(), 0);
         let mut window = || {
@@ -284,7 +284,8 @@ fn run_second(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) -> usi
 #[test]
 fn limit_recovers_quickly_after_a_short_burst() {
     const LATE_US: u64 = 2 * MAX_OPENS_DELAY_US;
-    // Accepted opens in the last of these seconds, after ten calm ones and a burst of five.
+    // Runs ten calm seconds, five overloaded ones, and then one second for each of `delays_us`.
+    // Returns the number of opens that were accepted in the last second.
     let accepted = |delays_us: &[u64]| {
         let (mut shedder, mut now, mut accepted) = (LoadShedder::default(), 0, 0);
         for delay_us in [0; 10].iter().chain(&[LATE_US; 5]).chain(delays_us) {

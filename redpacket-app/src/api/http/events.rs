@@ -47,8 +47,8 @@ struct EventStream {
     app: Arc<App>,
     subscriber: Subscriber,
     user: UserId,
-    /// The stream ends when this session ends. It is `None` for a caller without a session, like a
-    /// trusted program.
+    /// Signing this session out ends the stream; its expiry is noticed when the phone reconnects.
+    /// It is `None` for a caller without a session, like a trusted program.
     session: Option<UserSession>,
     /// The timeline that the phone shows. It is `None` if the phone shows none, and `Some(None)`
     /// for the user's direct (one-to-one) packets.

@@ -120,7 +120,7 @@ async fn run_audit(shard: MemoryShard) -> (BackgroundAuditStatus, Vec<String>) {
     let (stop, stopped) = watch::channel(false);
     let auditing = run(Arc::new(shard), status.clone(), stopped);
     let watching = async {
-        // The status is set before the details are logged, and `run` ends only after that.
+        // Stopping loses no log line: `run` logs the details before it checks `stop`.
         while status.read().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
