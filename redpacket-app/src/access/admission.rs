@@ -93,8 +93,11 @@ impl AdmissionControl {
     /// the headers.
     pub(crate) fn client_address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let forwarded = headers.get_all(FORWARDED_FOR).iter();
-        let forwarded: Vec<&str> = forwarded.filter_map(|value| value.to_str().ok()).collect();
-        self.proxies.client_address(peer, forwarded.into_iter())
+        // A value with non-ASCII bytes must not be skipped: the client may have sent those bytes,
+        // and the proxy has appended the real address to them.
+        let forwarded: Vec<_> =
+            forwarded.map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        self.proxies.client_address(peer, forwarded.iter().map(|value| &**value))
     }
 
     /// Counts a request of `address`. Errors: `Busy` if the address has reached its rate limit.
@@ -219,6 +222,18 @@ mod tests {
             (0..9).filter(|_| admission.check_sign_in(address.parse().ok()).is_ok()).count()
         };
         assert_eq!((accepted("192.0.2.1"), accepted("192.0.2.2")), (3, 3));
+    }
+
+    #[test]
+    fn client_cannot_hide_its_address_with_non_ascii_bytes() {
+        let mut headers = HeaderMap::new();
+        for value in [&b"127.0.0.1"[..], &b"\xff, 192.0.2.1"[..]] {
+            let value = axum::http::HeaderValue::from_bytes(value).expect("a header");
+            headers.append(FORWARDED_FOR, value);
+        }
+        let proxy = IpAddr::from([10, 0, 0, 1]);
+        let client = admission("--proxy 10.0.0.0/8").client_address(proxy, &headers);
+        assert_eq!(client, IpAddr::from([192, 0, 2, 1]));
     }
 
     #[test]
