@@ -92,7 +92,8 @@ impl Endpoints {
         let mut may_have_happened = false;
         let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT;
         loop {
-            let channel = leader.take().unwrap_or_else(|| self.current_channel());
+            let index = self.current.load(Ordering::Relaxed);
+            let channel = leader.take().unwrap_or_else(|| self.channel_at(index));
             let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
             let (hint, reason) = match timeout_at(attempt_deadline, attempt(channel)).await {
                 Ok(Ok(reply)) => return Ok((reply.into_inner(), may_have_happened)),
@@ -123,14 +124,17 @@ impl Endpoints {
             // If the leader is not in the list, the next node is tried.
             leader = hint.leader.and_then(|leader| self.channel_for(&leader));
             if leader.is_none() {
-                self.current.fetch_add(1, Ordering::Relaxed);
+                // Of the calls that fail at one node, only the first advances the index. Otherwise
+                // they could advance it by a full round, back to the node that has failed.
+                let (next, relaxed) = (index.wrapping_add(1), Ordering::Relaxed);
+                let _ = self.current.compare_exchange(index, next, relaxed, relaxed);
             }
             sleep(pause).await;
         }
     }
 
-    fn current_channel(&self) -> Channel {
-        self.endpoints[self.current.load(Ordering::Relaxed) % self.endpoints.len()].1.clone()
+    fn channel_at(&self, index: usize) -> Channel {
+        self.endpoints[index % self.endpoints.len()].1.clone()
     }
 
     fn channel_for(&self, address: &str) -> Option<Channel> {
@@ -206,6 +210,25 @@ mod tests {
         let replies = vec![Err(not_applied("not the leader", unlisted_leader)), Ok(1)];
         let (result, _) = call(&endpoints, TIMEOUT, replies).await;
         assert_eq!((result, endpoints.current.load(Ordering::Relaxed)), (Ok(1), 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_time_out_together_move_to_the_next_endpoint() {
+        let endpoints = endpoints();
+        // The first of the two nodes never replies.
+        let attempt = |_: Channel| {
+            let is_first_node = endpoints.current.load(Ordering::Relaxed).is_multiple_of(2);
+            async move {
+                if is_first_node {
+                    std::future::pending::<()>().await;
+                }
+                Ok::<_, Status>(Response::new(1))
+            }
+        };
+        let timeout = 2 * FIRST_ATTEMPT_TIMEOUT;
+        let results =
+            tokio::join!(endpoints.call(timeout, attempt), endpoints.call(timeout, attempt));
+        assert_eq!(results, (Ok(1), Ok(1)));
     }
 
     #[tokio::test]
