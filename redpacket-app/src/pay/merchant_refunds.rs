@@ -19,6 +19,7 @@ use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::ids::derive_id;
 use crate::limits::{COMMAND_TIMEOUT, SETTLEMENT_TIMEOUT};
 use crate::pay::merchant_orders::MerchantOrders;
+use crate::tenpay::ledger_writer::settlement_state;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
 /// The current state of a refund.
@@ -110,20 +111,16 @@ impl MerchantOrders {
         });
         let (effect, entry) = read.await??.ok_or(RequestError::RefundUnknown)?;
         let view = |state| RefundView { money: entry.money, state, at: entry.at };
-        match effect {
+        // The payer's shard stores the credit under this key.
+        let key = match effect {
             Effect::Booked(_) => return Ok(view(SettlementState::Settled)),
-            Effect::InSuspense(_) => return Ok(view(SettlementState::Suspended)),
-            Effect::Sent(_) => {}
+            Effect::InSuspense(_) => IdempotencyKey::Client(id),
+            Effect::Sent(_) => IdempotencyKey::IncomingTransfer(source.group.id(), id),
             other => return Err(unexpected(&other)),
-        }
+        };
         let target = self.shards.ledger_for(payment.payer);
-        let key = IdempotencyKey::IncomingTransfer(source.group.id(), id);
-        let check = || Ok(target.read_local(|state| LedgerView::over(state.rows).transfer(key))??);
-        let arrival = wait_for_settlement((target, target), deadline, check).await?;
-        Ok(view(match arrival.map(|stored| stored.effect) {
-            Some(Effect::InSuspense(_)) => SettlementState::Suspended,
-            Some(_) => SettlementState::Settled,
-            None => SettlementState::InTransit,
-        }))
+        let check = || Ok(target.read_local(|state| settlement_state(state.rows, key))??);
+        let state = wait_for_settlement((target, target), deadline, check).await?;
+        Ok(view(state.unwrap_or(SettlementState::InTransit)))
     }
 }

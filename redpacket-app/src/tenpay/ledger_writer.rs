@@ -183,7 +183,7 @@ impl LedgerWriter {
 /// The state of a credit in the user's shard, or `None` if it has not arrived there. A credit that
 /// the user's account cannot take goes to the suspense account. It counts as settled once an
 /// operator has moved it out of there.
-fn settlement_state(
+pub(crate) fn settlement_state(
     rows: &dyn RowSource,
     key: IdempotencyKey,
 ) -> Result<Option<SettlementState>, LoadError> {

@@ -4,15 +4,16 @@ use std::time::Instant;
 
 use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
-use proto::ledger::v1::RestrictAccountRequest;
 use proto::ledger::v1::ledger_client::LedgerClient;
+use proto::ledger::v1::{RestrictAccountRequest, RetrySuspenseItemRequest};
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{BalanceRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
 use proto::pay::v1::merchants_client::MerchantsClient;
 use proto::pay::v1::wallet_client::WalletClient;
 use proto::pay::v1::{
-    MoneyState, PayOrderRequest, PlaceOrderRequest, RegisterMerchantRequest, SetPayPasswordRequest,
+    MoneyState, PayOrderRequest, PlaceOrderRequest, RefundOrderRequest, RegisterMerchantRequest,
+    SetPayPasswordRequest,
 };
 use serde_json::json;
 use tonic::Request;
@@ -20,6 +21,7 @@ use tonic::transport::Channel;
 
 use crate::http_api;
 use crate::node::{Node, START_DEADLINE, id, start};
+use crate::pending_credits::wait_for_suspense_item;
 
 const PASSWORD: &str = "135790";
 /// Wrong passwords until a user must wait.
@@ -195,6 +197,30 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     assert_eq!(fixture.balance().await, 700);
     assert_eq!(fixture.pay().await, Ok(()), "a repeat has the first result");
     assert_eq!(fixture.balance().await, 700, "and pays nothing");
+
+    // A refund that the payer's account cannot take is suspended until an operator books it.
+    let mut refund_state = async || {
+        let mut refund = Request::new(RefundOrderRequest {
+            merchant: id(merchant),
+            number: "A-1".to_owned(),
+            refund: "R-1".to_owned(),
+            amount_fen: 100,
+            ..RefundOrderRequest::default()
+        });
+        let bearer = format!("Bearer {key}").parse().expect("ASCII");
+        refund.metadata_mut().insert("authorization", bearer);
+        merchants.refund_order(refund).await.expect("refunded").into_inner().state()
+    };
+    fixture.restrict(PAYER, 700).await;
+    assert_ne!(refund_state().await, MoneyState::Arrived);
+    let (group, number) = wait_for_suspense_item(&mut fixture.ledger_client, PAYER).await;
+    assert_eq!(refund_state().await, MoneyState::Suspended);
+    fixture.restrict(PAYER, 0).await;
+    let retry = RetrySuspenseItemRequest { id: id(7), group, number, account: bytes::Bytes::new() };
+    fixture.ledger_client.retry_suspense_item(retry).await.expect("the refund is booked");
+    assert_eq!(fixture.balance().await, 800);
+    assert_eq!(refund_state().await, MoneyState::Arrived);
+
     let audit =
         AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
     assert!(audit.ok, "{:?}", audit.items);

@@ -219,7 +219,7 @@ fn is_in_sender_shard(user: u128) -> bool {
 }
 
 /// Waits for the suspense item of `account`. Returns its group and number.
-async fn wait_for_suspense_item(
+pub(crate) async fn wait_for_suspense_item(
     ledger_client: &mut LedgerClient<Channel>,
     account: u128,
 ) -> (u32, u64) {
