@@ -72,12 +72,16 @@ impl KeyRing {
         id: &str,
         inspect: impl FnOnce(&KeyPair, TimestampMs) -> T,
     ) -> Option<T> {
+        // A follower's time is that of its last applied entry, so it stands still while the
+        // directory is idle. The wall clock ends the validity of a previous secret there too.
+        let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
-            return Some(inspect(pair, TimestampMs(0)));
+            return Some(inspect(pair, wall_time));
         }
         let directory = self.node.as_ref()?.directory()?;
-        let read = directory
-            .read_stale(|view| view.machine.key_pair(id).map(|pair| inspect(pair, view.now)));
+        let read = directory.read_stale(|view| {
+            view.machine.key_pair(id).map(|pair| inspect(pair, view.now.max(wall_time)))
+        });
         read.ok().flatten()
     }
 
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn a_caller_authenticates_with_the_current_or_the_previous_secret() {
         let rotated = KeyPair {
-            former: Some((Secret::new("old".to_owned()), TimestampMs(1))),
+            former: Some((Secret::new("old".to_owned()), TimestampMs(u64::MAX))),
             ..pair("AKIDx", "new", Vec::new())
         };
         let keys = KeyRing::of(vec![rotated, pair("AKIDy", "other", Vec::new())]);
@@ -178,6 +182,15 @@ mod tests {
                 keys.authorize(&Credentials::new(id, secret), &RequiredPermission::AnyKey);
             assert_eq!(checked.is_ok(), is_accepted, "{id} {secret}");
         }
+    }
+
+    #[test]
+    fn a_previous_secret_expires_by_the_wall_clock() {
+        let former = Some((Secret::new("old".to_owned()), TimestampMs(1)));
+        let keys = KeyRing::of(vec![KeyPair { former, ..pair("AKIDx", "new", Vec::new()) }]);
+        let checked =
+            keys.authorize(&Credentials::new("AKIDx", "old"), &RequiredPermission::AnyKey);
+        assert_eq!(checked, Err(ServiceRefusal::KeyWrong.into()));
     }
 
     #[test]
