@@ -11,7 +11,7 @@ use proto::credentials::Credentials;
 use queue_core::{Grant, KeyPair, Secret};
 use subtle::ConstantTimeEq as _;
 
-use super::error::{ServiceRefusal, ServiceResult};
+use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::permissions::RequiredPermission;
 use super::rate_limits::{RateLimit, RateLimits};
 use crate::node::Node;
@@ -87,7 +87,8 @@ impl KeyRing {
 
     /// Checks the secret, in constant time, and then the permission.
     ///
-    /// Refuses: `KeyWrong`, `PermissionDenied`.
+    /// Refuses: `KeyWrong`, `PermissionDenied`. Errors: `NotApplied` if the directory cannot be
+    /// read.
     pub(super) fn authorize(
         &self,
         credentials: &Credentials,
@@ -104,7 +105,20 @@ impl KeyRing {
                 Err(ServiceRefusal::PermissionDenied.because(needed.denial_text(pair)))
             }
         });
-        checked.unwrap_or_else(|| Err(ServiceRefusal::KeyWrong.into()))
+        checked.unwrap_or_else(|| Err(self.unknown_key_error()))
+    }
+
+    /// The error for an id that was not found. A node that cannot read the directory, for example
+    /// because it is starting, must not refuse permanently: the pair may be valid.
+    fn unknown_key_error(&self) -> ServiceError {
+        let can_read_directory = |node: &Node| {
+            node.directory().is_some_and(|directory| directory.with_machine(|_| ()).is_ok())
+        };
+        if self.node.as_deref().is_none_or(can_read_directory) {
+            ServiceRefusal::KeyWrong.into()
+        } else {
+            ServiceError::not_applied("the node is not ready to check key pairs; retry")
+        }
     }
 
     /// A key ring with only these pairs.
@@ -161,6 +175,18 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_starting_node_does_not_refuse_a_key_pair_permanently() {
+        let (test_node, config) = TestNode::starting();
+        let node = test_node.service.node();
+        let keys = KeyRing::new(Arc::clone(node), None, false, 0);
+        let check = || keys.authorize(&Credentials::new("AKIDx", "s"), &RequiredPermission::AnyKey);
+        assert!(matches!(check(), Err(ServiceError::NotApplied { .. })), "{:?}", check());
+        node.open_groups(&config).await.expect("the groups open");
+        assert_eq!(check(), Err(ServiceRefusal::KeyWrong.into()));
+    }
 
     #[test]
     fn a_caller_authenticates_with_the_current_or_the_previous_secret() {
