@@ -352,7 +352,12 @@ impl QueueService {
             (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
         let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
         let until = Instant::now() + wait;
-        let count = messages_to_lease(group, queue, &attributes, call.max_messages)?;
+        // An invalid count is proposed unchanged, so that the state machine refuses it.
+        let count = if is_valid {
+            messages_to_lease(group, queue, &attributes, call.max_messages)?
+        } else {
+            call.max_messages
+        };
         let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
         let source = QueueSource { group, queue, request, is_valid, has_key: !key.is_empty() };
         let command = if key.is_empty() {

@@ -85,6 +85,16 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_messages() {
+    let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+    let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };
+    node.create("q", attributes, 1).await;
+    let receive = ReceiveRequest { queue: "q".to_owned(), max_messages: 129, ..Default::default() };
+    let reply = tokio::time::timeout(Duration::from_secs(10), node.service.call(&caller, receive));
+    assert_eq!(reply.await.expect("the receive ends"), Err(Refusal::CountOutOfRange.into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
     let node = TestNode::start().await;
     for (name, dedup_window_s, expected) in
