@@ -33,6 +33,9 @@ use super::forwarding::NamedCall;
 /// At this interval a waiting receive looks up the partitions again. It then also tries a partition
 /// that has no replica on this node, because new messages there cannot wake it.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A page of this size does not continue into the next partition, because the items of that
+/// partition alone may nearly fill a reply.
+const LARGE_PAGE_BYTES: usize = 1024 * 1024;
 
 /// A call that concerns all partitions of a queue.
 pub(super) trait QueueCall: NamedCall {
@@ -134,7 +137,7 @@ impl QueueService {
         read: impl Fn(C::Reply) -> (Vec<T>, Bytes) + Send + Sync,
     ) -> ServiceResult<(Vec<T>, Bytes)>
     where
-        T: Send,
+        T: proto::Message,
     {
         let (kind, queue) = call.target();
         let partitions = self.router().resolve_fresh(kind, queue).await?.partitions;
@@ -157,7 +160,9 @@ impl QueueService {
             if next.is_empty() {
                 partition += 1;
             }
-            if !next.is_empty() || (remaining == 0 && u32::from(partition) < partitions) {
+            let page_bytes: usize = items.iter().map(T::encoded_len).sum();
+            let is_full = remaining == 0 || page_bytes >= LARGE_PAGE_BYTES;
+            if !next.is_empty() || (is_full && u32::from(partition) < partitions) {
                 return Ok((items, [[partition].as_slice(), &next].concat().into()));
             }
             after = next;

@@ -95,6 +95,23 @@ async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_mes
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_page_over_several_partitions_fits_into_a_reply() {
+    let node = TestNode::start().await;
+    let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };
+    node.create("q", attributes, 2).await;
+    for queue in ["q.0", "q.1"].map(str::to_owned) {
+        let messages = vec![NewMessage { body: vec![7; 1 << 20].into(), ..Default::default() }; 11];
+        node.run(SendRequest { queue, messages, ..Default::default() }).await;
+    }
+    let state = MessageState::Visible.into();
+    let peek = PeekRequest { queue: "q".to_owned(), state, limit: 128, ..Default::default() };
+    let first = node.run(peek.clone()).await;
+    assert!(proto::Message::encoded_len(&first) <= proto::limits::MAX_WIRE_BYTES);
+    let second = node.run(PeekRequest { after: first.next, ..peek }).await;
+    assert_eq!((first.messages.len(), second.messages.len(), second.next.len()), (11, 11, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
     let node = TestNode::start().await;
     for (name, dedup_window_s, expected) in
