@@ -111,7 +111,8 @@ fn build_request(
     let authority = uri.authority().ok_or(PostError::InvalidUrl)?;
     // The part before an @ is user information and does not belong in `Host`.
     let host = authority.as_str().rsplit('@').next().unwrap_or_default();
-    let path = uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
+    // Unlike `as_str`, `to_string` adds the slash that a URL such as `http://host?query` lacks.
+    let path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     let (id, content) = (notification.message_id.to_string(), notification.content());
     let sent_s = replica::system_wall_nanos() / 1_000_000_000;
     let mut request = Request::post(path)
@@ -127,4 +128,29 @@ fn build_request(
         request = request.header("x-cmq-message-tag", tags);
     }
     request.body(Full::new(content)).map_err(|_| PostError::InvalidUrl)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_request_target_begins_with_a_slash() {
+        let notification = Notification {
+            topic: "t".to_owned(),
+            subscription: "s".to_owned(),
+            message_id: 7,
+            tags: Vec::new(),
+            published_ms: 1,
+            body: Bytes::new(),
+            is_simplified: true,
+        };
+        for (url, target) in
+            [("http://h", "/"), ("http://h/p?a=1", "/p?a=1"), ("http://h?a=1", "/?a=1")]
+        {
+            let uri: Uri = url.parse().expect("the URL is valid");
+            let request = build_request(&uri, (&notification, &[])).expect("the request is valid");
+            assert_eq!(request.uri().to_string(), target, "{url}");
+        }
+    }
 }
