@@ -103,7 +103,7 @@ fn classify_v4(address: Ipv4Addr) -> AddressClass {
 fn classify_v6(address: Ipv6Addr) -> AddressClass {
     match address.segments() {
         [0, 0, 0, 0, 0, 0, 0, 1] => AddressClass::Loopback,
-        // Metadata services: AWS's (fd00:ec2::254, beside its name and time servers) and Google's.
+        // AWS's metadata, DNS and time services (fd00:ec2::/32), and Google's metadata service.
         [0xfd00, 0x0ec2, ..] | [0xfd20, 0x00ce, 0, 0, 0, 0, 0, 0x0254] => AddressClass::Special,
         [0xfc00..=0xfdff, ..] => AddressClass::Private,
         // Global unicast is 2000::/3; its ranges for Teredo tunnels and for documentation are

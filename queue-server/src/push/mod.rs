@@ -13,8 +13,10 @@
 //!
 //! Each push is signed with the subscription's secret.
 //!
-//! Invariants: a slow subscriber does not delay others, and only addresses that the operator allows
-//! are contacted.
+//! A slow subscriber does not delay others, unless slow subscribers together reach the node's limit
+//! of concurrent requests.
+//!
+//! Invariant: only addresses that the operator allows are contacted.
 
 mod address_filter;
 mod error;

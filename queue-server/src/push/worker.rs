@@ -107,7 +107,7 @@ async fn resolve_nodes(node: &Node, filter: &AddressFilter, configured_nodes: &[
         members.map(|(_, address, _)| address).chain(configured_nodes.iter().cloned()).collect();
     let mut addresses = BTreeSet::new();
     for name in names {
-        // A name that does not resolve cannot be pushed to either.
+        // If a name does not resolve, the filter lacks its addresses until it resolves again.
         addresses.extend(lookup_host(&name).await.into_iter().flatten());
     }
     filter.set_nodes(addresses);

@@ -19,14 +19,14 @@ impl QueueService {
         &self,
         call: BackupRequest,
     ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
-        let BackupRequest { group, index, known, hash_only } = call;
+        let BackupRequest { group, index, known: known_chunks, hash_only } = call;
         let (id, replica) = (GroupId(group), self.node().replica());
         // On the wire, index 0 means that any log index will do.
         let at_index = (index > 0).then_some(index);
         let parts = if hash_only {
             replica.export_hash(id, at_index)
         } else {
-            replica.export(id, at_index, known)
+            replica.export(id, at_index, known_chunks)
         };
         let parts = ReceiverStream::new(parts.map_err(ServiceError::not_applied)?);
         Ok(parts.map(|part| part.map(to_wire_part).map_err(ServiceError::not_applied)).boxed())

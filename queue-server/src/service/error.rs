@@ -1,7 +1,8 @@
 //! Why a call to the service failed. Each protocol maps these errors to its own.
 //!
 //! Invariant: a call that may have been applied fails with [`ServiceError::Unknown`], and only such
-//! a call does.
+//! a call does. The exception is a call of several steps, such as the creation of a partitioned
+//! queue: if a later step is refused, the call may return that refusal, and earlier steps remain.
 
 use std::time::Duration;
 
@@ -151,7 +152,7 @@ impl ServiceError {
     }
 
     /// Converts the error of a call that was already partly applied: "not applied" is no longer
-    /// true, so it becomes "unknown".
+    /// true, so it becomes "unknown". A refusal is kept, because a retry would be refused too.
     pub(crate) fn after_change(self) -> Self {
         match self.outcome() {
             Outcome::NotApplied(hint) => Self::Unknown { text: self.to_string(), hint },

@@ -135,7 +135,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let began = Instant::now();
+        let started = Instant::now();
         let subject = operation.audit_subject();
         let audit = subject.map(|subject| AuditEntry::new(caller.name(), O::NAME, subject));
         let result = match Self::admit(caller, &mut operation) {
@@ -146,7 +146,7 @@ impl QueueService {
         if let Some(audit) = audit {
             audit.finish(&result, result.as_ref().ok().and_then(O::audit_subject_from_reply));
         }
-        self.request_durations().record(caller, O::NAME, began, &result);
+        self.request_durations().record(caller, O::NAME, started, &result);
         result
     }
 

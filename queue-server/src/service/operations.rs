@@ -136,14 +136,14 @@ impl QueueService {
     where
         O: ServiceOperation + NamedCall<Reply = <O as ServiceOperation>::Reply>,
     {
-        let began = Instant::now();
+        let started = Instant::now();
         let admitted = Self::admit(caller, &mut operation);
         let result = match admitted.and_then(|()| self.locally_led_group(&operation)) {
             Ok(Some(group)) => operation.run_at_leader(self, &group).boxed().await,
             Ok(None) => operation.run(self).boxed().await,
             Err(error) => Err(error),
         };
-        self.request_durations().record(caller, <O as ServiceRequest>::NAME, began, &result);
+        self.request_durations().record(caller, <O as ServiceRequest>::NAME, started, &result);
         result
     }
 

@@ -28,10 +28,10 @@ pub(super) struct RateLimits {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RateLimit(Option<Arc<ArrivalTime>>);
 
-/// The theoretical arrival time of a key pair's next call. Unit: nanoseconds since `began`.
+/// The theoretical arrival time of a key pair's next call. Unit: nanoseconds since `started`.
 #[derive(Debug)]
 struct ArrivalTime {
-    began: Instant,
+    started: Instant,
     /// The time by which each call advances `at_ns`.
     step_ns: u64,
     at_ns: AtomicU64,
@@ -75,11 +75,11 @@ impl RateLimit {
 impl ArrivalTime {
     fn new(calls_per_s: u32, now: Instant) -> Self {
         let step_ns = BURST_WINDOW_NS.checked_div(calls_per_s.into()).unwrap_or_default();
-        Self { began: now, step_ns, at_ns: AtomicU64::new(0) }
+        Self { started: now, step_ns, at_ns: AtomicU64::new(0) }
     }
 
     fn elapsed_ns(&self, now: Instant) -> u64 {
-        u64::try_from(now.saturating_duration_since(self.began).as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(now.saturating_duration_since(self.started).as_nanos()).unwrap_or(u64::MAX)
     }
 
     fn take(&self, now: Instant) -> Result<(), Duration> {

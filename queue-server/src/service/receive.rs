@@ -162,10 +162,10 @@ impl QueueService {
         if partitions > 1 {
             return self.receive_from_any(call, partitions).await;
         }
-        let began = Instant::now();
+        let started = Instant::now();
         match self.at_leader(call).await {
             // The leader has changed during a long poll. The poll ends empty instead of failing.
-            Err(ServiceError::NotLeader { .. }) if began.elapsed() > LEADER_TIMEOUT => {
+            Err(ServiceError::NotLeader { .. }) if started.elapsed() > LEADER_TIMEOUT => {
                 Ok(ReceiveReply::default())
             }
             answer => answer,
@@ -379,7 +379,7 @@ impl QueueService {
                     break;
                 }
             }
-            let began = std::time::Instant::now();
+            let started = std::time::Instant::now();
             let received = propose(group, request, &command).await;
             drop(reservation);
             let received = received?;
@@ -387,7 +387,7 @@ impl QueueService {
                 Reply::Received { deliveries } => {
                     let messages = read_messages(group, queue, &deliveries).await?;
                     let replica = self.node().replica();
-                    record_receives(replica, &call.queue, &messages, received.receipt, began);
+                    record_receives(replica, &call.queue, &messages, received.receipt, started);
                     return Ok(messages);
                 }
                 // Another receive took the messages first. A call without a request id waits again.

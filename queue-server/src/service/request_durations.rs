@@ -34,7 +34,7 @@ impl RequestDurations {
         &self,
         caller: &Caller,
         request: &'static str,
-        began: Instant,
+        started: Instant,
         result: &ServiceResult<T>,
     ) {
         let labels = [
@@ -42,6 +42,6 @@ impl RequestDurations {
             ("operation", request.strip_suffix("Request").unwrap_or(request)),
             ("outcome", result.as_ref().err().map_or("ok", |error| error.outcome().name())),
         ];
-        self.0.get_or_create(&labels).observe(began.elapsed().as_secs_f64());
+        self.0.get_or_create(&labels).observe(started.elapsed().as_secs_f64());
     }
 }

@@ -10,7 +10,7 @@ use queue_core::{
 use replica::Group;
 
 use super::QueueService;
-use super::convert::{self, SetFields};
+use super::convert::{self, ReplacedFields};
 use super::error::{ServiceError, ServiceResult};
 use super::forwarding::{propose, propose_change, request_id};
 use super::lists::{page, page_limit};
@@ -109,12 +109,12 @@ impl QueueService {
         let requested = call.subscription.unwrap_or_default();
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
-        let set = SetFields {
+        let replaced = ReplacedFields {
             filters: call.set_filters,
             dead_letter: call.set_dead_letter_queue,
             secret: call.renew_secret.then(generate_secret),
         };
-        let changes = convert::subscription_changes(requested, queues, set);
+        let changes = convert::subscription_changes(requested, queues, replaced);
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = TopicCommand::SetSubscription { topic, name, changes };
         change_topic(group, call.request, command).await?;

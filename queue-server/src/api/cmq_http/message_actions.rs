@@ -86,7 +86,7 @@ impl ActionCall<'_> {
         let state = self.params.number("state", &(1..=2))?;
         let is_commit = state.ok_or_else(|| codes::MISSING_PARAMETER.about("state"))? == 1;
         let ids = self.params.required_list("msgId")?;
-        let ids = ids.into_iter().map(message_id).collect::<CmqResult<Vec<u64>>>()?;
+        let ids = ids.into_iter().map(parse_message_id).collect::<CmqResult<Vec<u64>>>()?;
         let decisions: Vec<(u64, bool)> = ids.iter().map(|id| (*id, is_commit)).collect();
         let results = self.cmq.confirm(self.caller, queue, &decisions).await?;
         let codes = (codes::SOME_NOT_CONFIRMED, codes::NOT_CONFIRMED);
@@ -103,7 +103,7 @@ impl ActionCall<'_> {
     pub(super) async fn describe_message_trace(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         check_queue_name(queue)?;
-        let id = message_id(self.params.required("msgId")?)?;
+        let id = parse_message_id(self.params.required("msgId")?)?;
         let explain = ExplainRequest { queue: queue.to_owned(), id };
         Ok(responses::trace(&self.call(NameKind::Queue, explain).await?.events))
     }
@@ -142,6 +142,6 @@ fn parse_handle(handle: &str) -> CmqResult<u64> {
     handle.parse().ok().filter(|_| is_number).ok_or(codes::HANDLE.into())
 }
 
-fn message_id(text: &str) -> CmqResult<u64> {
+fn parse_message_id(text: &str) -> CmqResult<u64> {
     parse_handle(text).map_err(|_| codes::MESSAGE_ID.into())
 }

@@ -97,9 +97,8 @@ impl ActionCall<'_> {
 
     pub(super) async fn rewind_queue(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
-        let from_s = self.params.number("startConsumeTime", &(0..=MAX_REWIND_TIMESTAMP_S))?;
-        let to_ms =
-            from_s.ok_or_else(|| codes::MISSING_PARAMETER.about("startConsumeTime"))? * 1_000;
+        let to_s = self.params.number("startConsumeTime", &(0..=MAX_REWIND_TIMESTAMP_S))?;
+        let to_ms = to_s.ok_or_else(|| codes::MISSING_PARAMETER.about("startConsumeTime"))? * 1_000;
         check_queue_name(queue)?;
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
         self.call(NameKind::Queue, call).await.map(|_| Fields::new())

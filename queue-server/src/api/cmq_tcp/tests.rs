@@ -1,4 +1,4 @@
-//! The protocol on a real node: the vectors of the Java SDK, and the response to each command.
+//! Tests the protocol on a real node, with test vectors from the Java SDK and with each command.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -55,21 +55,22 @@ fn auth(secret_id: &str, key: &[u8]) -> Envelope {
 async fn node() -> TestNode {
     let node = TestNode::start().await;
     for queue in ["q", "q1"] {
-        manage(&node, CreateQueueRequest { queue: queue.to_owned(), ..Default::default() }).await;
+        run_operation(&node, CreateQueueRequest { queue: queue.to_owned(), ..Default::default() })
+            .await;
     }
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 5 });
     let attributes = Some(QueueAttributes { transaction, ..Default::default() });
     let half = CreateQueueRequest { queue: "half".to_owned(), attributes, ..Default::default() };
-    manage(&node, half).await;
-    manage(&node, CreateTopicRequest { topic: "t".to_owned(), ..Default::default() }).await;
+    run_operation(&node, half).await;
+    run_operation(&node, CreateTopicRequest { topic: "t".to_owned(), ..Default::default() }).await;
     let endpoint = Some(subscription::Endpoint::Queue("q1".to_owned()));
     let subscription = Some(Subscription { endpoint, ..Default::default() });
     let (topic, name) = ("t".to_owned(), "s".to_owned());
-    manage(&node, SubscribeRequest { request: None, topic, name, subscription }).await;
+    run_operation(&node, SubscribeRequest { request: None, topic, name, subscription }).await;
     node
 }
 
-async fn manage<O: ServiceOperation>(node: &TestNode, operation: O) {
+async fn run_operation<O: ServiceOperation>(node: &TestNode, operation: O) {
     let done = node.service.call(&Caller::keyless("test"), operation).await;
     assert_eq!(done.err(), None, "{}", O::NAME);
 }
@@ -107,7 +108,7 @@ impl Client {
     }
 
     async fn send_request(&mut self, envelope: &Envelope) {
-        let frame = frame::write(envelope).expect("it is small");
+        let frame = frame::write(envelope).expect("the request fits into a frame");
         self.stream.write_all(&frame).await.expect("the server reads");
     }
 
@@ -295,7 +296,7 @@ async fn an_invalid_or_oversized_frame_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_producer_receives_transaction_checks_and_confirms_one_way() {
+async fn a_producer_receives_transaction_checks_and_confirms_without_a_response() {
     let node = node().await;
     let mut client = Client::logged_in(&node).await;
     let id = client.call(&send("half", true)).await.msgids[0];

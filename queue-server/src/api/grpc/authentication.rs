@@ -93,7 +93,7 @@ async fn run_unary(request: HttpRequest, next: Next, responses: &Budget) -> Resp
     // From here on the actual size of the response counts.
     drop(reservation);
     match response {
-        Ok(response) => response_buffer::limit(response, responses).await,
+        Ok(response) => response_buffer::buffer_unary(response, responses).await,
         Err(_) => {
             let error = ServiceError::unknown("the call was not answered in time");
             Status::from(error).into_http()

@@ -53,7 +53,7 @@ fn read_timeout_error() -> Status {
 
 /// Limits the response of a call that is not a stream. If the budget is exhausted, a large response
 /// is replaced by an error with the outcome `unknown`, because the call may have been applied.
-pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
+pub(super) async fn buffer_unary(response: Response, budget: &Budget) -> Response {
     let (parts, mut rest) = response.into_parts();
     // The response is encoded here, so that its size is known.
     let first_frame =
@@ -135,7 +135,7 @@ pub(super) enum SendFailure<T> {
 
 /// Sends the replies of one stream.
 pub(super) struct ReplySender<T> {
-    slots: mpsc::Sender<Result<Buffered<T>, Status>>,
+    sender: mpsc::Sender<Result<Buffered<T>, Status>>,
     /// Weak references to the replies that may still wait in the channel, so that they can be freed
     /// if the client stops reading.
     unread: VecDeque<Weak<Slot<T>>>,
@@ -148,7 +148,7 @@ pub(super) fn reply_stream<T: Send + 'static>(
     budget: &Budget,
     capacity: usize,
 ) -> (ReplySender<T>, BoxStream<'static, Result<T, Status>>) {
-    let (slots, receiver) = mpsc::channel(capacity);
+    let (sender, receiver) = mpsc::channel(capacity);
     let stream = futures::stream::unfold(
         (receiver, None::<BudgetPermit>),
         |(mut receiver, permit)| async move {
@@ -163,7 +163,7 @@ pub(super) fn reply_stream<T: Send + 'static>(
         },
     );
     (
-        ReplySender { slots, unread: VecDeque::new(), capacity, budget: budget.clone() },
+        ReplySender { sender, unread: VecDeque::new(), capacity, budget: budget.clone() },
         stream.boxed(),
     )
 }
@@ -172,8 +172,8 @@ impl<T> ReplySender<T> {
     /// Sends a reply of about `bytes`. Replies that the client does not read in time are dropped.
     pub(super) async fn send(&mut self, reply: T, bytes: usize) -> Result<(), SendFailure<T>> {
         let Some(permit) = self.budget.hold(bytes) else { return Err(SendFailure::NoRoom(reply)) };
-        let slot = match timeout(WRITE_STALL_TIMEOUT, self.slots.reserve()).await {
-            Ok(Ok(slot)) => slot,
+        let channel_permit = match timeout(WRITE_STALL_TIMEOUT, self.sender.reserve()).await {
+            Ok(Ok(channel_permit)) => channel_permit,
             Ok(Err(_)) => return Err(SendFailure::Disconnected),
             Err(_) => {
                 let waiting = self.unread.drain(..).filter_map(|slot| slot.upgrade());
@@ -183,7 +183,7 @@ impl<T> ReplySender<T> {
         };
         let buffered = Buffered::new(reply, permit);
         self.unread.push_back(Arc::downgrade(&buffered.0));
-        slot.send(Ok(buffered));
+        channel_permit.send(Ok(buffered));
         if self.unread.len() > self.capacity {
             self.unread.pop_front();
         }
@@ -192,12 +192,12 @@ impl<T> ReplySender<T> {
 
     /// Ends the stream with an error, if its client is still there.
     pub(super) async fn end(&self, status: Status) {
-        let _ = timeout(WRITE_STALL_TIMEOUT, self.slots.send(Err(status))).await;
+        let _ = timeout(WRITE_STALL_TIMEOUT, self.sender.send(Err(status))).await;
     }
 
     /// Whether the client is gone.
     pub(super) fn is_closed(&self) -> bool {
-        self.slots.is_closed()
+        self.sender.is_closed()
     }
 }
 
@@ -218,24 +218,27 @@ mod tests {
     #[tokio::test]
     async fn a_response_counts_until_it_was_read_and_is_replaced_if_there_is_no_room() {
         let budget = Budget::new(10_000);
-        let mut large = limit(response_of(6_000), &budget).await.into_body().into_data_stream();
+        let mut large =
+            buffer_unary(response_of(6_000), &budget).await.into_body().into_data_stream();
         assert_eq!(budget.held(), 6_000);
-        let refused = limit(response_of(5_000), &budget).await;
+        let refused = buffer_unary(response_of(5_000), &budget).await;
         let status = Status::from_header_map(refused.headers()).expect("it has a status");
         assert!(matches!(outcome_of(&status), Outcome::Unknown(_)), "{status:?}");
-        let mut small = limit(response_of(100), &budget).await.into_body().into_data_stream();
+        let mut small =
+            buffer_unary(response_of(100), &budget).await.into_body().into_data_stream();
         assert_eq!((read(&mut small).await, read(&mut small).await), (Some(100), None));
         assert_eq!(read(&mut large).await, Some(6_000));
         assert_eq!(budget.held(), 6_000, "it is being sent");
         assert_eq!((read(&mut large).await, budget.held()), (None, 0));
-        drop(limit(response_of(6_000), &budget).await);
+        drop(buffer_unary(response_of(6_000), &budget).await);
         assert_eq!(budget.held(), 0, "its client is gone");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_response_that_is_not_read_is_dropped_in_time() {
         let budget = Budget::new(10_000);
-        let mut body = limit(response_of(6_000), &budget).await.into_body().into_data_stream();
+        let mut body =
+            buffer_unary(response_of(6_000), &budget).await.into_body().into_data_stream();
         sleep(WRITE_STALL_TIMEOUT * 2).await;
         assert_eq!(budget.held(), 0);
         assert!(body.next().await.is_some_and(|frame| frame.is_err()), "the client gets an error");
@@ -274,7 +277,7 @@ mod tests {
         assert_eq!(
             (Arc::strong_count(&reply), budget.held()),
             (1, 0),
-            "though their sender is still there"
+            "the replies are freed although the sender still exists"
         );
     }
 }

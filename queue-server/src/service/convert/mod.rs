@@ -12,6 +12,6 @@ pub(crate) use queue::{
     receipt_result, settlement, wire_attributes,
 };
 pub(crate) use topic::{
-    SetFields, filter_kind, publication, subscription, subscription_attributes,
+    ReplacedFields, filter_kind, publication, subscription, subscription_attributes,
     subscription_changes, target_queues, topic, topic_changes, topic_summary,
 };

@@ -73,8 +73,7 @@ pub(crate) fn publication(message: wire::NewPublication) -> Publication {
     }
 }
 
-/// The queues to which a subscription sends messages: its endpoint, and the queue of its dead
-/// letters.
+/// The queues to which a subscription sends messages: its endpoint and its dead-letter queue.
 pub(crate) fn target_queues(wire: &wire::Subscription) -> [Option<String>; 2] {
     let endpoint = match &wire.endpoint {
         Some(WireEndpoint::Queue(queue)) => Some(queue.clone()),
@@ -90,9 +89,9 @@ pub(crate) fn subscription_attributes(
     queues: [Option<QueueAddress>; 2],
     secret: Secret,
 ) -> Result<SubscriptionAttributes, Refusal> {
-    let set = SetFields { filters: true, dead_letter: true, secret: None };
+    let replaced = ReplacedFields { filters: true, dead_letter: true, secret: None };
     let is_queue = matches!(wire.endpoint, Some(WireEndpoint::Queue(_)));
-    let changes = subscription_changes(wire, queues, set);
+    let changes = subscription_changes(wire, queues, replaced);
     let default_format = if is_queue { NotifyFormat::Simplified } else { NotifyFormat::Json };
     Ok(SubscriptionAttributes {
         endpoint: changes.endpoint.ok_or(Refusal::EndpointInvalid)?,
@@ -106,7 +105,7 @@ pub(crate) fn subscription_attributes(
 
 /// Selects the fields of a subscription that an update replaces. On the wire an empty field looks
 /// like an absent one, so a flag is needed to clear the filters or the dead-letter queue.
-pub(crate) struct SetFields {
+pub(crate) struct ReplacedFields {
     pub(crate) filters: bool,
     pub(crate) dead_letter: bool,
     /// A new secret.
@@ -118,7 +117,7 @@ pub(crate) struct SetFields {
 pub(crate) fn subscription_changes(
     wire: wire::Subscription,
     [endpoint, dead_letter]: [Option<QueueAddress>; 2],
-    set: SetFields,
+    replaced: ReplacedFields,
 ) -> SubscriptionChanges {
     let strategy = match wire.strategy() {
         WireStrategy::Unspecified => None,
@@ -138,9 +137,9 @@ pub(crate) fn subscription_changes(
         endpoint,
         strategy,
         format,
-        filters: set.filters.then_some(wire.filters),
-        dead_letter: set.dead_letter.then_some(dead_letter),
-        secret: set.secret,
+        filters: replaced.filters.then_some(wire.filters),
+        dead_letter: replaced.dead_letter.then_some(dead_letter),
+        secret: replaced.secret,
     }
 }
 
@@ -162,7 +161,8 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         (_, Some(reason)) => blocked_text(Some(reason)),
         (Some(failing), None) => {
             let reason = failing.blocked.map_or_else(String::new, |reason| format!(": {reason}"));
-            format!("{} deliveries have failed since {} ms{reason}", failing.times, failing.since.0)
+            let (count, since_ms) = (failing.times, failing.since.0);
+            format!("{count} deliveries have failed since Unix time {since_ms} ms{reason}")
         }
         (None, None) => String::new(),
     };

@@ -1,4 +1,5 @@
-//! Waiters propose few receives, are served in order, and never wait while a message is ready.
+//! Tests that waiting receives are served in order, are proposed only when there is a message for
+//! them, and never wait while a message is ready.
 
 use std::sync::atomic::AtomicBool;
 
@@ -14,8 +15,7 @@ use crate::service::error::ServiceRefusal;
 const KEY: Key = (GroupId(1), QueueId(7));
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
-/// A queue without a state machine: entries are applied in their order, each a while after it was
-/// proposed.
+/// A queue without a state machine: entries are applied in order, after a random delay.
 struct FakeQueue {
     waiters: Waiters,
     log: mpsc::UnboundedSender<LogEntry>,
@@ -150,8 +150,8 @@ async fn a_message_costs_one_command_however_many_receives_wait() {
         queue.start_receive(&mut tasks, 10).await;
     }
     queue.send(1).await;
-    while let Some(ended) = tasks.join_next().await {
-        let (number, taken) = ended.expect("the task does not panic");
+    while let Some(joined) = tasks.join_next().await {
+        let (number, taken) = joined.expect("the task does not panic");
         assert_eq!(taken, Some(u64::from(number == 0)), "{number}: the first one is served");
     }
     assert_eq!((queue.receives(), queue.has_waiters()), (1, false));
@@ -163,7 +163,7 @@ async fn earlier_receives_take_what_they_want_and_leave_the_rest() {
     for count in [1, 3, 128, 128] {
         queue.start_receive(&mut tasks, count).await;
     }
-    let began = Instant::now();
+    let started = Instant::now();
     queue.send(9).await;
     let mut taken = [0; 3];
     for _ in 0..3 {
@@ -171,7 +171,7 @@ async fn earlier_receives_take_what_they_want_and_leave_the_rest() {
             tasks.join_next().await.expect("three are served").expect("the task does not panic");
         taken[number] = count.expect("the queue is there");
     }
-    assert!(began.elapsed() < POLL_INTERVAL);
+    assert!(started.elapsed() < POLL_INTERVAL);
     assert_eq!((taken, queue.receives()), ([1, 3, 5], 3), "the fourth would find nothing");
 }
 
@@ -187,8 +187,8 @@ async fn the_next_receive_is_served_when_the_first_is_cancelled_and_a_deletion_e
         queue.start_receive(&mut tasks, 1).await;
     }
     first.abort();
-    assert!(first.await.is_err_and(|ended| ended.is_cancelled()));
-    let began = Instant::now();
+    assert!(first.await.is_err_and(|joined| joined.is_cancelled()));
+    let started = Instant::now();
     queue.send(1).await;
     assert_eq!(
         tasks.join_next().await.expect("one is served").expect("the task does not panic"),
@@ -196,10 +196,10 @@ async fn the_next_receive_is_served_when_the_first_is_cancelled_and_a_deletion_e
     );
     queue.state.is_deleted.store(true, Ordering::SeqCst);
     queue.state.add(0);
-    while let Some(ended) = tasks.join_next().await {
-        assert_eq!(ended.expect("the task does not panic").1, None);
+    while let Some(joined) = tasks.join_next().await {
+        assert_eq!(joined.expect("the task does not panic").1, None);
     }
-    assert!(began.elapsed() < POLL_INTERVAL);
+    assert!(started.elapsed() < POLL_INTERVAL);
     assert!(!queue.has_waiters());
 }
 
@@ -215,8 +215,8 @@ async fn a_receive_without_a_wait_does_not_queue_behind_waiters() {
     queue.send(3).await;
     assert_eq!(receive_now().await, Some(3));
     queue.start_receive(&mut tasks, 10).await;
-    let began = Instant::now();
-    assert_eq!((receive_now().await, began.elapsed()), (Some(0), Duration::ZERO));
+    let started = Instant::now();
+    assert_eq!((receive_now().await, started.elapsed()), (Some(0), Duration::ZERO));
 }
 
 /// Receives with random waits, counts and cancellations, and counts the messages.
@@ -252,9 +252,9 @@ async fn no_message_is_left_while_receives_come_and_go() {
                 queue.send(messages).await;
                 sent += messages;
             }
-            let began = Instant::now();
+            let started = Instant::now();
             while received.load(Ordering::SeqCst) < sent {
-                let is_soon = began.elapsed() < POLL_INTERVAL / 2;
+                let is_soon = started.elapsed() < POLL_INTERVAL / 2;
                 assert!(is_soon, "seed {seed}: burst {burst} is not received");
                 sleep(Duration::from_millis(1)).await;
             }
