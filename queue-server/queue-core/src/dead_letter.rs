@@ -181,8 +181,7 @@ impl Queue {
     /// move is retried.
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.definition.attributes.dead_letter_age_ms()?;
-        let is_rejecting = false;
-        let oldest = self.lanes.oldest().filter(|_| self.has_transit_capacity(is_rejecting))?;
+        let oldest = self.lanes.oldest().filter(|_| !self.is_transit_full())?;
         Some(oldest.plus(age_ms).max(self.counters.age_retry_at))
     }
 }

@@ -255,7 +255,13 @@ impl QueueMachine {
         // Another replication group may still reject messages in transit.
         let has_transfers = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
         let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
-        let retry_ms = if must_wait { REDRIVE_RETRY_MS } else { 0 };
+        let retry_ms = if must_wait {
+            REDRIVE_RETRY_MS
+        } else if self.queues.get(&id).is_some_and(Queue::is_transit_full) {
+            REDRIVE_POLL_MS
+        } else {
+            0
+        };
         (job.cursor, job.changed) = (end, now);
         job.next_step_at = now.plus(pause_ms.unwrap_or(0).max(retry_ms));
         let is_scan_over = job.remaining_moves() == 0 || is_at_end;
@@ -327,7 +333,8 @@ impl QueueMachine {
         if job.options.is_dry_run {
             return CandidateOutcome::Skipped { is_match: true };
         }
-        if job.remaining_moves() == 0 {
+        let is_transit_full = self.is_remote(target) && queue.is_transit_full();
+        if job.remaining_moves() == 0 || is_transit_full {
             return CandidateOutcome::Wait(None);
         }
         let origin =

@@ -13,7 +13,8 @@
 //! current then. The body is stored in one group at a time; it travels with the record and comes
 //! back with a rejection.
 //!
-//! While the target rejects messages, only one is sent at a time.
+//! While the target rejects dead letters or forwarded messages, only one is sent at a time. A
+//! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs, Writer};
@@ -134,10 +135,15 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// Whether one more message may be in transit. `is_rejecting` is true if the target rejected
-    /// the last one, which limits the messages in transit to one.
+    /// Whether the limit on messages in transit is reached.
+    pub(crate) fn is_transit_full(&self) -> bool {
+        self.in_transit.len() >= MAX_IN_TRANSIT
+    }
+
+    /// Whether one more message may be sent to another replication group. While the target rejects
+    /// messages (`is_rejecting`), only one may be in transit.
     pub(crate) fn has_transit_capacity(&self, is_rejecting: bool) -> bool {
-        self.in_transit.len() < if is_rejecting { 1 } else { MAX_IN_TRANSIT }
+        if is_rejecting { self.in_transit.is_empty() } else { !self.is_transit_full() }
     }
 
     /// Puts the message at `seq` in transit. `lease` is its current delivery with its attempts, or

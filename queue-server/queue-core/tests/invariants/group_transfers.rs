@@ -6,7 +6,9 @@ use machine::{
     DeliveryReply, GroupId, Layout as _, Machine as _, OutboxStatus, OutboxStream, SystemCommand,
 };
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
-use queue_core::limits::{DEAD_LETTER_RETRY_MS, MAX_LANES_PER_QUEUE, REDRIVE_RETRY_MS};
+use queue_core::limits::{
+    DEAD_LETTER_RETRY_MS, MAX_IN_TRANSIT, MAX_LANES_PER_QUEUE, REDRIVE_POLL_MS, REDRIVE_RETRY_MS,
+};
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, DeadLetterPolicy,
     DueWork, NewMessage, QueueAddress, QueueId, RedriveFilter, RedriveOptions, RedriveState, Reply,
@@ -265,6 +267,30 @@ fn redrive_ends_when_the_other_group_has_accepted_everything() {
     let job = local.machine().redrive_status(dead).expect("it was started").clone();
     assert_eq!((job.state, job.moved, job.matched), (RedriveState::Done, 3, 3));
     assert_eq!((local.counts(dead), remote.counts(full)), ((0, 0, 0), (4, 0, 0)));
+}
+
+#[test]
+fn redrive_pauses_at_the_limit_on_messages_in_transit() {
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let dead = local.create("dead", Attributes::default());
+    remote.create("orders", Attributes::default());
+    let send = Command::Send { queue: dead, messages: vec![message("x", 0); 100] };
+    for _ in 0..=MAX_IN_TRANSIT / 100 {
+        local.run_without_reload(&send);
+    }
+    let options =
+        RedriveOptions { to: Some(remote_address("orders")), ..RedriveOptions::default() };
+    assert_eq!(local.run_topic(TopicCommand::Redrive { queue: dead, options }), Reply::Done);
+    while let Some(tick) = local.machine().due(&local.store, local.now).expect("rows can be read") {
+        local.run_without_reload(&tick);
+    }
+    assert_eq!((local.counts(dead).0, in_transit(&local)), (100, MAX_IN_TRANSIT as u64));
+
+    deliver_records(&mut local, &mut remote, true);
+    deliver_records(&mut remote, &mut local, true);
+    local.advance_ms(REDRIVE_POLL_MS);
+    local.tick();
+    assert_eq!(local.counts(dead).0, 0, "it continues when messages were accepted");
 }
 
 #[test]
