@@ -374,9 +374,10 @@ impl Queue {
         id
     }
 
-    /// Records an event if the queue is traced.
+    /// Records an event if the queue is traced. A deleted queue records none, since it could not be
+    /// removed until the event expires.
     pub(crate) fn record_event(&mut self, event: NewEvent, rows: &mut Rows) {
-        if self.definition.attributes.trace {
+        if self.definition.attributes.trace && !self.definition.is_deleted {
             self.events.append(self.id, event, rows);
         }
     }

@@ -96,7 +96,7 @@ impl QueueMachine {
     }
 
     /// Removes a message that another replication group has accepted. Does nothing if the message
-    /// is no longer in transit, because it has expired or its queue was deleted.
+    /// is no longer in transit, because it has expired or was erased with its queue.
     pub(crate) fn finish_transfer(
         &mut self,
         context: &Context,

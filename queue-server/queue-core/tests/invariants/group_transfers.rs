@@ -294,6 +294,20 @@ fn redrive_pauses_at_the_limit_on_messages_in_transit() {
 }
 
 #[test]
+fn traced_queue_is_erased_if_it_is_deleted_during_a_transfer() {
+    let attributes = Attributes { trace: true, ..remote_dead_letter_policy(1) };
+    let (mut local, queue) = TestGroup::with_queue(attributes);
+    let mut remote = TestGroup::with_id(REMOTE);
+    remote.create("dead", Attributes::default());
+    local.send(queue, &[("a", 0)]);
+    fail_one(&mut local, queue);
+    local.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    deliver_all_records(&mut local, &mut remote);
+    local.tick();
+    assert_eq!((local.machine().next_due(), local.leftover_rows()), (None, 0));
+}
+
+#[test]
 fn cutover_waits_for_messages_in_transit() {
     let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
     let (mut remote, mut third) = (TestGroup::with_id(REMOTE), TestGroup::with_id(GroupId(8)));
