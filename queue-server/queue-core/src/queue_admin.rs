@@ -190,8 +190,6 @@ impl QueueMachine {
             return Refusal::DeadLetterQueueMissing.unless(is_queue_name(&policy.queue));
         }
         Refusal::DeadLetterQueueIsItself.unless(stored_name(&policy.queue) != stored_name(name))?;
-        let exists =
-            self.queue_id(&policy.queue).is_some() || self.redirect(&policy.queue).is_some();
-        Refusal::DeadLetterQueueMissing.unless(exists)
+        Refusal::DeadLetterQueueMissing.unless(self.has_queue_or_redirect(&policy.queue))
     }
 }

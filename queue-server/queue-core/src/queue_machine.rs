@@ -69,6 +69,11 @@ impl QueueMachine {
         self.names.get(stored_name(name)).copied()
     }
 
+    /// Whether the queue `name` is in this group, or was migrated from here and has a redirect.
+    pub(crate) fn has_queue_or_redirect(&self, name: &str) -> bool {
+        self.queue_id(name).is_some() || self.redirect(name).is_some()
+    }
+
     /// The id of the queue `name` if it is being migrated here and cannot be used yet.
     #[must_use]
     pub fn incoming_queue_id(&self, name: &str) -> Option<QueueId> {

@@ -125,7 +125,7 @@ impl QueueMachine {
             let is_remote = address.group.is_some();
             let target = self.queue_id(&address.queue).filter(|_| !is_remote);
             Refusal::RedriveToItself.unless(target != Some(queue.id))?;
-            let exists = is_remote || target.is_some() || self.redirect(&address.queue).is_some();
+            let exists = is_remote || self.has_queue_or_redirect(&address.queue);
             Refusal::RedriveTargetMissing.unless(exists && address.is_valid())?;
         }
         Refusal::RedriveIdOutOfRange.unless(options.id.len() <= MAX_DEDUP_ID_BYTES)?;

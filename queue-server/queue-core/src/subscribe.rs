@@ -162,7 +162,7 @@ impl QueueMachine {
     /// Refuses: `DeadLetterQueueMissing`.
     fn check_dead_letter_address(&self, address: Option<&QueueAddress>) -> Result<(), Refusal> {
         let exists = |address: &QueueAddress| {
-            address.group.is_some() || self.queue_id(&address.queue).is_some()
+            address.group.is_some() || self.has_queue_or_redirect(&address.queue)
         };
         Refusal::DeadLetterQueueMissing
             .unless(address.is_none_or(|address| address.is_valid() && exists(address)))
@@ -173,6 +173,6 @@ impl QueueMachine {
     fn check_endpoint(&self, endpoint: &SubscriptionEndpoint) -> Result<(), Refusal> {
         let SubscriptionEndpoint::Queue(address) = endpoint else { return Ok(()) };
         Refusal::EndpointQueueMissing
-            .unless(address.group.is_some() || self.queue_id(&address.queue).is_some())
+            .unless(address.group.is_some() || self.has_queue_or_redirect(&address.queue))
     }
 }

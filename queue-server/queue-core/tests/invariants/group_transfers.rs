@@ -19,7 +19,7 @@ use queue_core::{
 use crate::golden::hex;
 use crate::migrations::{self, REMOTE};
 use crate::test_group::{GROUP, START, TestGroup, message, settled_ok};
-use crate::topics::{create_topic, publish, pushed, subscribe};
+use crate::topics::{address, create_topic, publish, pushed, subscribe, to_queue};
 
 fn remote_address(queue: &str) -> QueueAddress {
     QueueAddress { group: Some(REMOTE), queue: queue.to_owned() }
@@ -305,6 +305,23 @@ fn traced_queue_is_erased_if_it_is_deleted_during_a_transfer() {
     deliver_all_records(&mut local, &mut remote);
     local.tick();
     assert_eq!((local.machine().next_due(), local.leftover_rows()), (None, 0));
+}
+
+#[test]
+fn subscription_can_name_a_queue_that_was_just_migrated() {
+    let (mut local, _) = TestGroup::with_queue(Attributes::default());
+    let mut remote = TestGroup::with_id(REMOTE);
+    migrations::start_migration(&mut local, REMOTE);
+    migrations::run_until_idle(&mut local, &mut remote);
+    let topic = create_topic(&mut local, "news", TopicAttributes::default());
+    // The addresses name the old group, as they do until the directory has the new location.
+    let attributes =
+        SubscriptionAttributes { dead_letter: Some(address("orders")), ..to_queue("orders") };
+    subscribe(&mut local, "news", "all", attributes);
+    publish(&mut local, topic, &[("a", &[])]);
+    migrations::run_until_idle(&mut local, &mut remote);
+    let orders = remote.machine().queue_id("orders").expect("it has arrived");
+    assert_eq!(remote.receive_bodies(orders, 9, 1_000), ["a"]);
 }
 
 #[test]
