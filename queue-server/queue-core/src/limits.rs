@@ -17,6 +17,8 @@ pub const MAX_SUBSCRIPTIONS: usize = 10_000;
 pub const MAX_QUEUE_SLOTS: usize = 2 * (MAX_QUEUES + MAX_SUBSCRIPTIONS);
 /// Characters of a queue's name.
 pub const MAX_NAME_CHARS: usize = 80;
+/// Bytes of the origin in the filter of a redrive. The longest origin is `topic/subscription`.
+pub const MAX_ORIGIN_BYTES: usize = 2 * MAX_NAME_CHARS + 1;
 /// Partitions of one queue.
 pub const MAX_PARTITIONS: u32 = 64;
 /// Bits of a queue id in a message id and in a delivery number.

@@ -15,8 +15,8 @@ use crate::due_work::{DueWork, RedriveBatch, RedriveCandidate, WorkOutcome};
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN, MAX_TICK_REDRIVES,
-    REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
+    MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN,
+    MAX_TICK_REDRIVES, REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
 };
 use crate::message::{MessageRow, Origin};
 use crate::queue::Queue;
@@ -128,6 +128,8 @@ impl QueueMachine {
             let exists = is_remote || self.has_queue_or_redirect(&address.queue);
             Refusal::RedriveTargetMissing.unless(exists && address.is_valid())?;
         }
+        let origin_bytes = options.filter.origin.as_ref().map_or(0, String::len);
+        Refusal::FilterUnusable.unless(origin_bytes <= MAX_ORIGIN_BYTES)?;
         Refusal::RedriveIdOutOfRange.unless(options.id.len() <= MAX_DEDUP_ID_BYTES)?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         let options = RedriveOptions { to, ..options };

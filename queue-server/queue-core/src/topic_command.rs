@@ -103,7 +103,8 @@ pub enum TopicCommand {
     /// `Done`. Ticks move them.
     ///
     /// Refuses: `QueueMissing`, `HeadersOutOfRange`, `GroupOutOfRange`, `RedriveRunning`,
-    /// `RateOutOfRange`, `RedriveToItself`, `RedriveTargetMissing`, `RedriveIdOutOfRange`.
+    /// `RateOutOfRange`, `RedriveToItself`, `RedriveTargetMissing`, `FilterUnusable`,
+    /// `RedriveIdOutOfRange`, `QueueMigrating`.
     #[layout(tag = 27)]
     Redrive {
         /// The queue.

@@ -453,3 +453,13 @@ fn redrive_fails_if_its_target_is_missing_and_it_must_not_wait() {
         );
     }
 }
+
+#[test]
+fn origin_in_the_filter_is_limited() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    for (bytes, expected) in [(162, Reply::Refused(Refusal::FilterUnusable)), (161, Reply::Done)] {
+        let filter = RedriveFilter { origin: Some("a".repeat(bytes)), ..RedriveFilter::default() };
+        let options = RedriveOptions { filter, ..RedriveOptions::default() };
+        assert_eq!(test.run_topic(TopicCommand::Redrive { queue, options }), expected);
+    }
+}
