@@ -33,7 +33,7 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    /// Whether no event is left, dropped or not.
+    /// Whether the rows of all events are erased.
     pub(crate) const fn is_erased(&self) -> bool {
         self.erased >= self.next
     }

@@ -3,7 +3,8 @@
 //! There is no index by id, so this scans the ranges of ids that each queue has in memory (see
 //! `run_map`), starting with the queue that assigned the id. For a leased message it looks at every
 //! lease of its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are
-//! read.
+//! read, and only in the queue that assigned the id. So a delayed message is not found after its
+//! queue was migrated.
 
 use machine::{GroupId, RowSource, StoreFailure};
 

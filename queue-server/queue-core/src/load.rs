@@ -32,7 +32,7 @@ use crate::topic::{Topic, TopicCounters, TopicDefinition};
 pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     let mut machine =
         QueueMachine { last_queue: machine_row(rows)?.last_queue, ..QueueMachine::default() };
-    load_topics(&mut machine, rows)?;
+    load_topics_and_redrives(&mut machine, rows)?;
     load_migrations(&mut machine, rows)?;
     load_queues(&mut machine, rows)?;
     for_each_row(rows, keys::READY, &mut machine, |queue, page, value| {
@@ -194,7 +194,10 @@ fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(
 
 /// Loads topics, subscriptions and redrives. Call it before `load_queues`, which must not register
 /// the queue of a subscription under its name.
-fn load_topics(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
+fn load_topics_and_redrives(
+    machine: &mut QueueMachine,
+    rows: &dyn RowSource,
+) -> Result<(), LoadError> {
     const UNKNOWN_TOPIC: DecodeError = DecodeError::Invalid("topic of a row");
     let topics = &mut machine.topics;
     scan(rows, keys::TOPIC, &mut |mut key, value| {

@@ -44,8 +44,8 @@ pub fn append_attributes(
     (out.finish(), u32::try_from(encoded.len()).unwrap_or(u32::MAX))
 }
 
-/// Splits a stored body. Returns the size of the message's own body, and the attributes, or `None`
-/// in their place if they cannot be decoded.
+/// Splits a stored body. Returns the size of the message's own body, and the attributes. The
+/// attributes are `None` if they cannot be decoded.
 fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAttribute>>) {
     if attribute_bytes == 0 {
         return (stored.len(), Some(Vec::new()));

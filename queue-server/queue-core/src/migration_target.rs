@@ -181,9 +181,8 @@ impl QueueMachine {
     /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
     /// from the group `from`.
     ///
-    /// A transfer from the source of the migration precedes the record that opens the queue in the
-    /// same outbox stream, so it may use any free lane. Other replication groups may use only half
-    /// of the lanes; the rest is reserved for migrated messages.
+    /// Half of the queue's lanes are reserved for the migration. Transfers from the source of the
+    /// migration may use the reserved lanes, too. Transfers from other groups may not.
     pub(crate) fn accepts_before_opening(
         &self,
         from: GroupId,
@@ -192,7 +191,8 @@ impl QueueMachine {
     ) -> bool {
         let Some(queue) = self.live_queue(id) else { return false };
         let is_source = self.incoming.get(&id).is_some_and(|migration| migration.from == from);
-        queue.has_any_lane_for(row) && (is_source || queue.has_lane_for(row, self.free_lanes()))
+        queue.has_lane_within_hard_limit(row)
+            && (is_source || queue.has_lane_for(row, self.free_lanes()))
     }
 
     /// Whether a queue accepts a message from the source of its migration even if it is full.
@@ -207,7 +207,7 @@ impl QueueMachine {
         row: &MessageRow,
     ) -> bool {
         let is_source = self.incoming.get(&id).is_some_and(|migration| migration.from == from);
-        is_source && self.live_queue(id).is_some_and(|queue| queue.has_any_lane_for(row))
+        is_source && self.live_queue(id).is_some_and(|queue| queue.has_lane_within_hard_limit(row))
     }
 
     /// Makes the queue usable under its name, and reports its new location to the directory.
@@ -254,9 +254,9 @@ impl Queue {
                 && self.lanes.exists(&self.lanes.lane_for_new(row.lane_name())))
     }
 
-    /// Whether the lane for a new message exists, or the queue is below the absolute limit on
-    /// lanes.
-    fn has_any_lane_for(&self, row: &MessageRow) -> bool {
+    /// Whether the lane for a new message exists, or the queue has fewer than `MAX_LANES` lanes.
+    /// The lower limit per queue is ignored.
+    fn has_lane_within_hard_limit(&self, row: &MessageRow) -> bool {
         self.lanes.count() < MAX_LANES
             || self.lanes.exists(&self.lanes.lane_for_new(row.lane_name()))
     }

@@ -1,8 +1,8 @@
 //! Publishes messages: copies each into the queue of each matching subscription, all or none.
 //!
 //! Each copy has an id of its own, since a body is stored under the id of its message and deleted
-//! with it. The publisher gets yet another id, which is stored in the row of each copy. A message
-//! without a matching subscription is refused.
+//! with it. The id that the publisher gets is a separate one, stored in the row of each copy. A
+//! message without a matching subscription is refused.
 
 use std::collections::BTreeSet;
 

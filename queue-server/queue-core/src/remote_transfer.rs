@@ -3,9 +3,8 @@
 //! that group has accepted or rejected it. Meanwhile a lease without a consumer keeps it invisible.
 //!
 //! ```text
-//!  own queue: visible or leased ──> in transit ──record──> other group ──accepted──> removed
-//!                  ^ stays and is tried again                   └──rejected, with the body──┐
-//!                  └────────────────────────────────────────────────────────────────────────┘
+//!  visible or leased ──sent──> in transit ──accepted──> removed from the source queue
+//!                                  └────────rejected──> stays in the source queue, is retried
 //! ```
 //!
 //! The message keeps its position until the other replication group has answered. So its queue

@@ -37,7 +37,7 @@ pub(crate) struct DedupSummary {
     /// When a tick has to look for expired keys next. If `dedup_window_s` was reduced, a key may
     /// expire before this time.
     pub(crate) next_expiry: TimestampMs,
-    /// The number for the next key that is remembered. See `dedup` for windows and their numbers.
+    /// Keys are numbered in the order in which they are stored. This is the next number.
     pub(crate) next_number: u64,
     /// Deduplication ids with a lower number were purged.
     pub(crate) purged_below: u64,

@@ -22,7 +22,7 @@ use crate::refusal::Refusal;
 /// The attributes of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct TopicAttributes {
-    /// Largest body.
+    /// Largest message: its body and its attributes.
     pub max_message_bytes: u32,
     /// How long a message waits for its delivery. Units: seconds.
     pub retention_s: u32,

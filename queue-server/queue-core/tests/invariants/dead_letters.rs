@@ -8,7 +8,7 @@ use queue_core::{
 
 use crate::test_group::{GROUP, START, TestGroup, settled_ok, with_dead_letter_queue};
 
-/// A group with the queue `orders` and its dead-letter queue `dead`, in this order.
+/// Returns a group, its queue `orders`, and the dead-letter queue `dead`.
 fn with_policy(count: DeadLetterCount, limit: u32) -> (TestGroup, QueueId, QueueId) {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
@@ -209,7 +209,7 @@ fn message_becomes_a_dead_letter_by_age() {
     assert_eq!(
         test.machine().next_due(),
         Some(START.plus(300_000)),
-        "the age of the oldest message is known"
+        "a tick is due when the oldest message reaches the age limit"
     );
     test.advance_ms(1);
     test.tick();

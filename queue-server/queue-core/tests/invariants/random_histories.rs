@@ -16,7 +16,7 @@ use queue_core::{
     TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
 };
 
-use crate::random_steps::{DEAD_LETTERS, NAMED, NAMES, Step, TAGS, steps};
+use crate::random_steps::{DEAD_LETTERS, NAMES, ORDINARY_QUEUES, Step, TAGS, steps};
 use crate::reference_model::{Message, Model, Queue, Role, State};
 use crate::test_group::{GROUP, TestGroup, message, with_dead_letter_queue};
 use crate::topics::{address, publication, pushed, to_queue, with_tags};
@@ -277,7 +277,7 @@ impl History {
         };
         let mut expected = 0;
         for pick in picks {
-            for name in &NAMES[NAMED..] {
+            for name in &NAMES[ORDINARY_QUEUES..] {
                 if *name != "news/red" || TAGS[*pick].contains(&"red") {
                     let at = self.model.named(name).expect("no step deletes a subscription");
                     self.model.add_copy(at, self.test.now);

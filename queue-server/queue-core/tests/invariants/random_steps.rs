@@ -5,11 +5,11 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::sample::select;
 use queue_core::{NewMessage, SettleAction};
 
-/// Queues with names, then those of subscriptions to the topic `news`.
+/// The ordinary queues, followed by the queues of the subscriptions to the topic `news`.
 pub(crate) const NAMES: [&str; 8] =
     ["orders", "letters", "mails", "olds", "deals", "news/all", "news/web", "news/red"];
-/// How many entries of `NAMES` are named queues. The rest belong to subscriptions.
-pub(crate) const NAMED: usize = 5;
+/// How many entries of `NAMES` are ordinary queues. The rest belong to subscriptions.
+pub(crate) const ORDINARY_QUEUES: usize = 5;
 /// The dead-letter queue.
 pub(crate) const DEAD_LETTERS: usize = 1;
 /// The queue with a transaction policy.
@@ -119,7 +119,7 @@ fn consumer_steps() -> impl Strategy<Value = Step> {
 
 /// Half messages, rewinds and redrives.
 fn transaction_rewind_and_redrive_steps() -> impl Strategy<Value = Step> {
-    let queue = 0..NAMED;
+    let queue = 0..ORDINARY_QUEUES;
     let picks = proptest::collection::vec(0_usize..8, 1..4);
     let ago = prop_oneof![Just(0_u64), 1_u64..5_000, 1_u64..70_000, Just(u64::MAX)];
     let rate = prop_oneof![Just(None), Just(Some(1_u32)), Just(Some(100))];
@@ -150,7 +150,7 @@ fn time_steps() -> impl Strategy<Value = Step> {
 
 /// Management commands and sends.
 fn admin_and_send_steps() -> impl Strategy<Value = Step> {
-    let queue = 0..NAMED;
+    let queue = 0..ORDINARY_QUEUES;
     let rewind_durations = prop_oneof![Just(0_u32), Just(20_u32), Just(60_u32)];
     let settings = (0..TRANSACTIONAL, any::<bool>(), any::<bool>(), select(vec![0_u32, 0, 2]));
     let keyed =
