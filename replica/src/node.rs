@@ -402,14 +402,14 @@ impl RaftNode {
         id: GroupId,
         change: MemberChange,
     ) -> Result<(), MemberError> {
-        let group = self.groups.find(id).map_err(MemberError::Limit)?;
+        let group = self.groups.find(id).map_err(MemberError::Invalid)?;
         group.change_member(change).await
     }
 
     /// Makes all members skip the entry at which a group is halted, because its replicas cannot
     /// apply that entry. This node must lead the group.
     pub async fn skip_entry(&self, id: GroupId, index: u64) -> Result<(), MemberError> {
-        let group = self.groups.find(id).map_err(MemberError::Limit)?;
+        let group = self.groups.find(id).map_err(MemberError::Invalid)?;
         group.skip_entry(index).await
     }
 
@@ -457,15 +457,15 @@ impl RaftNode {
     }
 
     /// Exports a group for a backup. If `at` is given, the group must be at that index, and the
-    /// first part of the export confirms this. `known` lists the SHA-256 hashes of the chunks that
-    /// the receiver already has. Their bytes are not sent.
+    /// first part of the export confirms this. `known_chunks` lists the SHA-256 hashes of the
+    /// chunks that the receiver already has. Their bytes are not sent.
     pub fn export(
         &self,
         id: GroupId,
         at: Option<u64>,
-        known: Vec<Bytes>,
+        known_chunks: Vec<Bytes>,
     ) -> Result<ExportStream, String> {
-        Ok(self.groups.find(id)?.export(at, known))
+        Ok(self.groups.find(id)?.export(at, known_chunks))
     }
 
     /// As [`Self::export`], without the files: the last part has the hash of all rows.
@@ -503,10 +503,10 @@ impl RaftNode {
         call(&*self.transport, ConnectionClass::ForwardedCall, &to.address, payload, within).await
     }
 
-    /// Flushes the rows of a group and purges its log, except for the newest `kept` entries. This
+    /// Flushes the rows of a group and purges its log, except for the newest `kept_entries`. This
     /// also happens automatically. A follower that needs older entries gets a snapshot.
-    pub async fn flush(&self, id: GroupId, kept: u64) -> Result<(), String> {
-        self.groups.find(id)?.flush(kept).await
+    pub async fn flush(&self, id: GroupId, kept_entries: u64) -> Result<(), String> {
+        self.groups.find(id)?.flush(kept_entries).await
     }
 
     /// Transfers all leaderships, then stops the groups. Waits at most 250 ms for the transfers,

@@ -52,9 +52,9 @@ type PartSender = mpsc::Sender<Result<ExportPart, String>>;
 
 impl<M: Machine> Group<M> {
     /// See [`crate::RaftNode::export`].
-    pub(super) fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream {
+    pub(super) fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream {
         self.spawn_export(move |group, parts| {
-            group.send_export(at, &known.into_iter().collect(), parts)
+            group.send_export(at, &known_chunks.into_iter().collect(), parts)
         })
     }
 
@@ -125,7 +125,7 @@ impl<M: Machine> Group<M> {
     fn send_export(
         &self,
         at: Option<u64>,
-        known: &BTreeSet<Bytes>,
+        known_chunks: &BTreeSet<Bytes>,
         parts: &PartSender,
     ) -> Result<(), String> {
         let to_text = |error: &dyn std::fmt::Display| error.to_string();
@@ -154,7 +154,7 @@ impl<M: Machine> Group<M> {
         let export = Checkpoint { index, hash, data };
         // RocksDB's own log files contain no data.
         let mut files = export.data.files.iter().filter(|file| !file.name.starts_with("LOG"));
-        files.try_for_each(|file| export.send_file(file, known, parts))?;
+        files.try_for_each(|file| export.send_file(file, known_chunks, parts))?;
         send(parts, ExportPart { index, hash: export.hash, ..ExportPart::default() })
     }
 
@@ -197,7 +197,7 @@ impl Checkpoint {
     fn send_file(
         &self,
         file: &SnapshotFile,
-        known: &BTreeSet<Bytes>,
+        known_chunks: &BTreeSet<Bytes>,
         parts: &PartSender,
     ) -> Result<(), String> {
         let mut chunk_start = 0;
@@ -215,7 +215,7 @@ impl Checkpoint {
                 let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
                 send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
             };
-            if chunk_end == chunk_start || known.contains(&checksum) {
+            if chunk_end == chunk_start || known_chunks.contains(&checksum) {
                 send_part(chunk_start, Bytes::new())?;
             } else {
                 self.read(file, chunk_start..chunk_end, &mut send_part)?;

@@ -8,7 +8,8 @@
 //!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
 //!  all are halted          a newer release applies the entry, or an operator skips it
 //! ```
-//! Invariant: an entry that any replica has applied is never skipped. The replicas would diverge.
+//! A skip is refused if any member has applied the entry. A member that applies it after this check
+//! halts at the skip and gets a snapshot, so that the replicas do not diverge.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -78,7 +78,7 @@ pub enum MemberError {
     /// The change is not possible, for example because of an invalid address, too many members, or
     /// a node with an older release.
     #[error("{0}")]
-    Limit(String),
+    Invalid(String),
     /// The node is not a member.
     #[error("node {node} is not a member of the group")]
     NotMember {
@@ -202,17 +202,17 @@ impl MemberProgress {
             None => {}
         }
         if address.is_empty() || address.len() > MAX_NODE_ADDRESS_BYTES {
-            return Err(MemberError::Limit(format!(
+            return Err(MemberError::Invalid(format!(
                 "an address must have 1 to {MAX_NODE_ADDRESS_BYTES} bytes"
             )));
         }
         if let Some((other, _)) = self.addresses.iter().find(|(_, existing)| *existing == address) {
-            return Err(MemberError::Limit(format!(
+            return Err(MemberError::Invalid(format!(
                 "node {other} already has the address {address}"
             )));
         }
         if self.addresses.len() >= MAX_MEMBERS {
-            return Err(MemberError::Limit(format!("a group has at most {MAX_MEMBERS} members")));
+            return Err(MemberError::Invalid(format!("a group has at most {MAX_MEMBERS} members")));
         }
         Ok(Some(ChangeMembers::AddNodes([(node, BasicNode { addr: address.to_owned() })].into())))
     }
@@ -302,7 +302,7 @@ pub(super) async fn change<M: Machine>(
         let required = group.feature_level().0;
         let supported = hello_at(group, address).await.map(|hello| hello.max_feature_level.0);
         if let Some(supported) = supported.filter(|supported| *supported < required) {
-            return Err(MemberError::Limit(format!(
+            return Err(MemberError::Invalid(format!(
                 "the node at {address} runs an older release: it supports feature levels up to \
                  {supported}, but the group has {required}"
             )));

@@ -8,9 +8,10 @@
 //! ```text
 //!  purged | waits for relocation (up to LOG_BYTES_SLACK) | kept (LOG_BYTES_KEPT)
 //! ```
-//! The kept part serves followers that were away briefly. It grows while at least half of it
-//! consists of bodies that are still needed. For a slow member, or one that receives a snapshot, up
-//! to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member that needs more gets a snapshot.
+//! The kept part serves followers that were away briefly. It may exceed `LOG_BYTES_KEPT` as long as
+//! live bodies make up at least half of it, so that a backlog of messages is not copied. For a slow
+//! member, or one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR` times as much is kept.
+//! A member that needs more gets a snapshot.
 //!
 //! The byte limits apply to all groups together. An idle group is flushed and purged too, because
 //! segments are deleted oldest first: its few old entries would prevent the deletion of all later
@@ -106,7 +107,8 @@ impl Retention {
         {
             tracing::warn!(group = group.0.id.0, %error, "cannot purge the log");
         }
-        // Raft itself would keep entries for a slow follower without limit.
+        // Raft itself would keep entries for a slow follower without limit. So the append stream of
+        // a follower that is behind this index is ended, and Raft can purge them.
         group.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
     }
 }

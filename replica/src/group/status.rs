@@ -101,12 +101,12 @@ pub(crate) trait GroupControl: OutboxSink {
     fn drain(&self, is_drained: bool);
     fn reclaim_leadership(&self);
     fn clear_read_only(&self);
-    fn flush(&self, kept: u64) -> BoxFuture<'_, Result<(), String>>;
+    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), String>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
     fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String>;
     /// Checks the stored bodies from id `from` on, up to `max_bytes`.
     fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, String>;
-    fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream;
+    fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream;
     fn export_hash(&self, at: Option<u64>) -> ExportStream;
     fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, String>>;
     fn resume_writes(&self) -> BoxFuture<'_, Result<u64, String>>;
@@ -265,11 +265,11 @@ impl<M: Machine> GroupControl for Group<M> {
         self.0.leadership.set_read_only(false);
     }
 
-    fn flush(&self, kept: u64) -> BoxFuture<'_, Result<(), String>> {
+    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let (raft, state) = (&self.0.raft, &self.0.state);
             let applied = Self::status(self).applied;
-            let upto = applied.saturating_sub(kept);
+            let upto = applied.saturating_sub(kept_entries);
             let until = Instant::now() + FLUSH_TIMEOUT;
             while state.relocated_index.load(Ordering::Relaxed) < upto
                 || Self::status(self).snapshot < applied
@@ -278,7 +278,7 @@ impl<M: Machine> GroupControl for Group<M> {
                     return Err("the rows could not be flushed in time".to_owned());
                 }
                 // A flush that was already running may have missed this request, so it is repeated.
-                state.max_unrelocated.store(kept, Ordering::Relaxed);
+                state.max_unrelocated.store(kept_entries, Ordering::Relaxed);
                 raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
                 tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
             }
@@ -297,8 +297,8 @@ impl<M: Machine> GroupControl for Group<M> {
         self.0.state.rows.scrub_store(from, max_bytes).map_err(|failure| failure.0)
     }
 
-    fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream {
-        Self::export(self, at, known)
+    fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream {
+        Self::export(self, at, known_chunks)
     }
 
     fn export_hash(&self, at: Option<u64>) -> ExportStream {

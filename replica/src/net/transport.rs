@@ -15,9 +15,10 @@ use super::vectored::VectoredMessage;
 pub enum ConnectionClass {
     /// Votes, heartbeats and other small requests.
     Control,
-    /// Proposals and reads that are forwarded to the leader, and repairs.
+    /// This crate's own requests to other members: forwarded proposals, read indexes and repairs.
     Forward,
-    /// Calls that a process forwards to another. Some of them wait for a long time.
+    /// Whole API calls that a server forwards with [`crate::RaftNode::forward_call`]. Some of them
+    /// wait for a long time.
     ForwardedCall,
     /// Log entries.
     Log,

@@ -146,7 +146,7 @@ proptest! {
         if is_append_only {
             store = reopen(store, is_append_only);
         }
-        let (model, mut entries) = (MemoryRows::default(), 0);
+        let (model, mut last_entry) = (MemoryRows::default(), 0);
         for (index, operation) in (1..).zip(operations) {
             let position = Position { applied: Some(id(index)), ..Position::default() };
             match operation {
@@ -158,10 +158,10 @@ proptest! {
                     }
                 }
                 StoreOperation::Body { kept, dropped } => {
-                    entries += 1;
+                    last_entry += 1;
                     let payload = Bytes::from(vec![u8::try_from(kept).expect("few bodies"); 300]);
-                    store.append(entries, &payload);
-                    let entry = [(LogIndex(entries), payload.clone())];
+                    store.append(last_entry, &payload);
+                    let entry = [(LogIndex(last_entry), payload.clone())];
                     let exists = model.body(BodyRef(kept)).expect("memory").is_some();
                     for rows in [&store.rows as &dyn RowEngine, &model] {
                         let mut changes = Rows::new(BTreeMap::new());
@@ -176,7 +176,7 @@ proptest! {
                         rows.commit(Some(changes), &entry, &position).expect("committed");
                     }
                 }
-                StoreOperation::Relocate => store.rows.relocate_bodies(entries).expect("relocated"),
+                StoreOperation::Relocate => store.rows.relocate_bodies(last_entry).expect("relocated"),
                 StoreOperation::StartFlush => drop(store.rows.flusher.start().expect("flushed")),
                 StoreOperation::ReadSnapshot => {
                     prop_assert_eq!(snapshot_rows(&store.rows), snapshot_rows(&model));
