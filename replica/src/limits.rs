@@ -152,7 +152,7 @@ pub const EXPORT_PART_BYTES: usize = 1024 * 1024;
 pub const MAX_EXPORT_PARTS_WAITING: usize = 4;
 /// Bytes of outbox records in one delivery.
 pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
-/// Outbox streams of a group that are delivered concurrently.
+/// Outbox streams from one group to another that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 /// A group's memtable is flushed at this size.
 pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;

@@ -4,16 +4,20 @@
 //! proposes them to the target group. Then it proposes an acknowledgement to its own group, which
 //! deletes them. The target ignores duplicates.
 //!
+//! A round delivers once on each stream to one target group. The rounds of different target groups
+//! run independently, so that a group without a leader delays only the records for itself.
+//!
 //! Each stream has its own backoff. After a failure, for example because the target is full, a
 //! stream is retried at growing intervals and with only one record. So the retries add little to
 //! the target's log, and do not delay the other streams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use machine::{
     Answer, Command, DeliveryReply, Destination, GroupId, Layout as _, Machine, OutboxStatus,
     OutboxStream, RequestId, SystemCommand,
@@ -66,43 +70,73 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
     }
 }
 
+/// A stream that is due, and its last pause if its previous delivery failed.
+type DueStream = (Destination, Option<Duration>);
+
 /// Runs on every replica, and delivers while it leads.
 pub(super) async fn run<M: Machine>(group: Group<M>, sink: Arc<dyn OutboxSink>) {
     let mut has_records = true;
+    // The rounds in progress, and their target groups.
+    let mut rounds: FuturesUnordered<BoxFuture<'_, GroupId>> = FuturesUnordered::new();
+    let mut busy_targets: BTreeSet<GroupId> = BTreeSet::new();
     loop {
         // `outbox_ready` is notified after each applied batch if the outbox has records. A new
         // leader starts with a blank entry, so it is notified too.
         has_records = tokio::select! {
             () = group.wait_closed() => return,
+            Some(target) = rounds.next() => {
+                busy_targets.remove(&target);
+                true
+            }
             () = group.0.state.outbox_ready.notified() => true,
             () = sleep(RETRY_PAUSE), if has_records => {
                 group.with_host(|host, _| host.has_outbox_records())
             }
         };
-        if group.is_active_leader() {
-            deliver_all(&group, &*sink).await;
-        } else {
+        if !group.is_active_leader() {
             group.0.outbox_backoffs.lock().clear();
+            continue;
+        }
+        for (target, streams) in due_streams(&group, &busy_targets) {
+            busy_targets.insert(target);
+            rounds.push(Box::pin(deliver_round(&group, &*sink, target, streams)));
         }
     }
 }
 
-/// Delivers on all streams that are not in a backoff, several at a time.
-async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
+/// The streams that have records and are not in a backoff, by target group. Leaves out the groups
+/// in `busy_targets`.
+fn due_streams<M: Machine>(
+    group: &Group<M>,
+    busy_targets: &BTreeSet<GroupId>,
+) -> BTreeMap<GroupId, Vec<DueStream>> {
     let targets: Vec<_> = group.outbox_status().into_iter().map(|status| status.target).collect();
     let now = Instant::now();
-    let deliveries: Vec<_> = {
-        let mut outbox_backoffs = group.0.outbox_backoffs.lock();
-        outbox_backoffs.retain(|target, _| targets.binary_search(target).is_ok());
-        let is_due = |target: &Destination| {
-            outbox_backoffs.get(target).is_none_or(|backoff| backoff.until <= now)
-        };
-        let due =
-            targets.into_iter().filter(|target| target.group != GroupId::OUTSIDE).filter(is_due);
-        due.map(|target| (target, outbox_backoffs.get(&target).map(|backoff| backoff.pause)))
-            .collect()
-    };
-    let deliver = |(target, last_pause): (Destination, Option<Duration>)| async move {
+    let mut outbox_backoffs = group.0.outbox_backoffs.lock();
+    outbox_backoffs.retain(|target, _| targets.binary_search(target).is_ok());
+    let mut due: BTreeMap<GroupId, Vec<DueStream>> = BTreeMap::new();
+    for target in targets {
+        let backoff = outbox_backoffs.get(&target);
+        if target.group != GroupId::OUTSIDE
+            && !busy_targets.contains(&target.group)
+            && backoff.is_none_or(|backoff| backoff.until <= now)
+        {
+            let last_pause = backoff.map(|backoff| backoff.pause);
+            due.entry(target.group).or_default().push((target, last_pause));
+        }
+    }
+    due
+}
+
+/// Delivers once on each of the `streams` to `target_group`, several at a time. Returns
+/// `target_group`.
+async fn deliver_round<M: Machine>(
+    group: &Group<M>,
+    sink: &dyn OutboxSink,
+    target_group: GroupId,
+    streams: Vec<DueStream>,
+) -> GroupId {
+    let deliver = |(target, last_pause): DueStream| async move {
         match deliver_stream(group, sink, target, last_pause.is_some()).await {
             Ok(()) => {
                 group.0.outbox_backoffs.lock().remove(&target);
@@ -122,7 +156,8 @@ async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
             }
         }
     };
-    futures::stream::iter(deliveries).for_each_concurrent(OUTBOX_STREAMS_AT_ONCE, deliver).await;
+    futures::stream::iter(streams).for_each_concurrent(OUTBOX_STREAMS_AT_ONCE, deliver).await;
+    target_group
 }
 
 /// Delivers the next records of one stream, and acknowledges those that the target has applied.
@@ -193,8 +228,8 @@ impl<M: Machine> Group<M> {
         let acknowledge = Command::System(SystemCommand::Acknowledge { target, upto });
         let streams = self.outbox_status();
         // An acknowledgement is cheaper if it waits to share a log entry with later commands. But
-        // the relay delivers nothing more until it is applied, so it is proposed at once if more
-        // records or streams are waiting.
+        // the round does not end until it is applied, so it is proposed at once if more records or
+        // streams are waiting.
         let has_more = |status: &OutboxStatus| {
             status.target == target && status.first + status.waiting > upto + 1
         };

@@ -1,9 +1,14 @@
 //! Delivery of outbox records, the messages that one group sends to another.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use machine::{GroupId, RequestId};
+use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
+use tokio::time::sleep;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for};
-use crate::register::{Command, decode_number, delivery_count_key};
+use crate::register::{Command, Register, decode_number, delivery_count_key};
 
 const SOURCE: GroupId = GroupId(1);
 const TARGET: GroupId = GroupId(2);
@@ -52,4 +57,35 @@ async fn records_are_delivered_exactly_once_across_leader_changes() {
         cluster.converge(id).await;
     }
     cluster.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn target_without_a_leader_does_not_delay_other_targets() {
+    const LEADERLESS: GroupId = GroupId(3);
+    let outbox_network = Arc::new(OutboxNetwork::new(7));
+    let mut clusters = Vec::new();
+    for group in [SOURCE, TARGET, LEADERLESS] {
+        let outbox_network = Arc::clone(&outbox_network);
+        let spec = ClusterSpec { group, seed: 7, members: 3, spares: 0, outbox_network };
+        let cluster = SimulatedCluster::<Register>::start_with(spec).await;
+        clusters.push(cluster.expect("the cluster starts"));
+    }
+    let (source, leaderless) = (&clusters[0], &clusters[2]);
+    // The remaining member accepts deliveries, and then waits for a leader.
+    let old_leader = leaderless.leader().expect("a leader is elected");
+    leaderless.kill(old_leader % 3 + 1).await;
+    leaderless.kill(old_leader).await;
+    for target in [LEADERLESS, TARGET] {
+        let post = Command::Post { target, number: 1 };
+        source.propose(1, RequestId::NONE, &post, DEADLINE).await.expect("the record is posted");
+        sleep(Duration::from_secs(1)).await;
+    }
+    let streams = source.group(1).expect("the node is running").outbox_status();
+    let waiting: Vec<GroupId> = streams.iter().map(|status| status.target.group).collect();
+    assert_eq!(waiting, [LEADERLESS]);
+    for cluster in &clusters {
+        for node in cluster.running() {
+            cluster.kill(node).await;
+        }
+    }
 }
