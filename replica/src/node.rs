@@ -391,7 +391,7 @@ impl RaftNode {
         self.groups.find(id)?.state_hash()
     }
 
-    /// Transfers the leadership of a group to `to`, or to the follower with the longest log.
+    /// Transfers the leadership of a group to `to`, or to the live voter with the longest log.
     pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), String> {
         self.groups.find(id)?.transfer_leader(to).await
     }

@@ -268,6 +268,13 @@ impl MemberProgress {
         others.any(|node| self.matched.get(node).is_none_or(|matched| *matched < index))
     }
 
+    /// The voter that can take over the leadership fastest: a live one with the longest log. In an
+    /// idle group the log of a dead voter is just as long.
+    fn best_successor(&self) -> Option<u64> {
+        let others = self.voters.iter().copied().filter(|node| *node != self.node);
+        others.max_by_key(|node| (self.alive.contains(node), self.matched.get(node).copied()))
+    }
+
     fn check_majority(&self, voters: &BTreeSet<u64>) -> Result<(), MemberError> {
         let alive = voters.intersection(&self.alive).count();
         if alive > voters.len() / 2 {
@@ -327,6 +334,12 @@ fn member_progress<M: Machine>(group: &Group<M>) -> Result<MemberProgress, Membe
 /// Whether this node leads, and a live member needs a snapshot because it lacks purged entries.
 pub(super) fn is_sending_snapshot<M: Machine>(group: &Group<M>, purged: u64) -> bool {
     member_progress(group).is_ok_and(|progress| progress.has_member_behind(purged))
+}
+
+/// The default target of a leader transfer. Returns `None` if this node does not lead, or is the
+/// only voter.
+pub(super) fn best_successor<M: Machine>(group: &Group<M>) -> Option<u64> {
+    member_progress(group).ok()?.best_successor()
 }
 
 /// Fails unless this node leads, and `node` is a live voter that has caught up.
@@ -437,6 +450,13 @@ mod tests {
                 "{alive:?} answer, {behind:?} has nothing"
             );
         }
+    }
+
+    #[test]
+    fn leadership_goes_to_a_live_voter_with_the_longest_log() {
+        assert_eq!(progress(&[1, 2, 3], &[4], &[1, 2, 4], &[]).best_successor(), Some(2));
+        assert_eq!(progress(&[1, 2, 3], &[], &[1, 2, 3], &[3]).best_successor(), Some(2));
+        assert_eq!(progress(&[1], &[2], &[1, 2], &[]).best_successor(), None);
     }
 
     #[test]

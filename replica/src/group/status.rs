@@ -228,11 +228,8 @@ impl<M: Machine> GroupControl for Group<M> {
             if status.role != Role::Leader {
                 return Err("this node does not lead the group".to_owned());
             }
-            // The voter with the longest log takes over fastest.
-            let others = status.members.iter().filter(|(node, _, _)| status.voters.contains(node));
-            let others = others.filter(|(node, _, _)| *node != self.0.node);
-            let best = others.max_by_key(|(_, _, matched)| *matched).map(|(node, _, _)| *node);
-            let to = to.or(best).ok_or("the group has no other member")?;
+            let to = to.or_else(|| membership::best_successor(self));
+            let to = to.ok_or("the group has no other voter")?;
             if !status.voters.contains(&to) {
                 return Err(format!("node {to} is not a voter of the group"));
             }
