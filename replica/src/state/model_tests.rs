@@ -176,7 +176,9 @@ proptest! {
                         rows.commit(Some(changes), &entry, &position).expect("committed");
                     }
                 }
-                StoreOperation::Relocate => store.rows.relocate_bodies(last_entry).expect("relocated"),
+                StoreOperation::Relocate => {
+                    store.rows.relocate_bodies(last_entry).expect("relocated");
+                }
                 StoreOperation::StartFlush => drop(store.rows.flusher.start().expect("flushed")),
                 StoreOperation::ReadSnapshot => {
                     prop_assert_eq!(snapshot_rows(&store.rows), snapshot_rows(&model));
