@@ -1,15 +1,19 @@
 //! The full audit of one shard: computes every invariant again from all rows.
 //!
 //! ```text
-//!  journal ──sum──> balances ──=──> account rows ──sum──> zero, and the sums in memory
-//!     │ └─hashes                    holds, pending credits, suspense items,
-//!     │                             statements, transfers, orders
-//!     └─sent, received──> ShardSummary ──> reconcile
+//!  journal                  has no gaps, and its hashes form a chain
+//!  each balance             is the sum of the account's journal entries
+//!  all balances             add up to zero, and match the sums in memory
+//!  statements, orders       match the journal
+//!  transfers                correspond one to one to the journal entries
+//!  holds, pending credits   match the totals in the accounts' rows
+//!  suspense items           add up to the balance of the suspense account
+//!  payments between shards  are collected in a `ShardSummary`, for `reconcile`
 //! ```
 //!
 //! The audit does not rely on the code that maintains the invariants. It scans all rows, and looks
-//! up the journal entry of each statement line and each transfer. In this file, a "transfer" is the
-//! result that is stored under an idempotency key. The audit is too slow to run during a request.
+//! up the journal entry of each statement line and each transfer. Here, "transfer" means the stored
+//! result of any operation that moved money. The audit is too slow to run during a request.
 //!
 //! It needs memory for each account, packet and order that it checks. To bound that memory, a large
 //! shard is audited in several passes, each of which checks one [`AuditSlice`] of the ids.

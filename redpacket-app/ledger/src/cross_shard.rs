@@ -14,8 +14,8 @@
 //! counted it and the target has not.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
-//! to its escrow, so it stays in the target's suspense account until an operator resolves it. So
-//! does the refund of an order.
+//! to its escrow, so it stays in the target's suspense account until an operator resolves it. So do
+//! the refund of an order and a reversal.
 //!
 //! Invariant: a target refuses a record only for temporary reasons, because a refused record blocks
 //! all records after it.

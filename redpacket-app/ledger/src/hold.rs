@@ -1,5 +1,5 @@
-//! Holds: money that is reserved for another account until the hold is posted (paid), voided
-//! (cancelled) or expired.
+//! Holds: money that is reserved for another account until the hold is posted (paid), is voided
+//! (cancelled) or expires.
 //!
 //! A hold is in the group of its debit account. If the credit account is in the same group, the
 //! held amount already counts towards the maximum balance of that account, so `PostHold` needs no
@@ -211,7 +211,8 @@ impl Transaction<'_> {
     }
 }
 
-/// Removes a hold from the fields of both accounts. A clearing account has no such fields.
+/// Subtracts a hold from the payer's `held`, the payee's `incoming`, and both counts of holds. A
+/// payee that is a clearing account is not changed.
 fn release_reservation(active: &ActiveHold, payer: &mut Account, payee: &mut Account) {
     if let Some(customer) = payer.customer_mut() {
         customer.held = Fen(customer.held.0.saturating_sub(active.money.amount.0));

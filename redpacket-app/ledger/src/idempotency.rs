@@ -18,7 +18,7 @@ pub enum IdempotencyKey {
     Client(TransferId),
     /// The payment of a packet, or its cancellation.
     Order(OrderId),
-    /// The payout of one user's share of a packet, in the group of the packet's payer.
+    /// The credit of a share from the packet's escrow. It is stored in the group of the escrow.
     Credit(ShareId),
     /// The credit of a share that arrives from another group.
     IncomingShare(GroupId, ShareId),
@@ -26,7 +26,8 @@ pub enum IdempotencyKey {
     Refund(PacketId),
     /// A transfer that arrives from another group.
     IncomingTransfer(GroupId, TransferId),
-    /// The reversal of an incoming transfer, in the group that could not credit it.
+    /// The reversal that this group sends when it cannot credit an incoming transfer. The group id
+    /// is that of the payer.
     Reversal(GroupId, TransferId),
     /// A reversal that arrives in the payer's group. The group id is that of the sender.
     IncomingReversal(GroupId, TransferId),

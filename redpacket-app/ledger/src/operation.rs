@@ -1,9 +1,11 @@
 //! The operations of the ledger.
 //!
 //! Each operation names the accounts that it touches and their currency, so the keys of the rows
-//! that it reads are known without a lookup. Every operation may be repeated safely, except that
-//! each `BeginPasswordCheck` counts as an attempt. If an operation has an idempotency key, a repeat
-//! gets the stored result. The "Refuses" lists name variants of [`crate::Refusal`].
+//! that it reads are known without a lookup. A repeat never moves money twice: every operation that
+//! moves money has an idempotency key, and its repeat gets the stored result. An operation without
+//! a key is applied again. So each `BeginPasswordCheck` counts as an attempt, and a late
+//! `RestrictAccount` overwrites a newer one. The "Refuses" lists name variants of
+//! [`crate::Refusal`].
 //!
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
 
@@ -139,8 +141,8 @@ impl Operation {
     /// refused too. The client may have paid by other means after the refusal, so a delayed repeat
     /// that succeeds would pay twice.
     ///
-    /// Payments of packets and orders may be retried under the same id, because a packet or an
-    /// order is paid once anyway. The same is true for refunds of orders and for suspense items.
+    /// A refused `PayPacket`, `PayOrder`, `RefundOrder` or `RetrySuspenseItem` may be retried under
+    /// the same id, because each packet, order, refund and suspense item is paid at most once.
     pub(crate) const fn stores_refusals(&self) -> bool {
         matches!(
             self,
@@ -243,9 +245,10 @@ pub struct PasswordCheck {
     /// What the password is for. Each scope has its own counter, so guesses in one scope do not
     /// lock the others.
     pub scope: u128,
-    /// Bounds the number of counters for unknown usernames. If this attempt creates a counter, the
-    /// counter takes this slot and evicts the previous counter in it. With `None`, the new counter
-    /// takes no slot and is never evicted. `ClearPasswordChecks` ignores this field.
+    /// Set for an unknown username. Counters for such names share a fixed number of slots, so they
+    /// cannot fill the store. If this attempt creates a counter, it replaces the counter in this
+    /// slot. With `None`, the new counter takes no slot and is never evicted. `ClearPasswordChecks`
+    /// ignores this field.
     pub slot: Option<u32>,
 }
 
@@ -318,8 +321,8 @@ pub struct CrossShardTransfer {
     pub to_group: GroupId,
 }
 
-/// Reserves money of the debit account for the credit account, until the hold is posted, voided or
-/// expired.
+/// Reserves money of the debit account for the credit account, until the hold is posted (paid), is
+/// voided (cancelled) or expires.
 ///
 /// If the credit account is in another group, it is not checked here. When the hold is posted, the
 /// money is sent to that group. It is returned if the account cannot be credited.
@@ -436,8 +439,8 @@ pub struct RefundPacket {
     pub payer: AccountId,
     /// The amount.
     pub money: Money,
-    /// Set if the packet was paid for but never created. The payment then no longer counts towards
-    /// the payer's daily spending limit.
+    /// Whether the refund undoes the whole payment, because the packet was never created. The
+    /// payment then no longer counts towards the payer's daily spending limit.
     pub is_undone: bool,
 }
 

@@ -66,8 +66,8 @@ refusals! {
     AmountNotPositive = 7, "the amount must be positive";
     /// The amount is above the limit of one entry.
     AmountTooLarge = 8, "the amount is too large";
-    /// A description, a number, a subject or a password hash is too long, or a password hash is
-    /// empty.
+    /// A packet's description, an order's number or subject, or a refund's number is too long. Also
+    /// used for a password hash that is empty or too long.
     DetailsTooLarge = 9, "a text field is too long";
     /// The duration of the hold or order is zero or too long.
     DurationInvalid = 10, "the duration is zero or too long";
@@ -129,7 +129,7 @@ refusals! {
     /// The account cannot be closed, because credits are on their way to it.
     HasPendingCredits = 38, "the account has pending credits";
     /// The account cannot be closed, because packets that it paid for have money in escrow.
-    HasLivePackets = 39, "packets of the account still hold money";
+    HasLivePackets = 39, "the account has paid for packets that still hold money";
     /// The account cannot be closed, because it has money.
     BalanceNotZero = 40, "the balance is not zero";
     /// The payment is above the payer's limit for one payment.
@@ -166,7 +166,8 @@ refusals! {
 }
 
 impl Refusal {
-    /// Whether the same operation could succeed later, for example after a top-up.
+    /// Whether the same operation could succeed later, for example after a top-up. It lists only
+    /// the refusals of operations that store them, so `DayLimit`, for example, is left out.
     pub(crate) const fn is_temporary(self) -> bool {
         matches!(
             self,

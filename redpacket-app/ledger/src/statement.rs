@@ -42,7 +42,7 @@ pub enum EntryKind {
     Transfer = 2,
     /// The payment of a red packet.
     Packet = 3,
-    /// A share of a red packet.
+    /// A share of a red packet, or a payment from the suspense account.
     Credit = 4,
     /// The refund of a red packet.
     Refund = 5,

@@ -115,7 +115,7 @@ impl Transaction<'_> {
         if row.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }
-        // Returned money was in this account before, so the account's limit does not apply.
+        // The account's own limit does not apply to a reversal or to the refund of an order.
         let is_returned =
             matches!(credit.payment_id, PaymentId::Reversal(_)) || credit.is_order_refund();
         if !is_returned {

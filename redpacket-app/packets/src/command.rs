@@ -1,8 +1,9 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
 //! Every command can be repeated: a duplicate changes nothing and gets the first reply. There are
-//! two exceptions: the reply of a `Tick` lists only the packets that this command closed, and a
-//! `PutLogin` is refused once the login has been replaced again.
+//! three exceptions. The reply of a `Tick` lists only the packets that this command closed. Each
+//! `MarkQueued` postpones the next retry of its credit. A `PutLogin` is refused once the login has
+//! been replaced again.
 
 use machine::{Key, Layout, TimestampMs};
 
@@ -216,7 +217,7 @@ fn add_create_packet_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<
     }
 }
 
-/// The reply to a command. A duplicate gets the same bytes.
+/// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum Reply {
     /// Nothing was changed.

@@ -6,7 +6,7 @@
 //!
 //! If the record was lost, [`refund_orphaned_payment`] creates a closed packet under the id of the
 //! missing one, and the payment is refunded. If the record arrives later, its creation is refused
-//! because the id is in use. So a payment is never both refunded and given away.
+//! because the id is in use. So a payment is never both refunded and paid out as shares.
 
 use bytes::Bytes;
 use machine::Layout;
@@ -152,7 +152,7 @@ const fn created_reply(packet: &Packet) -> Reply {
 /// Creates a closed packet for a payment that has none, so that the payment is refunded. The real
 /// recipients are unknown, so the sender is stored as the recipient.
 ///
-/// Refuses: `AlreadyExists` (another account paid the packet), `ShareBelowOneFen`,
+/// Refuses: `AlreadyExists` (another account paid for the packet), `ShareBelowOneFen`,
 /// `ShareAboveLimit`, `UserUnknown`.
 pub(crate) fn refund_orphaned_payment(
     context: &mut CommandContext<'_>,

@@ -2,7 +2,9 @@
 //!
 //! Shares are not calculated in advance, so a packet stores no list of them. The next share depends
 //! only on the remaining amount, the number of remaining shares and a random seed. The expected
-//! value of a share is the remaining amount divided by the remaining shares.
+//! value of a share is about the remaining amount divided by the remaining shares. That is not true
+//! if this mean is above half of [`MAX_SHARE_FEN`]: the limit then cuts off the largest draws, and
+//! early users get less than late ones.
 
 use crate::fen::Fen;
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
@@ -41,7 +43,8 @@ impl SplitMix {
     }
 }
 
-/// The minimum and maximum of the next share, if `left` is divided into `shares` shares.
+/// The minimum and maximum of the next share. `left` is the unclaimed amount, and `shares` is the
+/// number of unclaimed shares.
 ///
 /// A share is at most twice the mean, so that early and late users can expect about the same
 /// amount. Both bounds also leave an amount that can be divided into the remaining shares.

@@ -9,9 +9,9 @@
 //!  refund id    120 bits | 0xff
 //! ```
 //!
-//! The ledger books each transfer id once. Because these ids are derived from the packet, every
-//! retry uses the same id. Invariant: the derivation never changes, because the ledger keeps ids
-//! forever.
+//! Clients see these ids. The ledger's idempotency keys have the same parts: the packet and the
+//! share number for a credit, and the packet for a refund. So the ledger books each of these
+//! transfers once. Invariant: the derivation never changes.
 
 use machine::{DecodeError, GroupId, Layout, Reader, Writer};
 
@@ -53,9 +53,9 @@ impl PacketId {
         Self(bits & !TRANSFER_BITS)
     }
 
-    /// The packet paid by `order`. Its id is the order id with the lowest byte set to zero. Two
-    /// orders that differ only in that byte get the same packet id, so the creation of the second
-    /// packet is refused.
+    /// The packet that `order` pays for. Its id is the order id with the lowest byte set to zero.
+    /// Two orders that differ only in that byte get the same packet id, so the creation of the
+    /// second packet is refused.
     #[must_use]
     pub const fn of_order(order: OrderId) -> Self {
         Self::new(order.0)

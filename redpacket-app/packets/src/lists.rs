@@ -31,7 +31,9 @@ pub struct ListPage<T> {
 }
 
 impl<T> ListPage<T> {
-    /// Merges the pages of several groups into one page with at most `limit` items.
+    /// Merges the pages of several groups into one page with at most `limit` items. The pages must
+    /// have been read with the same `limit`, between 1 and [`MAX_PAGE_ITEMS`]. Otherwise items are
+    /// skipped.
     #[must_use]
     pub fn merge(pages: Vec<Self>, limit: usize) -> Self {
         let has_more = pages.iter().any(|page| page.next.is_some());

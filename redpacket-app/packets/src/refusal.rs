@@ -47,7 +47,7 @@ refusals! {
     PacketUnknown = 1, "no such packet";
     /// The share is not claimed.
     ClaimUnknown = 2, "the share is not claimed";
-    /// The id is used by a different user, chat or packet, or the order paid another packet.
+    /// The id is used by a different user, chat or packet, or the order paid for another packet.
     AlreadyExists = 3, "the id is already used for something else";
     /// A name is empty or too long.
     BadName = 4, "the name is empty or too long";

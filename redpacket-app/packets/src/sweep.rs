@@ -41,8 +41,9 @@ pub fn uncredited(
 /// were never queued. Also returns the next cursor, or `None` if no share was read.
 ///
 /// While the ledger is unavailable, the index fills with shares that are already queued. The cursor
-/// saves reading them again in every sweep. It misses no share that is claimed later: the index is
-/// ordered by the time of the log entry, which never decreases.
+/// saves reading them again in every sweep. The index is ordered by the time of the log entry,
+/// which never decreases. So the cursor can miss only a share that is claimed later in the cursor's
+/// own millisecond, and [`uncredited`] finds that share.
 pub fn unqueued(
     source: &dyn RowSource,
     after: Option<UncreditedCursor>,

@@ -319,7 +319,7 @@ fn issued_money_is_limited() {
     // Ann already received 1,000 fen.
     assert_eq!(results.last(), Some(&refused(Refusal::BalanceLimit)));
     assert!(results.iter().rev().skip(1).all(Result::is_ok));
-    let last = booked(u64::try_from(amounts_to_fill).expect("few") + 1);
+    let last = booked(u64::try_from(amounts_to_fill).expect("fits in u64") + 1);
     assert_eq!(shard.apply(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)), last);
     assert_eq!(shard.apply(fund(51, ANN, 1)), refused(Refusal::BalanceLimit));
     shard.check();

@@ -173,7 +173,7 @@ fn past_balances_are_available() {
         // Each round changes the balance by 100 - 5 - 50 + 20 + 30 - 1 fen.
         assert_eq!(
             balance_at(1_011 + 10 * round),
-            Fen(1_000 + 94 * (i64::try_from(round).expect("few") + 1))
+            Fen(1_000 + 94 * (i64::try_from(round).expect("fits in i64") + 1))
         );
     }
     assert_eq!(balance_at(u64::MAX), Fen(shard.balance(ANN)));
