@@ -20,7 +20,8 @@ pub const MAX_SESSIONS: usize = 100_000;
 /// When there is no room for a new session, it can replace one that was idle for this long.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
 /// Bytes of the cached replies of all sessions of a group. Above this limit, the caller with the
-/// most cached bytes loses its least recently used session.
+/// most cached bytes loses its least recently used session. A session that is in use is spared if
+/// its caller has at most half of the limit.
 pub const MAX_SESSION_REPLY_BYTES: usize = 64 * 1024 * 1024;
 /// Bytes added to the size of each cached reply, for the row key and the in-memory index.
 pub const SESSION_REPLY_OVERHEAD_BYTES: usize = 64;

@@ -276,10 +276,14 @@ impl SessionTable {
         }
         while self.reply_bytes > MAX_SESSION_REPLY_BYTES {
             // Evict the least recently used session of the caller with the most cached bytes. A
-            // session that was used in this entry is not evicted.
+            // session that was used in this entry is spared, unless its caller has more than half
+            // of the limit. Without that exception, a caller that uses all of its sessions in each
+            // entry would evict those of all other callers.
             let candidates = self.callers.values().filter_map(|caller| {
                 let (_, oldest) = caller.by_last_use.first()?;
-                (!unsaved.contains_key(oldest)).then_some((caller.reply_bytes, *oldest))
+                let is_evictable = !unsaved.contains_key(oldest)
+                    || caller.reply_bytes > MAX_SESSION_REPLY_BYTES / 2;
+                is_evictable.then_some((caller.reply_bytes, *oldest))
             });
             let Some((_, oldest)) = candidates.max() else { break };
             self.remove(oldest, rows);

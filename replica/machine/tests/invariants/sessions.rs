@@ -291,7 +291,7 @@ fn replies_of_one_caller_do_not_evict_sessions_of_other_callers() {
     let bytes = SESSION_WINDOW * (SESSION_REPLY_OVERHEAD_BYTES + ENCODED_REPLY_BYTES);
     let sessions = 10..11 + (MAX_SESSION_REPLY_BYTES / bytes) as u64;
     open_many(&mut host, OWNER + 1, sessions.clone());
-    for greedy in sessions {
+    for greedy in sessions.clone() {
         let requests = (1..=SESSION_WINDOW as u64)
             .map(|sequence| RequestId { owner: OWNER + 1, ..id(greedy, sequence) });
         let commands: Vec<_> =
@@ -305,6 +305,17 @@ fn replies_of_one_caller_do_not_evict_sessions_of_other_callers() {
         "the greedy caller lost one of its sessions"
     );
     assert_eq!(add(&mut host, session, 1), first);
+    // The greedy caller exceeds the limit again, with an entry that uses all of its sessions.
+    let mut commands = Vec::new();
+    for greedy in sessions {
+        for sequence in 1..=3 {
+            let request =
+                RequestId { owner: OWNER + 1, ..id(greedy, SESSION_WINDOW as u64 + sequence) };
+            commands.push((request, command(CounterCommand::Add(1))));
+        }
+    }
+    host.apply_batch(&[entry(10_000, &commands)]);
+    assert_eq!(add(&mut host, session, 1), first, "while all greedy sessions are in use");
 }
 
 #[test]
