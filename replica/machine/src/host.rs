@@ -381,7 +381,7 @@ impl<M: Machine> Host<M> {
             }
             SystemCommand::Deliver { source, stream, epoch, first, records } => {
                 let source = Destination { group: source, stream };
-                let records = (first..).zip(&records);
+                let records = (first..=u64::MAX).zip(&records);
                 Answer::Reply(self.deliver(context, source, epoch, records, rows).to_bytes())
             }
             SystemCommand::Acknowledge { target, upto } => {

@@ -60,11 +60,12 @@ fn target_applies_each_record_once_and_in_order() {
     // the expected last applied number, the reason of a rejection, and the sum of all received
     // records.
     type Case = (u64, u64, &'static [u64], u64, Option<String>, u64);
-    let table: [Case; 9] = [
+    let table: [Case; 10] = [
         (1, 1, &[10, 20], 2, None, 30),
         (1, 1, &[10, 20], 2, None, 30),
         (1, 2, &[20, 30], 3, None, 60),
         (1, 5, &[50], 3, Some("record 4 is missing".to_owned()), 60),
+        (1, u64::MAX, &[50], 3, Some("record 4 is missing".to_owned()), 60),
         (1, 4, &[], 3, None, 60),
         (1, 4, &[1, 13, 2], 4, Some("record 13 is rejected".to_owned()), 61),
         (2, 1, &[100], 1, None, 161),
