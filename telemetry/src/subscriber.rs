@@ -13,7 +13,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::exporter::{SCOPE, tracer_provider};
 
-/// Used if `RUST_LOG` is not set, or invalid.
+/// Used if `RUST_LOG` is not set, empty or invalid.
 const DEFAULT_FILTER: &str = "info,openraft=error";
 
 /// The flags of both servers for the log and for traces.
@@ -89,13 +89,18 @@ pub fn start_log(format: LogFormat) {
     tracing_subscriber::registry().with(log_layer(format)).with(log_filter()).init();
 }
 
-/// The filter from `RUST_LOG`, extended so that the spans meant for trace export stay out of the
-/// log. Without a collector nothing else uses those spans, so they are disabled entirely.
+/// The filter from `RUST_LOG`.
 fn log_filter() -> EnvFilter {
-    let parse_filter = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
-    let configured =
-        std::env::var(EnvFilter::DEFAULT_ENV).ok().and_then(|filter| parse_filter(&filter));
-    configured.or_else(|| parse_filter(DEFAULT_FILTER)).unwrap_or_default()
+    parse_log_filter(&std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default())
+}
+
+/// Parses a filter, and extends it so that the spans for trace export stay out of the log. Without
+/// a collector, this disables those spans entirely.
+fn parse_log_filter(text: &str) -> EnvFilter {
+    let parse = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
+    // An empty filter would hide all events, even errors.
+    let configured = if text.trim().is_empty() { None } else { parse(text) };
+    configured.or_else(|| parse(DEFAULT_FILTER)).unwrap_or_default()
 }
 
 /// The layer that writes the log to stderr. It uses no colours, because the log is mostly read from
@@ -133,6 +138,17 @@ mod tests {
     struct CommandLine {
         #[command(flatten)]
         telemetry: TelemetryArgs,
+    }
+
+    #[test]
+    fn an_empty_or_invalid_log_filter_means_the_default() {
+        for (text, level) in [
+            ("", LevelFilter::INFO),
+            ("replica=loud", LevelFilter::INFO),
+            ("warn", LevelFilter::WARN),
+        ] {
+            assert_eq!(parse_log_filter(text).max_level_hint(), Some(level), "{text:?}");
+        }
     }
 
     #[test]
