@@ -129,8 +129,8 @@ impl StartError {
     /// The error for rows from which the state machine cannot be loaded.
     pub(crate) fn load(group: GroupId, error: &LoadError) -> Self {
         match error {
-            LoadError::Newer { found, known } => {
-                Self::NewerFeatureLevel { found: found.0, supported: known.0 }
+            LoadError::Newer { found, supported } => {
+                Self::NewerFeatureLevel { found: found.0, supported: supported.0 }
             }
             error => Self::damaged(group, error),
         }

@@ -45,7 +45,7 @@ pub enum LoadError {
         /// The group's level.
         found: FeatureLevel,
         /// The level of this build.
-        known: FeatureLevel,
+        supported: FeatureLevel,
     },
 }
 
@@ -74,11 +74,11 @@ impl core::fmt::Display for LoadError {
         match self {
             Self::Store(failure) => failure.fmt(f),
             Self::Row { key, error } => write!(f, "row {key} does not decode: {error}"),
-            Self::Newer { found, known } => write!(
+            Self::Newer { found, supported } => write!(
                 f,
                 "the group has feature level {}, this build supports up to {}: start the newer \
                  release again",
-                found.0, known.0
+                found.0, supported.0
             ),
         }
     }
@@ -133,9 +133,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
         let _ = (record, keys);
     }
 
-    /// Applies a record that group `source` has sent to this group through its outbox. After an
-    /// error the record stays in the outbox of its source, with the reason, and is sent again
-    /// later.
+    /// Applies a record that group `source` has sent to this group through its outbox. An error
+    /// rejects the record, and its text is returned to the source. The source keeps the record and
+    /// sends it again later.
     fn deliver(
         &mut self,
         context: &Context,

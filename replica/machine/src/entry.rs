@@ -108,7 +108,7 @@ pub enum SystemCommand {
         #[layout(max = MAX_OUTBOX_BATCH_RECORDS)]
         records: Vec<Bytes>,
     },
-    /// Deletes records from the outbox that `target` has applied.
+    /// Deletes the outbox records that `target` has applied.
     #[layout(tag = 2)]
     Acknowledge {
         /// The target of the records.
@@ -122,8 +122,7 @@ pub enum SystemCommand {
         /// The new level.
         level: FeatureLevel,
     },
-    /// Skips an earlier entry that cannot be applied, and at which the group is therefore halted.
-    /// No replica applies that entry.
+    /// Skips the earlier entry at which the group is halted. No replica applies that entry.
     #[layout(tag = 4)]
     Skip {
         /// The entry to skip.
@@ -158,20 +157,20 @@ impl EntryWriter {
     pub fn has_room(&self, bytes: usize) -> bool {
         let is_full = self.commands.len() >= MAX_COMMANDS_PER_ENTRY;
         let header_bytes = RequestId::MAX_BYTES.saturating_add(COMMAND_HEADER_BYTES);
-        let new_size = self.written().saturating_add(bytes).saturating_add(header_bytes);
+        let new_size = self.size_bytes().saturating_add(bytes).saturating_add(header_bytes);
         !is_full && (self.commands.is_empty() || new_size <= ENTRY_SOFT_LIMIT_BYTES)
     }
 
     /// The size of the entry with the commands so far.
     #[must_use]
-    pub const fn written(&self) -> usize {
+    pub const fn size_bytes(&self) -> usize {
         HEADER_BYTES.saturating_add(self.bytes)
     }
 
     /// Encodes the entry. The leader sets the time and the seed.
     #[must_use]
     pub fn finish(self, now: TimestampMs, seed: u64) -> Bytes {
-        let mut out = Writer::with_capacity(self.written());
+        let mut out = Writer::with_capacity(self.size_bytes());
         out.u8(VERSION);
         out.u64(now.0);
         out.u64(seed);

@@ -127,7 +127,7 @@ impl<M: Machine> Host<M> {
         let feature_level = HostKey::FeatureLevel.load(rows)?.unwrap_or(FeatureLevel::FIRST);
         // Checked before the state machine reads rows that may have a newer format.
         if feature_level > supported {
-            return Err(LoadError::Newer { found: feature_level, known: supported });
+            return Err(LoadError::Newer { found: feature_level, supported });
         }
         let skipped: Vec<LogIndex> = HostKey::SkippedEntries.load(rows)?.unwrap_or_default();
         Ok(Self {

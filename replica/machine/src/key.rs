@@ -46,8 +46,8 @@ pub struct DenseKeyRange {
     pub first_byte: u8,
     /// The length of each key.
     pub key_bytes: usize,
-    /// Whether the rows are never changed or deleted. If not, they are expected to be small and
-    /// short-lived.
+    /// True if rows are only added, and never changed or deleted. False if they can change; they
+    /// are then expected to be small and short-lived.
     pub is_append_only: bool,
 }
 

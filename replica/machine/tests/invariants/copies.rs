@@ -63,7 +63,7 @@ struct CopiedPair {
 }
 
 /// Runs a script and copies both groups after each step.
-/// Without `acknowledges` the source never deletes a record.
+/// If `acknowledges` is false, the source never deletes a record.
 fn run_and_copy(acknowledges: bool) -> Vec<CopiedPair> {
     let mut pair = GroupPair { source: TestHost::new(), target: TestHost::new(), applied: 0 };
     let (mut posted, mut copies) = (0, Vec::new());

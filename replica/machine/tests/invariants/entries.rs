@@ -129,7 +129,10 @@ fn feature_level_rises_and_is_stored() {
         host.map(|host| host.feature_level())
     };
     assert_eq!(load(3), Ok(FeatureLevel(3)), "after a restart");
-    assert_eq!(load(2), Err(LoadError::Newer { found: FeatureLevel(3), known: FeatureLevel(2) }));
+    assert_eq!(
+        load(2),
+        Err(LoadError::Newer { found: FeatureLevel(3), supported: FeatureLevel(2) })
+    );
 }
 
 #[test]

@@ -56,9 +56,8 @@ fn outdated() -> Option<String> {
 
 #[test]
 fn target_applies_each_record_once_and_in_order() {
-    // Each case has the epoch, the first sequence number and the records of a delivery. Then follow
-    // the expected last applied number, the reason of a rejection, and the sum of all received
-    // records.
+    // Input: the epoch, the first sequence number and the records of a delivery.
+    // Expected: the last applied number, the reason for a rejection, the sum of received records.
     type Case = (u64, u64, &'static [u64], u64, Option<String>, u64);
     let table: [Case; 10] = [
         (1, 1, &[10, 20], 2, None, 30),
