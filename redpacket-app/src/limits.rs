@@ -285,11 +285,11 @@ const RESERVED_DESCRIPTORS: usize = 1_024;
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// No timeout for the first bytes: [`HTTP_HEADER_TIMEOUT`] covers them.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first_bytes: None, stall: WRITE_STALL_TIMEOUT };
+    ConnectionTimeouts { first_bytes: None, blocked_write: WRITE_STALL_TIMEOUT };
 /// `first_bytes` is the timeout for the 24 bytes of the HTTP/2 connection preface.
 pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
     first_bytes: Some((24, Duration::from_secs(10))),
-    stall: WRITE_STALL_TIMEOUT,
+    blocked_write: WRITE_STALL_TIMEOUT,
 };
 /// Timeout for the headers of an HTTP request, counted from the end of the previous one. It closes
 /// idle connections too.

@@ -33,7 +33,7 @@ pub struct BodyLimits {
     /// The budget against which the bytes of the body count.
     pub budget: Budget,
     /// Time for the whole body. For a stream: time for each message, from its first byte.
-    pub within: Duration,
+    pub timeout: Duration,
     /// Whether the client sends a stream.
     pub is_stream: bool,
     /// Creates the status that the caller receives.
@@ -103,8 +103,8 @@ impl<B> LimitedBody<B> {
         if self.limits.is_stream && self.arriving.bytes == 0 {
             return false;
         }
-        let within = self.limits.within;
-        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(within)));
+        let timeout = self.limits.timeout;
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
         deadline.as_mut().poll(context).is_ready()
     }
 }
@@ -184,9 +184,9 @@ mod tests {
             BodyError::BudgetExhausted => Status::unavailable("budget exhausted"),
             BodyError::TimedOut => Status::deadline_exceeded("timed out"),
         };
-        let (budget, within) = (budget.clone(), Duration::from_secs(10));
+        let (budget, timeout) = (budget.clone(), Duration::from_secs(10));
         let pieces = pieces.iter().rev().cloned().map(Bytes::from).collect();
-        LimitedBody::new(Pieces(pieces), BodyLimits { budget, within, is_stream, to_status })
+        LimitedBody::new(Pieces(pieces), BodyLimits { budget, timeout, is_stream, to_status })
     }
 
     /// The length of the next frame, or the code with which the body fails.

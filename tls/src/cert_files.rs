@@ -157,7 +157,7 @@ fn describe(error: &webpki::Error) -> String {
 /// The names in a certificate that this cluster uses.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<CertName> {
     let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Vec::new() };
-    parsed.valid_dns_names().filter_map(CertName::read).collect()
+    parsed.valid_dns_names().filter_map(CertName::parse).collect()
 }
 
 fn read_file(file: &Path) -> Result<Vec<u8>, TlsError> {

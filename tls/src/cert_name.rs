@@ -58,7 +58,7 @@ impl CertName {
 
     /// Parses a DNS name. Returns `None` if it is not a name of this cluster.
     #[must_use]
-    pub fn read(dns: &str) -> Option<Self> {
+    pub fn parse(dns: &str) -> Option<Self> {
         let labels: Vec<&str> = dns.split('.').collect();
         let name = match labels[..] {
             [number, service, NODE, ZONE] => Self::node(service, number.parse().ok()?),
@@ -106,7 +106,7 @@ mod tests {
             CertName::node("app", u64::MAX),
             CertName::Client("ops".to_owned()),
         ] {
-            assert_eq!(CertName::read(&name.dns()), Some(name));
+            assert_eq!(CertName::parse(&name.dns()), Some(name));
         }
         for text in [
             "",
@@ -123,7 +123,7 @@ mod tests {
             "a.b.client.tercet",
             "A.client.tercet",
         ] {
-            assert_eq!(CertName::read(text), None, "{text:?}");
+            assert_eq!(CertName::parse(text), None, "{text:?}");
         }
     }
 }

@@ -66,7 +66,7 @@ struct OpenConnection {
     is_authenticated: Arc<AtomicBool>,
     _permit: OwnedSemaphorePermit,
     _ip_permit: BudgetPermit,
-    /// Dropped with the entry, which closes the connection.
+    /// Dropping this sender makes the next read of the connection fail.
     _evict: oneshot::Sender<()>,
 }
 

@@ -50,7 +50,7 @@ impl Connector {
     /// A connector that expects `name` in the server's certificate, instead of the server's host
     /// name.
     #[must_use]
-    pub fn to(&self, name: CertName) -> Self {
+    pub fn with_server_name(&self, name: CertName) -> Self {
         Self { certificates: self.certificates.clone(), name: Some(name) }
     }
 
@@ -71,7 +71,7 @@ impl Connector {
         }
     }
 
-    /// A connected channel. Errors: the server is unreachable or its certificate is not accepted.
+    /// Connects a channel at once. Fails if the server is unreachable or a certificate is rejected.
     pub async fn connected(&self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
         if self.is_plain() {
             endpoint.connect().await

@@ -1,4 +1,4 @@
-//! Errors of certificates. They never contain key material.
+//! Errors in certificate files. Their texts never contain key material.
 
 /// An error in a directory of certificates.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

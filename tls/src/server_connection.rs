@@ -27,7 +27,7 @@ pub struct ConnectionTimeouts {
     /// protocol has a timeout of its own.
     pub first_bytes: Option<(usize, Duration)>,
     /// Time after which a blocked write fails.
-    pub stall: Duration,
+    pub blocked_write: Duration,
 }
 
 /// An accepted connection.
@@ -54,7 +54,7 @@ impl ServerConnection {
         Self {
             stream,
             first_bytes,
-            write_timeout: WriteTimeout::new(timeouts.stall),
+            write_timeout: WriteTimeout::new(timeouts.blocked_write),
             permit,
             is_evicted: false,
         }

@@ -157,19 +157,19 @@ async fn peers_need_a_certificate_of_a_trusted_authority_and_the_expected_name()
         ("elsewhere", connector("elsewhere"), "unknown authority", "unknown authority"),
         (
             "expected name",
-            connector("second").to(owner),
+            connector("second").with_server_name(owner),
             "hello queue node 2\n",
             "hello queue node 2\n",
         ),
         (
             "another",
-            connector("second").to(CertName::node("queue", 3)),
+            connector("second").with_server_name(CertName::node("queue", 3)),
             "for another name",
             "for another name",
         ),
         (
             "other service",
-            connector("second").to(CertName::node("app", 1)),
+            connector("second").with_server_name(CertName::node("app", 1)),
             "for another name",
             "for another name",
         ),

@@ -44,7 +44,7 @@ fn renew_if_needed(
     let path = directory.join(NAMES_FILE);
     let text = fs::read_to_string(&path).map_err(Error::on(&path))?;
     let mut names = text.lines();
-    let subject = names.next().and_then(CertName::read).ok_or_else(|| {
+    let subject = names.next().and_then(CertName::parse).ok_or_else(|| {
         Error::Other(format!("{}: the first line is not a valid name", path.display()))
     })?;
     let hosts: Vec<String> = names.map(str::to_owned).collect();

@@ -41,7 +41,7 @@ pub(crate) const MAX_HTTP_LONG_POLL_BYTES: usize = 16 * 1024;
 /// gRPC: timeouts for the 24-byte HTTP/2 preface, and for stalled writes.
 pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
     first_bytes: Some((24, Duration::from_secs(10))),
-    stall: WRITE_STALL_TIMEOUT,
+    blocked_write: WRITE_STALL_TIMEOUT,
 };
 /// gRPC: interval and timeout of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -101,7 +101,7 @@ impl GrpcTransport {
             reason: "no node is registered at this address".to_owned(),
         })?;
         Ok(Connector::new(Some(Arc::clone(&tls.certificates)))
-            .to(CertName::node(tls.service, node)))
+            .with_server_name(CertName::node(tls.service, node)))
     }
 
     fn channel(&self, class: ConnectionClass, address: &str) -> Result<Channel, TransportError> {

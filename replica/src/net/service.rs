@@ -97,7 +97,7 @@ where
         request.extensions_mut().insert(peer);
         let limits = BodyLimits {
             budget: self.buffer_budget.of(&peer.number().to_string()),
-            within: MESSAGE_TIMEOUT,
+            timeout: MESSAGE_TIMEOUT,
             is_stream: request.uri().path() == APPEND_PATH,
             to_status: body_error,
         };

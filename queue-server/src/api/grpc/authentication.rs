@@ -117,7 +117,7 @@ pub(super) fn response_budget<T>(request: &Request<T>) -> Result<Budget, Status>
 fn limit_body(request: HttpRequest, budget: Budget) -> HttpRequest {
     let is_stream = STREAMS.contains(&request.uri().path());
     let limits =
-        BodyLimits { budget, within: GRPC_BODY_TIMEOUT, is_stream, to_status: body_error_status };
+        BodyLimits { budget, timeout: GRPC_BODY_TIMEOUT, is_stream, to_status: body_error_status };
     request.map(|body| axum::body::Body::new(LimitedBody::new(body, limits)))
 }
 

@@ -194,7 +194,7 @@ pub(super) async fn authenticate(
     // Only reflection has streaming requests, and its calls are short.
     let limits = BodyLimits {
         budget: authentication.budget(access, peer.names.first(), address),
-        within: GRPC_BODY_TIMEOUT,
+        timeout: GRPC_BODY_TIMEOUT,
         is_stream: false,
         to_status: body_error,
     };
