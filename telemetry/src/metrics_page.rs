@@ -1,7 +1,7 @@
 //! The response to one scrape of `/metrics`.
 //!
-//! Most values already exist in state machines and counters, so a page reads them at the time of
-//! the scrape. The metrics of a deleted queue therefore disappear with it.
+//! There is no long-lived registry: each scrape builds a new page from the current state of the
+//! node. The metrics of a deleted queue therefore disappear with it.
 
 use std::fmt::{self, Debug};
 use std::time::Duration;

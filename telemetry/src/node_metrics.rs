@@ -64,7 +64,8 @@ impl MetricsPage {
     fn add_disk(&mut self, replica: &RaftNode) {
         let fsyncs = FsyncMetric(replica.recent_fsyncs().durations());
         self.register("fsync_duration_seconds", "Duration of the fsyncs of the log", fsyncs);
-        self.gauge("disk_free_bytes", "Free space on the data disk", replica.disk().0);
+        let (free_bytes, _) = replica.disk();
+        self.gauge("disk_free_bytes", "Free space on the data disk", free_bytes);
         let scrub = replica.scrub_stats();
         self.counter("scrub_read_bytes", "Bytes read to verify their checksums", scrub.bytes);
         self.counter("scrub_errors", "Damaged log entries and stores found", scrub.damaged);

@@ -43,8 +43,8 @@ impl Proposal<'_> {
         self.record_in(&parent.context(), Instant::now());
     }
 
-    /// Records a span `queue.receive`, with `propose` and `fsync` under it, in the trace of a
-    /// message that this proposal received.
+    /// Records a span `queue.receive`, with `propose` and `fsync` under it. The proposal is a
+    /// receive, and `traceparent` names the trace of one of the messages that it returned.
     pub fn record_receive(&self, queue: &str, traceparent: &str) {
         let Some(parent) = traces::sampled_parent(Some(traceparent)) else { return };
         let receive = SpanBuilder::from_name("queue.receive")
