@@ -44,7 +44,7 @@ pub(crate) fn purged_id(upto: LogId) -> Option<LogId> {
     Some(upto).filter(|upto| *upto != reset_id())
 }
 
-/// Changes of one group that become durable together.
+/// Changes of one group that share an fsync. After a crash, the log may have only a prefix.
 pub(crate) struct LogJob {
     pub group: GroupId,
     pub ops: Vec<LogOp>,

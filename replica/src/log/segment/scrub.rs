@@ -65,13 +65,13 @@ pub(super) fn scrub_step(
         step.bytes += checked.as_ref().map_or(RECORD_PREFIX_BYTES as u64, |bytes| *bytes);
         if let Err(error) = checked {
             tracing::error!(
-                            segment = number,
-                            offset,
-                            group = group.0,
-                            entry = entry_index,
-            %error,
-                            "a log entry is damaged"
-                        );
+                segment = number,
+                offset,
+                group = group.0,
+                entry = entry_index,
+                %error,
+                "a log entry is damaged"
+            );
             step.damaged.push((*group, *entry_index));
         }
     }
