@@ -3,6 +3,8 @@
 //!
 //! ```text
 //!  1. --key and --certs   2. the saved context   3. the directory of a local cluster
+//! ```
+//!
 //! They are chosen once per process and kept in a static, because a command talks to only one
 //! cluster.
 

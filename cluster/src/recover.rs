@@ -4,6 +4,8 @@
 //! ```text
 //!  recover run       runs the server's own `recover` on the data of the stopped node
 //!  recover unlock    the restarted payment server is read-only until this audit passes
+//! ```
+//!
 //! If the cluster had more nodes than a group has replicas, there may be no node that has every
 //! group. Then the server refuses, and the cluster must be restored from a backup.
 

@@ -64,8 +64,8 @@ enum Sort {
 }
 
 impl Sort {
-    /// The numeric field to sort by. No record has a field "name", so that order leaves the queues
-    /// as they are, sorted by name.
+    /// The numeric field to sort by. For `Name` no such field exists, so the queues keep their
+    /// initial order, which is by name.
     const fn field(self) -> &'static str {
         match self {
             Self::Age => "oldest_ms",

@@ -118,7 +118,8 @@ impl Client {
     /// Sends messages, all or none. The reply means that a majority of replicas has fsynced them.
     ///
     /// Takes 1 to 128 messages and returns their ids in order. The current trace is propagated in a
-    /// header.
+    /// header. In a partitioned queue, "all or none" holds for each partition. If only some
+    /// partitions store their messages, the error is `Unknown`.
     pub async fn send(
         &self,
         queue: &str,

@@ -30,8 +30,8 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerConfig {
     /// Maximum number of concurrent send calls. A higher value hides latency, and a lower value
-    /// makes batches larger. With 1, all messages keep their order. The order within a message
-    /// group is always kept.
+    /// makes batches larger. With 1, the messages of each partition keep their order. The order
+    /// within a message group is always kept.
     pub max_sends: usize,
 }
 
@@ -156,8 +156,8 @@ async fn send_batches(
         };
         // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
         let Ok(permit) = Arc::clone(&send_slots).acquire_owned().await else { return };
-        // tokio runs the most recently woken task first. Without this yield, the first of many
-        // senders that one reply has woken would get a call of its own.
+        // tokio runs the most recently woken task first. One reply wakes many senders. Without
+        // this yield, the first of them would be sent alone, before the others have submitted.
         tokio::task::yield_now().await;
         // Only one call with message groups is in flight at a time. Otherwise a later call could
         // overtake one that is being retried, and reorder the messages of a group.

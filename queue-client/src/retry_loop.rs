@@ -282,8 +282,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 return Ok(Hint::default());
             }
             // An earlier attempt may have been applied, and these refusals do not rule that out, so
-            // the outcome stays unknown. Unlike a refusal by the state machine, a refusal by the
-            // API layer or the directory is not the reply stored under the request id.
+            // the outcome stays unknown. The API layer and the directory refuse a call without
+            // looking up the reply that is stored under its request id.
             // `REQUEST_ID_REUSED` proves nothing either, because a node of another release may
             // compute a different digest of the same request.
             Outcome::Refused { number }

@@ -27,7 +27,7 @@ use crate::settings::LoadSettings;
 
 /// Accounts that are opened at the same time.
 const CONCURRENT_OPENS: usize = 1_024;
-/// Random ids that are tried per account until each group has enough.
+/// An account's id determines its group. At most this many random ids are tried per account.
 const IDS_PER_ACCOUNT: usize = 64;
 /// The group that is paid with `--across`.
 const SECOND_GROUP: u32 = FIRST_GROUP + 1;
@@ -280,7 +280,7 @@ impl BenchmarkAccounts {
         while debit == credit && !self.is_across && self.payers.len() > 1 {
             debit = self.payers.choose(rng).copied().unwrap_or_default();
         }
-        // One number is cheaper than sixteen random bytes.
+        // One random `u128` is cheaper to generate than sixteen random bytes.
         let random_id = || rand::rng().random::<u128>().to_be_bytes();
         let id = self.ids.as_ref().map_or_else(random_id, IdGenerator::next);
         Transfer { id, debit, credit, amount_fen: 1, code: 0, memo: Id::default() }

@@ -33,7 +33,7 @@ pub(crate) struct PacketOffer {
     pub(crate) sender: Id,
     /// How the money is divided.
     pub(crate) kind: PacketKind,
-    /// Its members may open the packet.
+    /// The chat that receives the packet. Only its members may open it.
     pub(crate) chat: Id,
     /// The total amount. Units: fen.
     pub(crate) total_fen: i64,

@@ -43,7 +43,7 @@ pub trait QueueClient: Send + Sync + 'static {
         deliveries: DeliveryRecorder,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Whether the queue is known to hold no message, if the system can tell.
+    /// Whether the queue is empty. A system that cannot report this returns `true`.
     fn is_empty(&self) -> impl Future<Output = bool> + Send {
         std::future::ready(true)
     }
@@ -60,7 +60,8 @@ pub struct QueueLoadShape {
     pub batch: usize,
     /// Bytes of a message; at least 16.
     pub size: usize,
-    /// Whether the calls in flight also limit the messages that are sent and not acknowledged yet.
+    /// Whether producers wait for consumers: a message counts against the window until a consumer
+    /// has acknowledged it.
     pub waits_for_consumers: bool,
 }
 
@@ -83,7 +84,7 @@ struct QueuePhase {
     epoch: Instant,
     is_end_to_end: bool,
     are_consumers_stopped: AtomicBool,
-    /// Messages that may be sent before others are acknowledged.
+    /// One permit for each message that may be sent. An acknowledgement returns the permit.
     unacknowledged: Option<Semaphore>,
 }
 

@@ -109,7 +109,7 @@ impl ReferenceModel {
         self.0.keys().copied()
     }
 
-    /// Packets of which the user's phone showed "waiting", with the value of the share in fen.
+    /// The user's shares that were credited through the queue: the packet and the amount in fen.
     pub(crate) fn queued_shares(&self, user: Id) -> impl Iterator<Item = (Id, i64)> {
         let postings = self.0.get(&user).into_iter().flatten();
         postings

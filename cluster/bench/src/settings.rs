@@ -28,7 +28,7 @@ pub(crate) struct LoadSettings {
     /// the window allows.
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// Output format; json: one object per phase and line.
+    /// Output format; json prints one line for each phase.
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }

@@ -358,7 +358,7 @@ async fn audit_of(cluster: &ClusterFile) -> Result<AuditReply, Error> {
     }
 }
 
-/// 60 users send and open red packets while `meanwhile` runs, then checks all accounts.
+/// Runs a load of 60 simulated users until `meanwhile` ends, then checks all accounts.
 ///
 /// Errors: the users cannot be registered, `meanwhile` fails, or no audit is possible.
 pub(crate) async fn run_small_load<T>(

@@ -58,8 +58,8 @@ pub(crate) enum CertCommand {
         #[arg(value_parser = |text: &str| parse_days(text, MAX_CERTIFICATE_DAYS))]
         valid_for: u32,
     },
-    /// Renew certificates that expire soon, under the same names. Without directories, all of the
-    /// local cluster.
+    /// Renew certificates that expire soon, under the same names. By default, all certificates of
+    /// the local cluster are checked.
     #[command(after_help = "Examples:
   tercet cert renew q1 q2 q3 ops --ca ca
   tercet cert renew --dir /var/tmp/test --within 60d")]
@@ -83,7 +83,7 @@ pub(crate) enum CertCommand {
         #[arg(value_parser = |text: &str| parse_days(text, u32::MAX))]
         within: u32,
     },
-    /// Check a directory of a certificate and show when it expires.
+    /// Check the certificate in a directory and show when it expires.
     #[command(after_help = "Example: tercet cert describe q2")]
     Describe {
         /// The directory.

@@ -3,6 +3,8 @@
 //!
 //! ```text
 //!  call ──> app node ──"no credential"──> the same call with TERCET_PROGRAM_KEY
+//! ```
+//!
 //! The credential gives access to every account. So it is sent only after the ledger has refused a
 //! call without it. It is read from the environment, because every user of a machine can read
 //! command lines.

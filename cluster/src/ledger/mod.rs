@@ -22,7 +22,7 @@ use crate::output::Record;
 use crate::target::CommonOptions;
 
 const PAGE_SIZE: u32 = 1000;
-/// Sets the ids of retries apart from other transfer ids. The bytes are "parked" in ASCII.
+/// An arbitrary prefix that sets the ids of retries apart from other transfer ids.
 const RETRY_ID_PREFIX: u128 = 0x7061_726b_6564 << 80;
 
 /// Commands of `tercet ledger`.

@@ -3,6 +3,8 @@
 //!
 //! ```text
 //!  statuses ─> placement ─> moves ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
+//! ```
+//!
 //! The directory, the group that maps names to groups, is handled separately. Every queue node
 //! replicates it, but it has only as many voters as a queue group.
 //!
