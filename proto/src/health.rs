@@ -59,11 +59,11 @@ impl HealthReport {
             .iter()
             .filter_map(|(node, status)| Some((*node, status.as_ref().ok()?)))
             .collect();
-        let groups: BTreeSet<u32> = responding
-            .iter()
-            .flat_map(|(_, status)| &status.groups)
-            .map(|group| group.group)
-            .collect();
+        // A group with all its nodes down appears only among the remote groups of other nodes.
+        let statuses = || responding.iter().map(|(_, status)| *status);
+        let local = statuses().flat_map(|status| &status.groups).map(|replica| replica.group);
+        let remote = statuses().flat_map(|status| &status.remote_groups).copied();
+        let groups: BTreeSet<u32> = local.chain(remote).collect();
         if groups.is_empty() && !nodes.is_empty() {
             self.is_unavailable = true;
             self.reasons.push(format!("no {kind}node has a group"));
@@ -160,4 +160,20 @@ fn replica_problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<
 #[must_use]
 pub fn audit_passed(reply: &AuditReply) -> bool {
     reply.ok && !reply.items.is_empty() && reply.items.iter().all(|item| item.ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_with_all_its_nodes_down_is_unavailable() {
+        let groups = vec![GroupStatus { role: Role::Leader.into(), ..GroupStatus::default() }];
+        let up = Ok(StatusReply { groups, remote_groups: vec![2], ..StatusReply::default() });
+        let down = Err("timeout".to_owned());
+        let mut report = HealthReport::default();
+        report.add_nodes("", &[("1", &up), ("2", &down)]);
+        assert_eq!(report.reasons, ["node 2 is down: timeout", "group 2: no leader"]);
+        assert_eq!(report.summary(), "unavailable");
+    }
 }
