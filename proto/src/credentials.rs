@@ -142,6 +142,10 @@ impl Interceptor for CallCredentials {
 
 /// Whether an address (HOST:PORT or a URL) is a loopback address.
 fn is_loopback_address(address: &str) -> bool {
+    // In a URL, the text before `@` is a user name and a password, not the host.
+    if address.contains('@') {
+        return false;
+    }
     let address = address.split_once("://").map_or(address, |(_, host)| host);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
@@ -178,6 +182,7 @@ mod tests {
             ("10.0.0.1:7101", false, false),
             ("queue.example:7101", false, false),
             ("localhost.example:7101", false, false),
+            ("localhost:7101@queue.example", false, false),
             ("10.0.0.1:7101", true, true),
         ] {
             let mut interceptor = CallCredentials::new(Some(&credentials), address, is_encrypted);
