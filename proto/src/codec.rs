@@ -18,7 +18,7 @@ use crate::queue::v1::{ExchangeRequest, PublishRequest, SendRequest};
 
 /// Maximum number of protobuf fields in a request that carries messages. A full batch of 128
 /// messages has about 3,000 fields.
-const MAX_FIELDS: usize = 16 * 1024;
+pub const MAX_FIELDS: usize = 16 * 1024;
 
 /// The codec of all generated services. It encodes messages of type `T` and decodes those of type
 /// `U`.

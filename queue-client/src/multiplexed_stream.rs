@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use proto::codec::MAX_FIELDS;
 use proto::credentials::Authorized;
 use proto::outcome::{self, Hint};
 use proto::queue::v1::exchange_reply::Outcome as Reply;
@@ -45,7 +46,7 @@ impl MultiplexedStream {
 
     /// Makes a call and waits for its reply until `until`.
     pub(crate) async fn call(&self, call: Call, until: Instant) -> Result<Reply, Status> {
-        if call.encoded_len() > MAX_CALL_BYTES {
+        if is_too_large(&call) {
             return Err(outcome::refused(
                 Code::OutOfRange,
                 outcome::CALL_TOO_LARGE,
@@ -80,6 +81,23 @@ impl MultiplexedStream {
             Err(_) => Err(outcome::unknown("no answer in time", Hint::default())),
         }
     }
+}
+
+/// Whether the node might refuse to decode the call. That would end the stream for all calls on it.
+fn is_too_large(call: &Call) -> bool {
+    /// An upper bound for the fields of a message, apart from its headers and attributes. It leaves
+    /// room for the fields of the request.
+    const FIELDS_PER_MESSAGE: usize = 32;
+    let max_fields: usize = if let Call::Send(send) = call {
+        let fields = send
+            .messages
+            .iter()
+            .map(|message| FIELDS_PER_MESSAGE + message.headers.len() + message.attributes.len());
+        fields.sum()
+    } else {
+        0
+    };
+    max_fields > MAX_FIELDS || call.encoded_len() > MAX_CALL_BYTES
 }
 
 /// Calls that wait for a reply.

@@ -166,11 +166,13 @@ async fn a_too_large_call_is_refused_without_affecting_others() {
         async move { client.send("q", vec![message(1)]).await }
     });
     node.wait_for_calls("Send", 1).await;
-    let error = with_test_timeout(client.send("q", vec![message(MAX_CALL_BYTES)])).await;
-    assert!(
-        matches!(error, Err(Error::Refused { number: outcome::CALL_TOO_LARGE, .. })),
-        "{error:?}"
-    );
+    for messages in [vec![message(MAX_CALL_BYTES)], vec![message(1); 10_000]] {
+        let error = with_test_timeout(client.send("q", messages)).await;
+        assert!(
+            matches!(error, Err(Error::Refused { number: outcome::CALL_TOO_LARGE, .. })),
+            "{error:?}"
+        );
+    }
     resume.notify_one();
     with_test_timeout(delayed).await.expect("join the task").expect("the stream survives");
     assert_eq!(node.calls("Send").len(), 1);
