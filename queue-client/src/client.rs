@@ -21,7 +21,7 @@ use crate::config::ClientConfig;
 use crate::error::Error;
 use crate::limits::{MAX_CALL_TIMEOUT, MAX_RECEIVE_MESSAGES, POLL_SLACK};
 use crate::requests::RetryableRequest;
-use crate::retry_loop::{CallOptions, CallTarget, RetryLoop, is_cancelled};
+use crate::retry_loop::{CallOptions, CallTarget, RetryLoop, is_cancelled, sleep_after_cancel};
 use crate::state::ClientState;
 
 /// A client of one cluster. Clones share connections and sessions.
@@ -143,7 +143,17 @@ impl Client {
     /// wait. The call timeout starts when the wait ends.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
-        match self.partition_count(queue).await? {
+        // A repeat must not end as `NotApplied`, because its first call may have been applied.
+        let cancel = receive.cancel.clone().filter(|_| self.repeated_id.is_none());
+        let partitions = tokio::select! {
+            biased;
+            partitions = self.partition_count(queue) => partitions?,
+            () = sleep_after_cancel(cancel, self.state.config.attempt_timeout) => {
+                let reason = "cancelled before the queue was located".to_owned();
+                return Err(Error::NotApplied { reason });
+            }
+        };
+        match partitions {
             1 => self.receive_from(queue, receive).await,
             partitions => self.receive_partitioned((queue, partitions), receive).await,
         }

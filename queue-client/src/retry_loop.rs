@@ -128,9 +128,13 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
 
     pub(crate) async fn run(mut self) -> Result<V::Reply, Error> {
         while Instant::now() < self.options.deadline {
-            let group = self.find_group().await?;
-            self.assign_request_id(group).await?;
-            let node = self.pick_node(group).await?;
+            let cancel = self.options.cancel.clone();
+            let grace = self.state.config.attempt_timeout;
+            let (group, node) = tokio::select! {
+                biased;
+                prepared = self.prepare_attempt() => prepared?,
+                () = sleep_after_cancel(cancel, grace) => break,
+            };
             let Some(result) = self.attempt(&node).await else {
                 if !V::IS_WRITE {
                     break;
@@ -161,6 +165,13 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
         }
         Err(self.give_up_error())
+    }
+
+    /// Finds the group, assigns a request id, and chooses the node for the next attempt.
+    async fn prepare_attempt(&mut self) -> Result<(Option<u32>, Arc<Node>), Error> {
+        let group = self.find_group().await?;
+        self.assign_request_id(group).await?;
+        Ok((group, self.pick_node(group).await?))
     }
 
     /// The group to call, or `None` if any node can answer. Fails if the queue or topic cannot be
@@ -356,6 +367,14 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
 /// Whether the wait was cancelled: the value is true, or its sender was dropped.
 pub(crate) fn is_cancelled(cancel: Option<&watch::Receiver<bool>>) -> bool {
     cancel.is_some_and(|cancel| *cancel.borrow() || cancel.has_changed().is_err())
+}
+
+/// Returns `grace` after the wait was cancelled. Never returns if `cancel` is `None`.
+pub(crate) async fn sleep_after_cancel(cancel: Option<watch::Receiver<bool>>, grace: Duration) {
+    let Some(mut cancel) = cancel else { return std::future::pending().await };
+    // A dropped sender cancels too.
+    let _ = cancel.wait_for(|cancelled| *cancelled).await;
+    tokio::time::sleep(grace).await;
 }
 
 /// Internal calls on which other calls depend: locating a name, opening a session. Their futures

@@ -598,6 +598,26 @@ async fn a_cancelled_receive_returns_leased_messages() {
 }
 
 #[tokio::test]
+async fn a_cancelled_receive_does_not_wait_for_a_route_or_a_session() {
+    for method in ["Locate", "OpenSession"] {
+        let node = Node::start();
+        let hint = Hint { retry_after: Some(TIMEOUT * 2), ..Hint::default() };
+        node.script(method, Scripted::Fail(outcome::not_applied("overloaded", hint)));
+        let mut config = ClientConfig::new([node.address_text()]);
+        (config.call_timeout, config.attempt_timeout) = (TIMEOUT * 3, SHORT_TIMEOUT);
+        let client = Client::new(config).expect("create the client");
+        let (stop, cancel) = watch::channel(false);
+        let poll = tokio::spawn(async move {
+            client.receive("q", Receive { cancel: Some(cancel), ..Receive::default() }).await
+        });
+        node.wait_for_calls(method, 1).await;
+        stop.send_replace(true);
+        let result = with_test_timeout(poll).await.expect("join the task");
+        assert!(result.unwrap_or_default().is_empty(), "{method}");
+    }
+}
+
+#[tokio::test]
 async fn every_request_reaches_the_node() {
     let node = Node::start();
     let client = client(&[&node]);
