@@ -89,14 +89,23 @@ impl LedgerCalls {
             };
             Box::pin(nodes.call(CALL_TIMEOUT, call_node))
         };
-        match with_credential_if_required(self.credential.clone(), attempt).await {
-            Ok(reply) => Ok(reply),
-            Err(CallError::Refused { number: CREDENTIAL_REQUIRED, .. }) => {
-                Err(LedgerError::Failed(credential_error(self.credential.is_some())))
-            }
-            Err(CallError::Refused { text, .. }) => Err(LedgerError::Refused(text)),
-            Err(error) => Err(LedgerError::Failed(Error::call(name)(error))),
+        let result = with_credential_if_required(self.credential.clone(), attempt).await;
+        result.map_err(|error| to_ledger_error(name, error, self.credential.is_some()))
+    }
+}
+
+fn to_ledger_error(name: &str, error: CallError, has_credential: bool) -> LedgerError {
+    match error {
+        CallError::Refused { number: CREDENTIAL_REQUIRED, .. } => {
+            LedgerError::Failed(credential_error(has_credential))
         }
+        CallError::Refused { text, may_have_happened: true, .. } => {
+            let reason =
+                format!("an attempt got no reply and may have succeeded; its retry failed: {text}");
+            LedgerError::Failed(Error::call(name)(reason))
+        }
+        CallError::Refused { text, .. } => LedgerError::Refused(text),
+        error @ CallError::Unknown { .. } => LedgerError::Failed(Error::call(name)(error)),
     }
 }
 
@@ -209,5 +218,14 @@ mod tests {
         assert_eq!(header, Some("Bearer secret"));
         assert!(!format!("{request:?}").contains("secret"), "{request:?}");
         assert!(bearer_token("line\nbreak").is_err());
+    }
+
+    #[test]
+    fn a_refused_retry_does_not_prove_that_nothing_was_booked() {
+        for may_have_happened in [false, true] {
+            let error = CallError::Refused { number: 1, text: String::new(), may_have_happened };
+            let error = to_ledger_error("suspense retry", error, false);
+            assert_eq!(matches!(error, LedgerError::Failed(_)), may_have_happened, "{error:?}");
+        }
     }
 }
