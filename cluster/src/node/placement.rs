@@ -144,8 +144,30 @@ pub(super) fn replacement_moves(
     let groups_on_node = groups
         .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
     let replica_move = |(group, members): (&u32, &GroupMembers)| {
-        let add = (!members.voters.contains(successor)).then(|| successor.to_owned());
+        // A learner that an interrupted move left behind needs no successor.
+        let needs_voter = members.voters.contains(node) || members.voters.len() < REPLICAS;
+        let add =
+            (needs_voter && !members.voters.contains(successor)).then(|| successor.to_owned());
         ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
     };
     groups_on_node.map(replica_move).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replacing_a_learner_adds_no_fourth_voter() {
+        let members = GroupMembers {
+            leader: "1".to_owned(),
+            voters: ["1", "2", "3"].map(str::to_owned).into(),
+            learners: ["4".to_owned()].into(),
+        };
+        let placement = Placement([(1, members)].into());
+        for (node, expected) in [("3", Some("5")), ("4", None)] {
+            let moves = replacement_moves(&placement, node, "5");
+            assert_eq!(moves[0].add.as_deref(), expected, "{node}");
+        }
+    }
 }
