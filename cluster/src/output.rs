@@ -148,10 +148,11 @@ impl Output {
 
     /// Prints the next records of a long list, as rows of a table or as one JSON object per line.
     /// The header of the table is printed only if `is_first` is true.
-    pub(crate) fn stream(self, records: &[Record], is_first: bool) {
+    /// Fails if standard output cannot be written.
+    pub(crate) fn stream(self, records: &[Record], is_first: bool) -> std::io::Result<()> {
+        let mut stdout = anstream::stdout().lock();
         if self == Self::Json {
-            records.iter().for_each(|record| out(&record.json().to_string()));
-            return;
+            return records.iter().try_for_each(|record| writeln!(stdout, "{}", record.json()));
         }
         let table = self.table(records);
         let rows = if is_first {
@@ -159,7 +160,7 @@ impl Output {
         } else {
             table.split_once('\n').map(|(_, rows)| rows)
         };
-        out(rows.unwrap_or_default());
+        writeln!(stdout, "{}", rows.unwrap_or_default())
     }
 
     /// Prints one record with all its fields.

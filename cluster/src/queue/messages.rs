@@ -232,8 +232,8 @@ pub(super) async fn receive(
             }
             break;
         }
-        if options.raw {
-            print_bodies(&messages);
+        let printed = if options.raw {
+            print_bodies(&messages)
         } else {
             let record = |message: &Message| {
                 let record = Record::default().with("id", message.id);
@@ -242,8 +242,10 @@ pub(super) async fn receive(
                     .with_time("lease_until_ms", message.lease_until_ms)
                     .wide()
             };
-            output.stream(&messages.iter().map(record).collect::<Vec<_>>(), received == 0);
-        }
+            output.stream(&messages.iter().map(record).collect::<Vec<_>>(), received == 0)
+        };
+        // A message that was not printed must not be acknowledged.
+        printed.map_err(Error::on(Path::new("standard output")))?;
         if options.ack {
             let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
             super::ack(client, queue, &receipts).await?;
@@ -253,12 +255,13 @@ pub(super) async fn receive(
     Ok(received > 0)
 }
 
-fn print_bodies(messages: &[Message]) {
+fn print_bodies(messages: &[Message]) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     for message in messages {
-        // A closed pipe ends the printing, not the command.
-        let _ = stdout.write_all(&message.body).and_then(|()| stdout.write_all(b"\n"));
+        stdout.write_all(&message.body)?;
+        stdout.write_all(b"\n")?;
     }
+    stdout.flush()
 }
 
 /// Adds the metadata and the body of a message to a record.
@@ -393,7 +396,11 @@ pub(super) async fn tail(
             |message: &Message| with_message(Record::default().with("id", message.id), message);
         let records: Vec<Record> = new_messages.values().map(record).collect();
         if !records.is_empty() {
-            output.stream(&records, is_first);
+            match output.stream(&records, is_first) {
+                // The reader has ended, as `head` does.
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+                result => result.map_err(Error::on(Path::new("standard output")))?,
+            }
             is_first = false;
         }
         if !options.follow {

@@ -127,6 +127,14 @@ fn a_data_directory_keeps_messages_across_a_kill() {
     assert!(first.run(&["queue", "send", "orders", "kept"]).status.success());
     first.stop(Signal::KILL);
     let mut second = DevServer::start(&args);
+    // A message that cannot be printed is not acknowledged.
+    for format in ["--raw", "--output=json"] {
+        let full = std::fs::File::create("/dev/full").expect("/dev/full opens");
+        let mut receive = tercet(&["queue", "receive", "orders", "--ack", "--lease=0s", format]);
+        receive.args(["--wait=10s", "--server", second.field("grpc")]).stdout(full);
+        let failed = output_text(&receive.output().expect("tercet runs"));
+        assert!(failed.contains("error: standard output"), "{failed}");
+    }
     assert_eq!(output_text(&second.run(&["queue", "receive", "orders", "--raw"])), "kept\n");
     assert_eq!(second.stop(Signal::TERM), Some(0));
     let moved = tercet(&["dev", "--port", "0", "--advertise", "other"]).args(args).output();
