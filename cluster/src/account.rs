@@ -71,8 +71,8 @@ pub(crate) enum AccountCommand {
 /// An account.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct AccountArgument {
-    /// Number of the account, 32 hexadecimal digits. A user's wallet has the number of the user. Set
-    /// TERCET_PROGRAM_KEY in the environment unless the cluster has open registration.
+    /// Number of the account, 32 hexadecimal digits. A user's wallet has the number of the user.
+    /// Set TERCET_PROGRAM_KEY in the environment unless the cluster has open registration.
     #[arg(value_name = "ACCOUNT", value_parser = account_number)]
     number: u128,
 }
