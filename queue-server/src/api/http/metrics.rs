@@ -166,3 +166,72 @@ fn add_blocked(page: &mut MetricsPage, groups: &[Group<QueueMachine>]) {
     page.gauges("blocked_messages", "Messages that wait for a missing or full queue", counts);
     page.gauges("blocked_age_seconds", "Time since these messages were blocked", ages);
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proto::queue::v1::*;
+    use tokio::time::{Instant, sleep};
+
+    use super::render;
+    use crate::service::test_node::TestNode;
+    use crate::service::{Caller, ServiceOperation};
+
+    async fn run<O: ServiceOperation>(node: &TestNode, operation: O) {
+        let result = node.service.call(&Caller::keyless("test"), operation).await;
+        assert_eq!(result.err(), None, "{}", O::NAME);
+    }
+
+    /// The value of a series, or 0 if the page does not have it.
+    fn value(page: &str, metric: &str, labels: &str) -> f64 {
+        let series = format!("{metric}{{{labels}}} ");
+        let text = page.lines().find_map(|line| line.strip_prefix(series.as_str()));
+        text.map_or(0.0, |text| text.parse().expect("the value is a number"))
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn gauges_show_the_messages_that_wait_for_a_deleted_queue() {
+        let node = TestNode::start().await;
+        let (target, queue, topic) = (|| "gone".to_owned(), || "q".to_owned(), || "t".to_owned());
+        run(&node, CreateQueueRequest { queue: target(), ..Default::default() }).await;
+        let count = DeadLetterCount::Received.into();
+        let dead_letter = Some(DeadLetterPolicy { queue: target(), count, max_times: 1 });
+        let attributes = Some(QueueAttributes { dead_letter, ..Default::default() });
+        run(&node, CreateQueueRequest { queue: queue(), attributes, ..Default::default() }).await;
+        run(&node, CreateTopicRequest { topic: topic(), ..Default::default() }).await;
+        let endpoint = Some(subscription::Endpoint::Queue(target()));
+        let subscription = Some(Subscription { endpoint, ..Default::default() });
+        let name = "s".to_owned();
+        run(&node, SubscribeRequest { request: None, topic: topic(), name, subscription }).await;
+        run(&node, DeleteQueueRequest { request: None, queue: target() }).await;
+        assert!(!render(&node.service).contains("\ntercet_blocked_"), "nothing is blocked yet");
+
+        let messages = vec![NewPublication { body: "x".into(), ..Default::default() }; 2];
+        run(&node, PublishRequest { topic: topic(), messages, ..Default::default() }).await;
+        let messages = vec![NewMessage { body: "x".into(), ..Default::default() }];
+        run(&node, SendRequest { queue: queue(), messages, ..Default::default() }).await;
+        // The message becomes a dead letter when this lease ends.
+        let (max_messages, lease_ms) = (1, Some(100));
+        let receive =
+            ReceiveRequest { queue: queue(), max_messages, lease_ms, ..Default::default() };
+        run(&node, receive).await;
+
+        let deadline = Instant::now() + Duration::from_secs(20);
+        for (labels, waiting) in
+            [(r#"queue="q",group="1""#, 1), (r#"topic="t",subscription="s",group="1""#, 2)]
+        {
+            let page = loop {
+                let page = render(&node.service);
+                if value(&page, "tercet_blocked_age_seconds", labels) > 0.0 {
+                    break page;
+                }
+                assert!(Instant::now() < deadline, "{labels} is not blocked:\n{page}");
+                sleep(Duration::from_millis(10)).await;
+            };
+            let expected = format!("tercet_blocked_messages{{{labels}}} {waiting}");
+            assert!(page.lines().any(|line| line == expected), "no {expected} in:\n{page}");
+            assert!(value(&page, "tercet_blocked_age_seconds", labels) < 60.0, "{page}");
+        }
+    }
+}
