@@ -18,7 +18,7 @@ use queue_core::Permission;
 use tls::Budget;
 use tonic::{Status, Streaming};
 
-use super::response_buffer::{ReplySender, SendFailure, reply_stream};
+use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
 use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceRefusal, ServiceResult, Undelivered,
 };
@@ -116,7 +116,7 @@ impl ConsumeStream {
                 }
             };
             let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
-            let bytes = messages.iter().map(|message| message.body.len()).sum();
+            let bytes = reply_bytes(&messages);
             let messages = Undelivered::new(&self.service, self.queue.clone(), messages);
             // The key pair may have been revoked meanwhile.
             self.authorize()?;

@@ -18,7 +18,7 @@ use tonic::{Code, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
-use super::response_buffer::{ReplySender, SendFailure, reply_stream};
+use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
 
@@ -88,9 +88,7 @@ async fn serve(
 /// Sends a reply. Fails if the client has disconnected or has stopped reading.
 async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) -> Result<(), ()> {
     let bytes = match &reply.outcome {
-        Some(Outcome::Receive(received)) => {
-            received.messages.iter().map(|message| message.body.len()).sum()
-        }
+        Some(Outcome::Receive(received)) => reply_bytes(&received.messages),
         _ => 0,
     };
     match replies.send(reply, bytes).await {
@@ -148,7 +146,20 @@ async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outco
 
 #[cfg(test)]
 mod tests {
+    use proto::queue::v1::{Message, MessageAttribute, ReceiveReply};
+
     use super::*;
+
+    #[tokio::test]
+    async fn attributes_of_unread_messages_count_against_the_budget() {
+        let budget = Budget::new(10_000);
+        let (mut replies, _stream) = reply_stream(&budget, MAX_BUFFERED_REPLIES);
+        let attribute = MessageAttribute { value: vec![0; 6_000].into(), ..Default::default() };
+        let messages = vec![Message { attributes: vec![attribute], ..Default::default() }];
+        let outcome = Some(Outcome::Receive(ReceiveReply { messages }));
+        assert_eq!(send(&mut replies, ExchangeReply { correlation: 1, outcome }).await, Ok(()));
+        assert!(budget.held() >= 6_000, "{} bytes", budget.held());
+    }
 
     fn future_bytes<F>(_: impl Fn(Arc<StreamClient>, ExchangeRequest) -> F) -> usize {
         size_of::<F>()

@@ -16,6 +16,7 @@ use futures::stream::BoxStream;
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;
 use proto::outcome::{Hint, unknown};
+use proto::queue::v1::Message;
 use tls::{Budget, BudgetPermit};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -123,6 +124,12 @@ impl Drop for BufferedBody {
             task.abort();
         }
     }
+}
+
+/// The size of received messages in a reply. Headers and attributes count too, because they can be
+/// much larger than the bodies.
+pub(super) fn reply_bytes(messages: &[Message]) -> usize {
+    messages.iter().map(prost::Message::encoded_len).sum()
 }
 
 /// Why a reply was not sent.
