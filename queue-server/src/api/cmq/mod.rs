@@ -197,11 +197,12 @@ impl Cmq {
         Ok(results.into_iter().map(|result| item_error(result.refusal)).collect())
     }
 
-    /// Returns the ids of the messages, in their order.
+    /// Returns the ids of the messages, in their order. An empty `idempotency_key` means no key.
     pub(crate) async fn publish(
         &self,
         caller: &Caller,
         messages: TopicMessages,
+        idempotency_key: &str,
     ) -> CmqResult<Vec<u64>> {
         let TopicMessages { topic, bodies, tags, routing_key } = messages;
         let message = |body| NewPublication {
@@ -211,7 +212,8 @@ impl Cmq {
             ..NewPublication::default()
         };
         let messages = bodies.into_iter().map(message).collect();
-        let call = PublishRequest { topic, messages, ..PublishRequest::default() };
+        let idempotency_key = idempotency_key.to_owned();
+        let call = PublishRequest { request: None, topic, messages, idempotency_key };
         Ok(self.call(caller, NameKind::Topic, call).await?.ids)
     }
 

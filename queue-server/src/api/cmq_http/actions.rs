@@ -30,8 +30,8 @@ pub(super) struct ActionCall<'a> {
     pub(super) params: Params<'a>,
     pub(super) cmq: &'a Cmq,
     pub(super) caller: &'a Caller,
-    /// Derived from the signature, so that a repeated send is stored once. Empty if the request is
-    /// unsigned or only reads.
+    /// Derived from the signature, so that a repeated send or publish is stored once. Empty if the
+    /// request is unsigned or only reads.
     pub(super) idempotency_key: &'a str,
     pub(super) client: Connected,
 }

@@ -5,8 +5,8 @@
 //! responses exceed their limit in bytes, the oldest are dropped. The signature of a dropped
 //! response stays in the cache, so a repeat of that request is refused.
 //!
-//! Each node has its own cache. A send that is repeated at another node is still applied once,
-//! because it carries an idempotency key, which is replicated.
+//! Each node has its own cache. A send or publish that is repeated at another node is still applied
+//! once, because it carries an idempotency key, which is replicated.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl RequestKey {
         Self { caller: caller.into(), hash, until_s }
     }
 
-    /// The idempotency key with which a send is applied once, at any node.
+    /// The idempotency key with which a send or publish is applied once, at any node.
     pub(super) fn idempotency_key(&self) -> String {
         format!("{:032x}", u128::from_be_bytes(self.hash))
     }

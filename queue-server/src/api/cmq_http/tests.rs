@@ -597,6 +597,23 @@ async fn a_signed_request_is_applied_once_and_only_within_the_clock_skew() {
     assert_eq!(answer["message"], "(10390)lacked of required parameter Timestamp");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_publish_that_is_repeated_at_another_node_is_applied_once() {
+    let mut api = Api::start().await;
+    api.check(&[
+        ("Action=CreateQueue&queueName=q", json!({})),
+        ("Action=CreateTopic&topicName=t", json!({})),
+        ("Action=Subscribe&topicName=t&subscriptionName=s&protocol=queue&endpoint=q", json!({})),
+    ])
+    .await;
+    let pairs = "Action=PublishMessage&topicName=t&msgBody=x&SecretId=AKIDx";
+    let body = signed("POST", "/", &format!("{pairs}&{}", nonce_and_timestamp()));
+    let first = api.send("POST", "/", &body).await;
+    assert_eq!(first["code"], 0, "{first}");
+    std::mem::swap(&mut api.router, &mut api.other_router);
+    assert_eq!(api.send("POST", "/", &body).await, first, "the message id is the same");
+}
+
 /// Passes a complete response to the HTTP layer.
 async fn read_frame(answer: ResponseBody) -> Bytes {
     let mut frames = Body::new(answer).into_data_stream();

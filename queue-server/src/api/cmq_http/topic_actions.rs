@@ -123,7 +123,8 @@ impl ActionCall<'_> {
         check_tags(&tags, codes::MESSAGE_TAGS, "msgTag")?;
         let bodies = checked_bodies(bodies)?;
         let routing_key = routing_key.unwrap_or_default();
-        self.cmq.publish(self.caller, TopicMessages { topic, bodies, tags, routing_key }).await
+        let messages = TopicMessages { topic, bodies, tags, routing_key };
+        self.cmq.publish(self.caller, messages, self.idempotency_key).await
     }
 
     pub(super) async fn subscribe(&self) -> CmqResult<Fields> {

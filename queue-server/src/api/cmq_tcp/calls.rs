@@ -202,7 +202,7 @@ impl ClientCalls {
         check_tags(tags, codes::MESSAGE_TAGS, "msgTag")?;
         check_routing_key(routing_key, "routingKey")?;
         Ok(Envelope {
-            msgids: self.cmq.publish(&self.caller, messages).await?,
+            msgids: self.cmq.publish(&self.caller, messages, "").await?,
             ..reply_to(request)
         })
     }
