@@ -115,7 +115,7 @@ actions! {
     DescribeDeadLetterSourceQueues reads: manage on "deadLetterQueueName", describe_dead_letter_source_queues;
     UnbindDeadLetter changes: manage on "queueName", unbind_dead_letter;
     ConfirmTransaction changes: send on "queueName", confirm_transaction;
-    QueryTransaction reads: send on "queueName", query_transaction;
+    QueryTransaction changes: send on "queueName", query_transaction;
     DescribeMessageTrace reads: manage on "queueName", describe_message_trace;
 }
 

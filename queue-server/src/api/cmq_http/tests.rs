@@ -614,6 +614,23 @@ async fn a_publish_that_is_repeated_at_another_node_is_applied_once() {
     assert_eq!(api.send("POST", "/", &body).await, first, "the message id is the same");
 }
 
+/// Each transaction check counts towards `maxQueryCount`, so a repeat must not take another one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_poll_for_transaction_checks_gets_the_first_response() {
+    let api = Api::start().await;
+    let create = "Action=CreateQueue&queueName=t&transaction=1&firstQueryInterval=1";
+    api.check(&[(create, json!({}))]).await;
+    let sent = api.call("AKIDx", "Action=SendMessage&queueName=t&msgBody=x&transaction=1").await;
+    let id = sent["msgId"].as_str().expect("a text");
+    let pairs = "Action=QueryTransaction&queueName=t&SecretId=AKIDx";
+    let body = signed("POST", "/", &format!("{pairs}&{}", nonce_and_timestamp()));
+    let first = api.send("POST", "/", &body).await;
+    assert_eq!(first["msgList"][0]["msgId"], id, "{first}");
+    let commit = format!("Action=ConfirmTransaction&queueName=t&state=1&msgId.1={id}");
+    api.check(&[(commit.as_str(), json!({}))]).await;
+    assert_eq!(api.send("POST", "/", &body).await, first);
+}
+
 /// Passes a complete response to the HTTP layer.
 async fn read_frame(answer: ResponseBody) -> Bytes {
     let mut frames = Body::new(answer).into_data_stream();
