@@ -19,6 +19,9 @@ use tokio::sync::watch;
 
 /// How much a request's `Timestamp` may differ from the node's clock. Unit: seconds.
 pub(super) const MAX_CLOCK_SKEW_S: u64 = 120;
+/// How long a signature stays in the cache after it has expired. The time of a request is checked
+/// before the lookup, so a replay in the last valid instant must still find its entry.
+const EXPIRY_MARGIN_S: u64 = 5;
 /// Capacity in signatures. It is divided equally among callers, and one caller gets at most half.
 const MAX_SIGNATURES: usize = 1 << 20;
 /// Bytes of the responses in the cache.
@@ -133,9 +136,10 @@ impl ReplayCache {
 }
 
 impl CachedRequests {
-    /// Removes signatures that are not valid any more at the second `now_s`.
+    /// Removes signatures that expired more than [`EXPIRY_MARGIN_S`] before the second `now_s`.
     fn remove_expired(&mut self, now_s: u64) {
-        while let Some(expired) = self.by_expiry.first_entry().filter(|entry| *entry.key() < now_s)
+        let end_s = now_s.saturating_sub(EXPIRY_MARGIN_S);
+        while let Some(expired) = self.by_expiry.first_entry().filter(|entry| *entry.key() < end_s)
         {
             for hash in expired.remove() {
                 let Some(CachedRequest { caller, response }) = self.requests.remove(&hash) else {
@@ -232,10 +236,11 @@ mod tests {
         assert!(is_yes(begin(&replay_cache, "a", 1, NOW + MAX_CLOCK_SKEW_S)));
         drop(first(&replay_cache, "b", 1));
         assert!(matches!(begin(&replay_cache, "b", 1, NOW), Replay::Answered(None)));
-        assert!(matches!(
-            begin(&replay_cache, "a", 1, NOW + MAX_CLOCK_SKEW_S + 1),
-            Replay::First(_)
-        ));
+        // The clock can advance between the check of a request's time and its lookup.
+        let expired_s = NOW + MAX_CLOCK_SKEW_S + 1;
+        assert!(is_yes(begin(&replay_cache, "a", 1, expired_s)));
+        let removed_s = expired_s + EXPIRY_MARGIN_S;
+        assert!(matches!(begin(&replay_cache, "a", 1, removed_s), Replay::First(_)));
     }
 
     #[tokio::test]
