@@ -133,6 +133,7 @@ fn build_request(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::push::signature::generate_secret;
 
     #[test]
     fn the_request_target_begins_with_a_slash() {
@@ -152,5 +153,26 @@ mod tests {
             let request = build_request(&uri, (&notification, &[])).expect("the request is valid");
             assert_eq!(request.uri().to_string(), target, "{url}");
         }
+    }
+
+    #[test]
+    fn a_push_is_signed_over_its_id_time_and_content() {
+        let notification = Notification {
+            topic: "t".to_owned(),
+            subscription: "s".to_owned(),
+            message_id: 7,
+            tags: Vec::new(),
+            published_ms: 1,
+            body: Bytes::from_static(b"hello"),
+            is_simplified: false,
+        };
+        let (uri, secrets) = (Uri::from_static("http://example.org/"), [generate_secret()]);
+        let request = build_request(&uri, (&notification, &secrets[..])).expect("the URL is valid");
+        let header = |name: &str| request.headers()[name].to_str().expect("the value is text");
+        let sent_s: u64 = header("webhook-timestamp").parse().expect("the time is a number");
+        assert!(sent_s.abs_diff(replica::system_wall_nanos() / 1_000_000_000) < 60);
+        assert_eq!(header("webhook-id"), "7");
+        let expected = signatures(&secrets, "7", sent_s, &notification.content());
+        assert_eq!(header("webhook-signature"), expected);
     }
 }

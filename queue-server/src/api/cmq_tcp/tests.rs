@@ -277,6 +277,26 @@ async fn calls_need_a_login_and_a_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_do_not_extend_the_time_to_log_in() {
+    let node = TestNode::start().await;
+    let connection = async {
+        let (began, mut client) = (tokio::time::Instant::now(), Client::new(&node));
+        for _ in 0..3 {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            assert_eq!(client.call(&request(1, cmd::HEARTBEAT)).await.result, Some(0));
+        }
+        assert!(client.is_closed().await);
+        assert_eq!(began.elapsed().as_secs(), 10);
+    };
+    // The node needs several threads, and a paused clock needs a runtime with only one.
+    tokio::task::block_in_place(|| {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
+        runtime.block_on(connection);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_or_oversized_frame_closes_the_connection() {
     let node = node().await;
     let table = [
