@@ -154,10 +154,10 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     let (mut last_error, mut all_passed) = (Error::NoApp, None);
     for node in cluster.of(NodeKind::App) {
         let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
-        let to_error = Error::call::<&str>(&format!("node {}", node.node));
+        let to_error = Error::call::<String>(&format!("node {}", node.node));
         let result = match timeout(AUDIT_TIMEOUT, client.unlock(UnlockRequest {})).await {
-            Ok(result) => result.map_err(|status| to_error(status.message())),
-            Err(_) => Err(to_error("the call timed out")),
+            Ok(result) => result.map_err(|status| to_error(status.message().to_owned())),
+            Err(_) => Err(to_error("the call timed out".to_owned())),
         };
         let reply = match result {
             Ok(reply) => reply.into_inner(),

@@ -241,7 +241,7 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
     }
     let located = node.run(LocateRequest { queue: queue(), ..Default::default() }).await;
     let session = node.run(OpenSessionRequest { group: located.group }).await.session;
-    let request = Some(RequestId { session, sequence: 1, group: located.group, owner: 0 });
+    let request = Some(RequestId { session, sequence: 1, group: located.group, ..Default::default() });
     let rewind = RewindRequest { request, queue: queue(), to_ms: 1 };
 
     let group = node.service.node().group(machine::GroupId(located.group)).expect("it is open");
