@@ -240,7 +240,8 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
         node.run(AckRequest { request: None, queue: queue(), receipts }).await;
     }
     let located = node.run(LocateRequest { queue: queue(), ..Default::default() }).await;
-    let session = node.run(OpenSessionRequest { group: located.group }).await.session;
+    let (caller, open) = (Caller::keyless("test"), OpenSessionRequest { group: located.group });
+    let session = node.service.open_session(&caller, open).await.expect("it opens").session;
     let request = Some(RequestId { session, sequence: 1, group: located.group, ..Default::default() });
     let rewind = RewindRequest { request, queue: queue(), to_ms: 1 };
 
