@@ -106,6 +106,11 @@ fn identity() -> &'static Identity {
     IDENTITY.get_or_init(Identity::default)
 }
 
+/// Whether connections use TLS.
+pub(crate) fn is_encrypted() -> bool {
+    identity().certificates.is_some()
+}
+
 fn connector() -> Connector {
     Connector::new(identity().certificates.clone())
 }

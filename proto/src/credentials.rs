@@ -141,7 +141,8 @@ impl Interceptor for CallCredentials {
 }
 
 /// Whether an address (HOST:PORT or a URL) is a loopback address.
-fn is_loopback_address(address: &str) -> bool {
+#[must_use]
+pub fn is_loopback_address(address: &str) -> bool {
     // In a URL, the text before `@` is a user name and a password, not the host.
     if address.contains('@') {
         return false;

@@ -6,11 +6,11 @@
 //! ```
 //!
 //! The credential gives access to every account. So it is sent only after the ledger has refused a
-//! call without it. It is read from the environment, because every user of a machine can read
-//! command lines.
+//! call without it, and only over TLS or to a loopback address. It is read from the environment,
+//! because every user of a machine can read command lines.
 
 use bytes::Bytes;
-use proto::credentials::AUTHORIZATION;
+use proto::credentials::{AUTHORIZATION, is_loopback_address};
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::outcome::API_REFUSALS;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::app::{CallError, Endpoints, app_endpoints};
 use crate::cluster_dir::{ClusterFile, NodeKind};
+use crate::connection;
 use crate::error::Error;
 use crate::limits::CALL_TIMEOUT;
 
@@ -63,11 +64,30 @@ pub(crate) struct LedgerCalls {
 
 impl LedgerCalls {
     /// A client that connects when it is first used. Errors: there are no app nodes, or the
-    /// credential is malformed.
+    /// credential is malformed or would be sent to another machine without TLS.
     pub(crate) fn new(cluster: &ClusterFile) -> Result<Self, Error> {
         let credential = std::env::var(CREDENTIAL_VARIABLE).ok().filter(|key| !key.is_empty());
         let credential = credential.map(|credential| bearer_token(&credential)).transpose()?;
-        Ok(Self { nodes: app_endpoints(cluster.addresses(NodeKind::App), 0)?, credential })
+        Self::for_addresses(
+            cluster.addresses(NodeKind::App),
+            credential,
+            connection::is_encrypted(),
+        )
+    }
+
+    fn for_addresses(
+        addresses: Vec<String>,
+        credential: Option<BearerToken>,
+        is_encrypted: bool,
+    ) -> Result<Self, Error> {
+        // A call can fail over to any of the nodes.
+        let remote = addresses.iter().find(|address| !is_loopback_address(address));
+        if let Some(address) = remote.filter(|_| credential.is_some() && !is_encrypted) {
+            return Err(Error::Other(format!(
+                "sending {CREDENTIAL_VARIABLE} to {address} requires TLS; set --certs DIR"
+            )));
+        }
+        Ok(Self { nodes: app_endpoints(addresses, 0)?, credential })
     }
 
     /// Makes a call, and repeats it with the same ids until its outcome is known.
@@ -226,6 +246,21 @@ mod tests {
             let error = CallError::Refused { number: 1, text: String::new(), may_have_happened };
             let error = to_ledger_error("suspense retry", error, false);
             assert_eq!(matches!(error, LedgerError::Failed(_)), may_have_happened, "{error:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_credential_needs_tls_or_loopback_addresses() {
+        for (address, has_credential, is_encrypted, is_allowed) in [
+            ("localhost:7402", true, false, true),
+            ("10.0.0.1:7401", true, false, false),
+            ("10.0.0.1:7401", true, true, true),
+            ("10.0.0.1:7401", false, false, true),
+        ] {
+            let addresses = vec!["127.0.0.1:7401".to_owned(), address.to_owned()];
+            let credential = bearer_token("secret").ok().filter(|_| has_credential);
+            let calls = LedgerCalls::for_addresses(addresses, credential, is_encrypted);
+            assert_eq!(calls.is_ok(), is_allowed, "{address} {has_credential} {is_encrypted}");
         }
     }
 }
