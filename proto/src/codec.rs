@@ -10,10 +10,11 @@ use std::marker::PhantomData;
 use prost::Message;
 use prost::bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::{Code, Status};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
+use crate::outcome;
 use crate::queue::v1::{ExchangeRequest, PublishRequest, SendRequest};
 
 /// Maximum number of protobuf fields in a request that carries messages. A full batch of 128
@@ -61,21 +62,24 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // The requests that carry queue messages, and how deeply the messages are nested in each.
-        let message_depths = [
-            (TypeId::of::<SendRequest>(), 1),
-            (TypeId::of::<PublishRequest>(), 1),
-            (TypeId::of::<ExchangeRequest>(), 2),
-        ];
-        let depth = message_depths
-            .into_iter()
-            .find(|(type_id, _)| *type_id == TypeId::of::<U>())
-            .map(|(_, depth)| depth);
-        if depth.is_some_and(|depth| count_fields(buffer.chunk(), depth) > MAX_FIELDS) {
-            return Err(Status::invalid_argument("the call holds too many messages"));
-        }
+        check_field_count::<U>(buffer.chunk())?;
         self.0.decode(buffer)
     }
+}
+
+/// Fails if `bytes` encode a request of type `U` that has more than [`MAX_FIELDS`] fields.
+fn check_field_count<U: 'static>(bytes: &[u8]) -> Result<(), Status> {
+    const TEXT: &str = "the call holds too many messages, headers or attributes";
+    let type_id = TypeId::of::<U>();
+    if type_id == TypeId::of::<SendRequest>() || type_id == TypeId::of::<PublishRequest>() {
+        if count_fields(bytes, 1) > MAX_FIELDS {
+            return Err(outcome::refused(Code::InvalidArgument, outcome::CALL_TOO_LARGE, TEXT));
+        }
+    } else if type_id == TypeId::of::<ExchangeRequest>() && count_fields(bytes, 2) > MAX_FIELDS {
+        // Not a refusal: the error ends a stream on which other calls may have been applied.
+        return Err(Status::invalid_argument(TEXT));
+    }
+    Ok(())
 }
 
 /// Counts the fields of a message and of nested ones, up to `depth` levels.
@@ -112,5 +116,24 @@ impl<T: Message> Encoder for ExactEncoder<T> {
         message
             .encode(buffer)
             .map_err(|error| Status::internal(format!("cannot encode the message: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queue::v1::NewPublication;
+
+    #[test]
+    fn a_publish_with_too_many_fields_is_refused() {
+        let check = |count| {
+            let messages = vec![NewPublication::default(); count];
+            let request = PublishRequest { messages, ..PublishRequest::default() };
+            check_field_count::<PublishRequest>(&request.encode_to_vec())
+                .map_err(|status| outcome::outcome_of(&status))
+        };
+        assert_eq!(check(MAX_FIELDS), Ok(()));
+        let refused = outcome::Outcome::Refused { number: outcome::CALL_TOO_LARGE };
+        assert_eq!(check(MAX_FIELDS + 1), Err(refused));
     }
 }

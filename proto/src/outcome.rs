@@ -40,8 +40,9 @@ pub const GROUP: &str = "tercet-group";
 pub const SESSION_REFUSALS: u16 = 10_000;
 /// The start of the error numbers of the API layer: limits, names and key pairs.
 pub const API_REFUSALS: u16 = 20_000;
-/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`]. Clients check the size before they send,
-/// because an oversized call would close the `Exchange` stream that other calls share.
+/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`] or [`crate::codec::MAX_FIELDS`]. Clients
+/// check the size before they send, because an oversized call would close the `Exchange` stream
+/// that other calls share.
 pub const CALL_TOO_LARGE: u16 = API_REFUSALS + 1;
 /// No queue or topic has this name.
 pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
