@@ -73,6 +73,7 @@ pub(crate) mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::limits::ADMIN_CALL_TIMEOUT;
 
     /// A node that accepts connections and never responds, as long as its listener exists.
     pub(crate) fn silent() -> (TcpListener, NodeEntry) {
@@ -86,5 +87,16 @@ pub(crate) mod tests {
         let (_listener, node) = silent();
         let views = fetch_statuses(&[node]).await;
         assert!(views.len() == 1 && views[0].reply.is_err(), "{views:?}");
+    }
+
+    #[tokio::test]
+    async fn an_admin_call_to_a_silent_node_times_out() {
+        let (_listener, node) = silent();
+        let channel = connection::connected(&node.grpc).await.expect("the node accepts it");
+        tokio::time::pause();
+        let mut client = AdminClient::new(channel);
+        let result = timeout(2 * ADMIN_CALL_TIMEOUT, client.status(StatusRequest {})).await;
+        let status = result.expect("the call ends by itself").expect_err("the node is silent");
+        assert_eq!(status.code(), tonic::Code::Cancelled, "{status:?}");
     }
 }

@@ -8,7 +8,6 @@ use proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
 pub use proto::health::audit_passed;
 use proto::replica_check::{self, GroupHashes, ReplicaHash};
 use serde_json::Value;
-use tokio::time::timeout;
 
 use crate::admin;
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
@@ -33,19 +32,13 @@ pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
     let mut last_error = Error::NoApp;
     for address in cluster.addresses(NodeKind::App) {
         let mut client = admin::client(&address)?;
-        match timeout(AUDIT_TIMEOUT, client.audit(AuditRequest {})).await {
-            Ok(Ok(reply)) => {
+        match client.audit(AuditRequest {}).await {
+            Ok(reply) => {
                 let mut reply = reply.into_inner();
                 merge_item(&mut reply, compare_replicas(cluster.of(NodeKind::App)).await);
                 return Ok(reply);
             }
-            Ok(Err(status)) => last_error = Error::call("audit")(status.message()),
-            Err(_) => {
-                last_error = Error::call("audit")(format!(
-                    "no response within {} s",
-                    AUDIT_TIMEOUT.as_secs()
-                ));
-            }
+            Err(status) => last_error = Error::call("audit")(status.message()),
         }
     }
     Err(last_error)

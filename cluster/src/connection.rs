@@ -19,7 +19,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::error::Error;
-use crate::limits::STATUS_TIMEOUT;
+use crate::limits::{ADMIN_CALL_TIMEOUT, STATUS_TIMEOUT};
 
 /// Files with which the caller proves its identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
@@ -121,6 +121,12 @@ fn endpoint(address: &str) -> Result<Endpoint, Error> {
     Ok(endpoint.tcp_nodelay(true).connect_timeout(STATUS_TIMEOUT))
 }
 
+/// An endpoint for the operator's calls. The timeout ends with the headers of the response, so it
+/// does not limit a stream such as a backup.
+fn admin_endpoint(address: &str) -> Result<Endpoint, Error> {
+    Ok(endpoint(address)?.timeout(ADMIN_CALL_TIMEOUT))
+}
+
 fn with_credentials(channel: Channel, address: &str) -> Authorized {
     let Identity { credentials, certificates } = identity();
     let credentials = CallCredentials::new(credentials.as_ref(), address, certificates.is_some());
@@ -134,13 +140,13 @@ pub fn channel(address: &str) -> Result<Channel, Error> {
 
 /// A connection with the key pair, made when it is first used.
 pub fn authorized(address: &str) -> Result<Authorized, Error> {
-    Ok(with_credentials(channel(address)?, address))
+    Ok(with_credentials(connector().channel(&admin_endpoint(address)?), address))
 }
 
 /// A connection with the key pair, made now. Errors: the node cannot be reached, or its certificate
 /// is not trusted.
 pub async fn connected(address: &str) -> Result<Authorized, Error> {
-    let channel = connector().connected(&endpoint(address)?).await;
+    let channel = connector().connected(&admin_endpoint(address)?).await;
     let channel = channel.map_err(|error| Error::call(address)(describe_connect_error(&error)))?;
     Ok(with_credentials(channel, address))
 }

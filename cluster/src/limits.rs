@@ -69,7 +69,10 @@ pub(crate) const MAX_MESSAGES_PER_CALL: usize = proto::limits::MAX_MESSAGES_PER_
 /// A table shows at most this many characters of a message body.
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;
 
-/// Maximum time of an audit, which reads all data.
+/// Maximum time until a node responds to an admin call. It suffices for an audit, which reads all
+/// data.
+pub(crate) const ADMIN_CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time in which an audit compares the replicas.
 pub(crate) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time of a call with all attempts.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -15,13 +15,11 @@ use clap::Subcommand;
 use proto::admin::v1::UnlockRequest;
 use proto::admin::v1::recovery_client::RecoveryClient;
 use tokio::process::Command;
-use tokio::time::timeout;
 
 use crate::audit;
 use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
-use crate::limits::AUDIT_TIMEOUT;
 use crate::local;
 use crate::output::{Confirmation, Record, note, out};
 use crate::target::CommonOptions;
@@ -154,14 +152,10 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     let (mut last_error, mut all_passed) = (Error::NoApp, None);
     for node in cluster.of(NodeKind::App) {
         let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
-        let to_error = Error::call::<String>(&format!("node {}", node.node));
-        let result = match timeout(AUDIT_TIMEOUT, client.unlock(UnlockRequest {})).await {
-            Ok(result) => result.map_err(|status| to_error(status.message().to_owned())),
-            Err(_) => Err(to_error("the call timed out".to_owned())),
-        };
-        let reply = match result {
+        let reply = match client.unlock(UnlockRequest {}).await {
             Ok(reply) => reply.into_inner(),
-            Err(error) => {
+            Err(status) => {
+                let error = Error::call(&format!("node {}", node.node))(status.message());
                 note(&format!("not unlocked: {error}"));
                 last_error = error;
                 continue;
