@@ -202,14 +202,27 @@ pub(super) async fn transfer_leader(
     is_app: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let is_app = is_app || cluster.queue.is_empty();
-    let members = match to {
-        Some(to) => Members::of_node(&cluster, to)?,
-        None => Members::of_kind(&cluster, if is_app { NodeKind::App } else { NodeKind::Queue }),
-    };
-    let leader = members.transfer_leader(group, to).await?;
+    let leader = transfer_candidates(&cluster, to, is_app)?.transfer_leader(group, to).await?;
     print_result(options.output, &leader, &format!("node {leader} leads group {group}"));
     Ok(true)
+}
+
+/// The nodes among which a leader is transferred. Errors: `to` is not one of them.
+fn transfer_candidates<'a>(
+    cluster: &'a ClusterFile,
+    to: Option<&str>,
+    is_app: bool,
+) -> Result<Members<'a>, Error> {
+    let kind = if is_app || cluster.queue.is_empty() {
+        NodeKind::App
+    } else {
+        to.map_or(NodeKind::Queue, NodeEntry::kind_of)
+    };
+    let members = Members::of_kind(cluster, kind);
+    if let Some(to) = to {
+        members.address(to)?;
+    }
+    Ok(members)
 }
 
 pub(super) async fn skip_entry(
@@ -349,5 +362,32 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
             }
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leader_of_an_app_group_moves_only_to_an_app_node() {
+        let nodes = |name: &str| vec![NodeEntry { node: name.to_owned(), ..NodeEntry::default() }];
+        let cluster = ClusterFile { queue: nodes("3"), app: nodes("a3"), ..ClusterFile::default() };
+        // The last column is whether the app nodes are chosen, or `None` for an error.
+        for (to, is_app, expected) in [
+            (Some("3"), true, None),
+            (Some("3"), false, Some(false)),
+            (Some("a3"), true, Some(true)),
+            (Some("a3"), false, Some(true)),
+            (None, true, Some(true)),
+            (None, false, Some(false)),
+        ] {
+            let members = transfer_candidates(&cluster, to, is_app).ok();
+            assert_eq!(
+                members.map(|members| members.address("a3").is_ok()),
+                expected,
+                "{to:?} {is_app}"
+            );
+        }
     }
 }
