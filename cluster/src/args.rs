@@ -223,7 +223,8 @@ mod tests {
         queue describe orders --server H:1 --server H:2
         queue update orders --no-trace --dedup-window 0s
         queue delete orders --yes
-        queue send orders a b --delay 10s --group g --dedup-id d --priority 9 --header a=b
+        queue send orders a b --delay 10s --group g --priority 9 --header a=b
+        queue send orders a --dedup-id d
         queue send orders --lines --file F
         queue receive orders -n 10 --wait 20s --lease 1m --ack --raw
         queue ack orders 7 8
@@ -337,6 +338,7 @@ mod tests {
             "queue create q --dead-letter-queue d",
             "queue create q --trace --no-trace",
             "queue send q body --lines",
+            "queue send q --lines --dedup-id d",
             "queue rewind q --to 0",
             "account describe 7",
             "account set-limit 0000000000000000000000000000000a 1.234",

@@ -37,6 +37,15 @@ pub(crate) struct Bodies {
 }
 
 impl Bodies {
+    /// Fails if several bodies would share a deduplication id. The queue would keep only the first.
+    fn check_dedup_id(&self, dedup_id: &str) -> Result<(), Error> {
+        if self.bodies.len() > 1 && !dedup_id.is_empty() {
+            let reason = "--dedup-id identifies one message; send each body with its own id";
+            return Err(Error::Other(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Passes all bodies to `send`, up to 128 at a time, and returns the ids of the messages.
     pub(crate) async fn send<F>(self, send: impl Fn(Vec<Bytes>) -> F) -> Result<Vec<u64>, Error>
     where
@@ -136,8 +145,9 @@ pub(crate) struct SendOptions {
     /// Message group: its messages are delivered in order, one after another.
     #[arg(long, default_value = "", hide_default_value = true)]
     group: String,
-    /// Deduplication id. The queue keeps one message with it per deduplication window.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    /// Deduplication id of a single message. The queue keeps one message with it per deduplication
+    /// window.
+    #[arg(long, default_value = "", hide_default_value = true, conflicts_with = "lines")]
     dedup_id: String,
 }
 
@@ -157,6 +167,7 @@ pub(super) async fn send(
         group,
         dedup_id,
     } = options;
+    bodies.check_dedup_id(&dedup_id)?;
     let template = NewMessage {
         delay_ms: delay.map(millis),
         headers: headers.into_iter().collect(),
@@ -536,5 +547,13 @@ mod tests {
             assert_eq!(parse_attribute(text).map(|parsed| attribute_json(&parsed)), Ok(expected));
         }
         assert!(parse_attribute("n").is_err());
+    }
+
+    #[test]
+    fn several_bodies_cannot_share_a_deduplication_id() {
+        for (count, dedup_id, is_allowed) in [(1, "d", true), (2, "", true), (2, "d", false)] {
+            let bodies = Bodies { bodies: vec!["a".to_owned(); count], file: None, lines: false };
+            assert_eq!(bodies.check_dedup_id(dedup_id).is_ok(), is_allowed, "{count} {dedup_id}");
+        }
     }
 }
