@@ -2,7 +2,7 @@
 //! app node) checks the numbered accounting invariants. That node cannot see the other replicas, so
 //! this command compares the replicas of each Raft group and adds the result.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
 pub use proto::health::audit_passed;
@@ -13,30 +13,36 @@ use crate::admin;
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::AUDIT_TIMEOUT;
-use crate::output::{BAD, GOOD, Output, Record, out};
+use crate::output::{BAD, GOOD, Output, Record, WARNING, out};
 use crate::target::CommonOptions;
 
 /// The number of the invariant that all replicas of a group are equal.
 const REPLICAS_EQUAL_INVARIANT: u32 = 12;
 
-/// Runs an audit and prints it. Returns `true` if every invariant holds.
+/// Runs an audit and prints it. Returns `true` if it found no broken invariant.
 pub(crate) async fn run(options: &CommonOptions) -> Result<bool, Error> {
-    let reply = fetch(&options.cluster.nodes().await?).await?;
-    print(options.output, &reply);
+    let (reply, is_complete) = fetch_and_compare(&options.cluster.nodes().await?).await?;
+    out(&render(options.output, &reply, is_complete));
     Ok(audit_passed(&reply))
 }
 
 /// Runs an audit on the first app node that answers, and adds the comparison of the replicas. Fails
-/// if no app node answers.
+/// if no app node answers. The audit can pass although some replicas were not compared.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
+    Ok(fetch_and_compare(cluster).await?.0)
+}
+
+/// As [`fetch`]. Also returns whether every replica was compared.
+async fn fetch_and_compare(cluster: &ClusterFile) -> Result<(AuditReply, bool), Error> {
     let mut last_error = Error::NoApp;
     for address in cluster.addresses(NodeKind::App) {
         let mut client = admin::client(&address)?;
         match client.audit(AuditRequest {}).await {
             Ok(reply) => {
                 let mut reply = reply.into_inner();
-                merge_item(&mut reply, compare_replicas(cluster.of(NodeKind::App)).await);
-                return Ok(reply);
+                let (item, is_complete) = compare_replicas(cluster.of(NodeKind::App)).await;
+                merge_item(&mut reply, item);
+                return Ok((reply, is_complete));
             }
             Err(status) => last_error = Error::call("audit")(status.message()),
         }
@@ -58,42 +64,42 @@ fn merge_item(reply: &mut AuditReply, replicas: AuditItem) {
     }
 }
 
-async fn compare_replicas(nodes: &[NodeEntry]) -> AuditItem {
+/// The result of the comparison, and whether every replica was compared.
+async fn compare_replicas(nodes: &[NodeEntry]) -> (AuditItem, bool) {
     let hashes = match admin::connections(nodes) {
         Ok(connections) => replica_check::compare(&connections, AUDIT_TIMEOUT).await,
         Err(error) => Err(error.to_string()),
     };
+    let is_complete = hashes.as_ref().is_ok_and(|hashes| {
+        !hashes.is_empty() && hashes.values().all(|replicas| replicas.missing().is_none())
+    });
     let (ok, detail) = match hashes {
         Ok(hashes) => evaluate_replicas(nodes.len(), &hashes),
         Err(reason) => (false, format!("no replica responds: {reason}")),
     };
-    AuditItem {
-        number: REPLICAS_EQUAL_INVARIANT,
-        name: "the replicas of each group are equal".to_owned(),
-        ok,
-        detail,
-    }
+    let name = "the replicas of each group are equal".to_owned();
+    (AuditItem { number: REPLICAS_EQUAL_INVARIANT, name, ok, detail }, is_complete)
 }
 
 /// Whether the compared replicas are equal and a majority of each group responds, and a text with
 /// the details.
 fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
     let majority = node_count / 2 + 1;
-    let (mut violations, mut unreachable_nodes): (Vec<String>, BTreeSet<&str>) =
-        (Vec::new(), BTreeSet::new());
+    let (mut violations, mut skipped): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
     for (group, replicas) in hashes {
         if let Some((first, other)) = replicas.difference() {
             let index = replicas.index;
             violations.push(format!("group {group}: {first} and {other} differ at index {index}"));
         }
-        let missing = replicas.replicas.iter();
-        let missing = missing.filter(|(_, answer)| matches!(answer, ReplicaHash::Unreachable(_)));
-        let missing: Vec<&str> = missing.map(|(node, _)| node.as_str()).collect();
-        let responding = replicas.replicas.len() - missing.len();
+        let answers = replicas.replicas.values();
+        let responding =
+            answers.filter(|answer| !matches!(answer, ReplicaHash::Unreachable(_))).count();
         if responding < majority {
             violations.push(format!("group {group}: only {responding} replicas respond"));
         }
-        unreachable_nodes.extend(missing);
+        if let Some(reason) = replicas.missing() {
+            skipped.push(format!("group {group} was not fully compared: {reason}"));
+        }
     }
     if hashes.is_empty() {
         violations.push("no replica responds".to_owned());
@@ -101,19 +107,24 @@ fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, GroupHashes>) -> 
     if !violations.is_empty() {
         return (false, violations.join("; "));
     }
-    let compared_groups = hashes.values().filter(|replicas| replicas.is_complete()).count();
-    let mut text =
-        format!("{compared_groups} of {} groups are equal on all replicas", hashes.len());
-    if !unreachable_nodes.is_empty() {
-        let unreachable_nodes: Vec<&str> = unreachable_nodes.into_iter().collect();
-        text += &format!("; no response from {}", unreachable_nodes.join(", "));
+    let equal_groups = hashes.len() - skipped.len();
+    let mut text = format!("{equal_groups} of {} groups are equal on all replicas", hashes.len());
+    if let Some(first) = skipped.first() {
+        text += &format!("; {first}");
     }
     (true, text)
 }
 
-/// Prints an audit.
+/// Prints the audit of one node, which includes no comparison of replicas.
 pub(crate) fn print(output: Output, reply: &AuditReply) {
-    let items: Vec<Record> = reply.items.iter().map(item_record).collect();
+    let is_complete = true;
+    out(&render(output, reply, is_complete));
+}
+
+/// An audit as text or JSON. `is_complete` is false if some replicas were not compared.
+fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
+    let items: Vec<Record> =
+        reply.items.iter().map(|item| item_record(item, is_complete)).collect();
     let totals = Record::default()
         .with("packets", reply.packets)
         .with_money("fen_in", reply.fen_in)
@@ -125,22 +136,36 @@ pub(crate) fn print(output: Output, reply: &AuditReply) {
         let mut json = totals.json();
         json["ok"] = audit_passed(reply).into();
         json["items"] = items.iter().map(Record::json).collect::<Value>();
-        out(&json.to_string());
-        return;
+        json["complete"] = is_complete.into();
+        return json.to_string();
     }
     let broken = reply.items.iter().filter(|item| !item.ok).count();
-    let headline = if audit_passed(reply) {
-        format!("{GOOD}ok{GOOD:#}: all {} invariants hold", reply.items.len())
+    let total = reply.items.len();
+    let headline = if !audit_passed(reply) {
+        format!("{BAD}NOT OK{BAD:#}: {broken} of {total} invariants are broken")
+    } else if is_complete {
+        format!("{GOOD}ok{GOOD:#}: all {total} invariants hold")
     } else {
-        format!("{BAD}NOT OK{BAD:#}: {broken} of {} invariants are broken", reply.items.len())
+        let held = total - 1;
+        format!(
+            "{WARNING}ok{WARNING:#}: {held} of {total} invariants hold; invariant \
+             {REPLICAS_EQUAL_INVARIANT} is unknown, because not all replicas were compared"
+        )
     };
-    out(&format!("{headline}\n\n{}\n\n{}", output.table(&items), output.table(&[totals])));
+    format!("{headline}\n\n{}\n\n{}", output.table(&items), output.table(&[totals]))
 }
 
-fn item_record(item: &AuditItem) -> Record {
+fn item_record(item: &AuditItem, is_complete: bool) -> Record {
+    let (ok, text) = if !item.ok {
+        (Some(false), "NO")
+    } else if is_complete || item.number != REPLICAS_EQUAL_INVARIANT {
+        (Some(true), "yes")
+    } else {
+        (None, "unknown")
+    };
     Record::default()
         .with("number", item.number)
-        .with_text("ok", item.ok, if item.ok { "yes" } else { "NO" })
+        .with_text("ok", ok, text)
         .with("name", item.name.as_str())
         .with("detail", item.detail.as_str())
 }
@@ -157,7 +182,7 @@ mod tests {
         let table = [
             (vec![hash(1), hash(1), hash(1)], true, "1 of 1 groups are equal"),
             (vec![hash(1), late(), hash(1)], true, "0 of 1 groups are equal"),
-            (vec![hash(1), hash(1), down()], true, "on all replicas; no response from a3"),
+            (vec![hash(1), hash(1), down()], true, "not fully compared: node a3: down"),
             (vec![hash(1), hash(2), hash(1)], false, "group 1: a1 and a2 differ at index 5"),
             (vec![hash(1), down(), down()], false, "group 1: only 1 replicas respond"),
         ];
@@ -184,6 +209,25 @@ mod tests {
             let mut reply = AuditReply { ok: true, items, ..AuditReply::default() };
             merge_item(&mut reply, item(ok));
             assert_eq!((audit_passed(&reply), reply.items.len()), (ok, 1));
+        }
+    }
+
+    #[test]
+    fn replicas_that_were_not_compared_are_not_shown_as_equal() {
+        let item = |number| AuditItem { number, ok: true, ..AuditItem::default() };
+        let items = vec![item(1), item(REPLICAS_EQUAL_INVARIANT)];
+        let reply = AuditReply { ok: true, items, ..AuditReply::default() };
+        for (is_complete, headline, replicas_ok) in [
+            (true, "all 2 invariants hold", Value::Bool(true)),
+            (false, "1 of 2 invariants hold", Value::Null),
+        ] {
+            let text = render(Output::Text, &reply, is_complete);
+            assert!(text.contains(headline), "{text}");
+            let json = render(Output::Json, &reply, is_complete);
+            let json: Value = serde_json::from_str(&json).expect("valid JSON");
+            assert_eq!(json["complete"], is_complete);
+            assert_eq!(json["items"][0]["ok"], true);
+            assert_eq!(json["items"][1]["ok"], replicas_ok);
         }
     }
 }
