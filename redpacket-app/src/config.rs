@@ -208,10 +208,11 @@ impl Config {
     /// The number of groups determines where each account is. With another number wallets would not
     /// be found, and would be opened and funded again.
     pub(crate) fn group_mismatch(&self, existing: &BTreeSet<GroupId>) -> Option<String> {
-        // A node that was stopped during its first start has only the first few of its groups, so a
-        // prefix of the expected groups is accepted.
-        let expected = self.ledger_group_ids().chain(self.packet_group_ids());
-        if expected.take(existing.len()).eq(existing.iter().copied()) {
+        // A node that was stopped during its first start has only some of its groups. Groups are
+        // opened from the highest id down, so a suffix of the expected groups is accepted. A node
+        // that has served has group 1, and the only suffix with group 1 is the whole list.
+        let expected: Vec<_> = self.ledger_group_ids().chain(self.packet_group_ids()).collect();
+        if expected.iter().rev().take(existing.len()).eq(existing.iter().rev()) {
             return None;
         }
         let existing: Vec<String> = existing.iter().map(|group| group.0.to_string()).collect();
@@ -266,11 +267,11 @@ impl Config {
         self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
-    pub(crate) fn ledger_group_ids(&self) -> impl Iterator<Item = GroupId> + use<> {
+    pub(crate) fn ledger_group_ids(&self) -> impl DoubleEndedIterator<Item = GroupId> + use<> {
         (1..=self.ledger_groups).map(GroupId)
     }
 
-    pub(crate) fn packet_group_ids(&self) -> impl Iterator<Item = GroupId> + use<> {
+    pub(crate) fn packet_group_ids(&self) -> impl DoubleEndedIterator<Item = GroupId> + use<> {
         (1..=self.packet_groups).map(|number| GroupId(PACKET_GROUPS_BASE + number))
     }
 
@@ -378,16 +379,21 @@ mod tests {
 
     #[test]
     fn groups_in_the_data_directory_must_match_the_flags() {
-        let table: [(&str, &[u32], bool); 8] = [
+        let table: [(&str, &[u32], bool); 12] = [
             ("", &[], true),
             ("", &[1, 2, 101, 102], true),
-            ("", &[1, 2, 101], true),
+            // The first start was interrupted.
+            ("", &[102], true),
+            ("", &[2, 101, 102], true),
             ("--ledger-groups 4", &[1, 2, 3, 4, 101, 102], true),
             // The flag was forgotten.
             ("", &[1, 2, 3, 4, 101, 102], false),
             ("", &[1, 2, 101, 102, 103], false),
             ("--ledger-groups 4", &[1, 2, 101, 102], false),
             ("--ledger-groups 1", &[1, 2, 101, 102], false),
+            ("--packet-groups 3", &[1, 2, 101, 102], false),
+            ("--packet-groups 1", &[1, 2, 101, 102], false),
+            ("", &[1, 2, 101], false),
         ];
         for (flags, existing, is_valid) in table {
             let config = parse(&format!("{LOCAL} {flags}"));

@@ -183,14 +183,15 @@ async fn listen(address: &str) -> Result<TcpListener, NodeError> {
     listener.map_err(|error| NodeError::Listen { address: address.to_owned(), error })
 }
 
-/// Opens this node's replica of each group.
+/// Opens this node's replica of each group, from the highest id down. [`Config::group_mismatch`]
+/// depends on this order.
 async fn join_groups(config: &Config, replica: &RaftNode) -> Result<ShardMap, StartError> {
     let (mut ledger, mut packets) = (Vec::new(), Vec::new());
-    for id in config.ledger_group_ids() {
-        ledger.push(Arc::new(Shard::new(replica.add_group(id).await?, replica.recent_fsyncs())));
-    }
-    for id in config.packet_group_ids() {
+    for id in config.packet_group_ids().rev() {
         packets.push(Arc::new(Shard::new(replica.add_group(id).await?, replica.recent_fsyncs())));
+    }
+    for id in config.ledger_group_ids().rev() {
+        ledger.push(Arc::new(Shard::new(replica.add_group(id).await?, replica.recent_fsyncs())));
     }
     replica.start_serving();
     replica.reclaim_leadership();
