@@ -173,7 +173,11 @@ impl App {
             guesses: GuessLimiter::default(),
             sessions: SessionTokens::new(keys.sessions, programs, config.open_registration),
             orders,
-            webhooks: WebhookPublisher { queues, keys: merchant_keys.clone() },
+            webhooks: WebhookPublisher {
+                queues,
+                keys: merchant_keys.clone(),
+                dropped: Arc::default(),
+            },
             merchant_keys,
             order_key: keys.orders,
             subscribers: Subscribers::default(),

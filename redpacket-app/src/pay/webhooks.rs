@@ -12,6 +12,9 @@
 //! for a day, throttling of slow merchants, a check of the target address, and a dead-letter queue.
 //! A merchant without a webhook polls its orders instead.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -27,11 +30,17 @@ use crate::limits::MAX_WEBHOOKS_IN_FLIGHT;
 use crate::pay::merchant_keys::MerchantKeys;
 use crate::queues::Queues;
 
+/// The queue's refusals for a merchant without a webhook: the topic does not exist, it has no
+/// subscription, no subscription matches, or the topic's name is unknown.
+const NO_WEBHOOK_REFUSALS: [u16; 4] = [51, 63, 64, 20_002];
+
 /// Publishes webhooks.
 #[derive(Clone)]
 pub(crate) struct WebhookPublisher {
     pub(crate) queues: Queues,
     pub(crate) keys: MerchantKeys,
+    /// Number of events that were dropped because the queue refused them.
+    pub(crate) dropped: Arc<AtomicU64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +82,7 @@ impl WebhookPublisher {
             let keys = self.keys.webhook_keys(merchant).map_err(|error| error.to_string())?;
             let (key, body) = (routing_key(merchant), signed_body(&event, now, &keys));
             let published = self.queues.publish(&topic(merchant), &key, vec![body]).await;
-            publish_result(merchant, published).map_err(|error| error.to_string())
+            publish_result(&event, published, &self.dropped).map_err(|error| error.to_string())
         });
         futures::stream::iter(publications)
             .buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT)
@@ -99,12 +108,23 @@ fn signed_body(
 }
 
 /// Decides from the result of a publish whether the webhook is done. Having no subscriber counts as
-/// done. If the request was refused for another reason, such as this node's clock or key, it is
-/// published again.
-fn publish_result(merchant: AccountId, published: Result<(), Error>) -> Result<(), Error> {
+/// done. An event that the topic refuses, or that this node's key may not publish, is dropped and
+/// counted: retries would block the events of all other merchants in the outbox. After any other
+/// error, such as a wrong clock or an unknown key, the event is published again.
+fn publish_result(
+    event: &WebhookEvent,
+    published: Result<(), Error>,
+    dropped: &AtomicU64,
+) -> Result<(), Error> {
     match published {
+        Err(Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(&number) => {
+            tracing::debug!(merchant = event.merchant.0, "the merchant has no webhook");
+            Ok(())
+        }
         Err(error) if error.is_call_refused() => {
-            tracing::debug!(merchant = merchant.0, "the merchant has no webhook");
+            dropped.fetch_add(1, Ordering::Relaxed);
+            let merchant = format!("{:032x}", event.merchant.0);
+            tracing::warn!(%merchant, id = %event.id, %error, "dropped a webhook");
             Ok(())
         }
         published => published,
@@ -157,23 +177,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn webhook_is_dropped_only_without_a_subscription() {
+    fn refused_webhook_is_retried_or_counted_unless_there_is_no_subscription() {
         let refused = |number| Err(Error::Refused { number, text: String::new() });
         let table = [
-            (Ok(()), true),
-            (refused(51), true),      // no such topic
-            (refused(63), true),      // no subscription
-            (refused(64), true),      // no matching one
-            (refused(20_002), true),  // no such name
-            (refused(20_031), true),  // no permission for topics, so no subscription either
-            (refused(10_002), false), // too many sessions
-            (refused(20_027), false), // unknown key
-            (refused(20_029), false), // wrong clock
-            (Err(Error::NotApplied { reason: String::new() }), false),
+            (Ok(()), true, 0),
+            (refused(51), true, 0),      // no such topic
+            (refused(63), true, 0),      // no subscription
+            (refused(64), true, 0),      // no matching one
+            (refused(20_002), true, 0),  // no such name
+            (refused(21), true, 1),      // the subscription's queue is full
+            (refused(20_031), true, 1),  // no permission
+            (refused(10_002), false, 0), // too many sessions
+            (refused(20_027), false, 0), // unknown key
+            (refused(20_029), false, 0), // wrong clock
+            (Err(Error::NotApplied { reason: String::new() }), false, 0),
         ];
-        for (published, is_done) in table {
-            let result = publish_result(AccountId(1), published.clone());
-            assert_eq!(result.is_ok(), is_done, "{published:?}");
+        let event = event_from_record(&paid()).expect("it concerns a merchant");
+        for (published, is_done, count) in table {
+            let dropped = AtomicU64::new(0);
+            let result = publish_result(&event, published.clone(), &dropped);
+            assert_eq!((result.is_ok(), dropped.into_inner()), (is_done, count), "{published:?}");
         }
     }
 

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! This is the transactional outbox pattern. An outbox record is written in the same log entry as
-//! the payment that it reports, so a paid packet is always created and a merchant is always
-//! notified. Packets and orders use separate streams of the outbox, so that an unavailable webhook
-//! topic does not delay packets.
+//! the payment that it reports, so a paid packet is always created, and a merchant is notified
+//! unless the queue refuses the webhook. Packets and orders use separate streams of the outbox, so
+//! that an unavailable webhook topic does not delay packets.
 
 use std::sync::Arc;
 

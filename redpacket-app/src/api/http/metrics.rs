@@ -2,6 +2,8 @@
 //!
 //! A scrape reads no rows: all counts are in memory.
 
+use std::sync::atomic::Ordering;
+
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -34,6 +36,8 @@ fn render(app: &App) -> String {
     add_packets(&mut page, app);
     add_ledger(&mut page, app);
     add_audits(&mut page, app);
+    let dropped = app.webhooks.dropped.load(Ordering::Relaxed);
+    page.counter("webhooks_dropped", "Webhooks dropped because the queue refused them", dropped);
     page.encode()
 }
 
