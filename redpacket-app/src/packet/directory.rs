@@ -27,7 +27,8 @@ impl Directory {
     /// Registers a user. Refuses: as [`Command::RegisterUser`].
     pub(crate) async fn register(&self, user: UserId, name: &str) -> Result<(), Failure> {
         let account = packets::AccountId(wallet_of(user).0);
-        self.write(&Command::RegisterUser { user, account, name: name.to_owned() }).await
+        self.write(&Command::RegisterUser { user, account, name: name.to_owned() }).await?;
+        Ok(())
     }
 
     /// Creates a chat. Refuses: as [`Command::CreateChat`].
@@ -37,13 +38,15 @@ impl Directory {
         owner: UserId,
         name: &str,
     ) -> Result<(), Failure> {
-        self.write(&Command::CreateChat { chat, owner, name: name.to_owned() }).await
+        self.write(&Command::CreateChat { chat, owner, name: name.to_owned() }).await?;
+        Ok(())
     }
 
     /// Adds a user to a chat. Returns the number of members. Refuses: as [`Command::JoinChat`].
     pub(crate) async fn join_chat(&self, chat: ChatId, user: UserId) -> Result<u32, Failure> {
-        self.write(&Command::JoinChat { chat, user }).await?;
-        let chat = self.shards.directory().read_local(|state| read::chat(state.rows, chat))??;
+        let index = self.write(&Command::JoinChat { chat, user }).await?;
+        let directory = self.shards.directory();
+        let chat = directory.read_after_commit(index, |state| read::chat(state.rows, chat)).await?;
         Ok(chat.map_or(0, |chat| chat.members))
     }
 
@@ -53,19 +56,22 @@ impl Directory {
         Ok(read.await??.map(|user| user.name).unwrap_or_default())
     }
 
-    /// Commits a change in the directory, then tries to copy it to the other groups.
-    async fn write(&self, command: &Command) -> Result<(), Failure> {
-        propose(self.shards.directory(), command).await?;
+    /// Commits a change in the directory, then tries to copy it to the other groups. Returns the
+    /// index of the directory's log entry.
+    async fn write(&self, command: &Command) -> Result<u64, Failure> {
+        let index = propose(self.shards.directory(), command).await?;
         let other_groups = self.shards.packet_shards().skip(1);
         // Failed copies are repaired when they are needed.
         join_all(other_groups.map(|shard| shard.propose(command, ATTEMPT_TIMEOUT))).await;
-        Ok(())
+        Ok(index)
     }
 }
 
-async fn propose(shard: &PacketShard, command: &Command) -> Result<(), Failure> {
-    match shard.propose(command, COMMAND_TIMEOUT).await?.reply {
-        Reply::Done => Ok(()),
+/// Commits a command. Returns the index of its log entry.
+async fn propose(shard: &PacketShard, command: &Command) -> Result<u64, Failure> {
+    let applied = shard.propose(command, COMMAND_TIMEOUT).await?;
+    match applied.reply {
+        Reply::Done => Ok(applied.receipt.index),
         Reply::Refused(refusal) => Err(refusal.into()),
         other => Err(unexpected(&other)),
     }

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 
 use ledger::Command;
 use machine::{FeatureLevel, GroupId};
+use packets::{ChatId, UserId};
 use replica::{
     AdmissionController as _, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
     system_wall_clock,
@@ -14,6 +15,8 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::access::load_shedding::{RequestClass, level};
+use crate::packet::directory::Directory;
+use crate::shard_map::ShardMap;
 
 /// The group that a test overloads, and a group that stays idle.
 const HOT: GroupId = GroupId(1);
@@ -23,7 +26,8 @@ const DEADLINE: Duration = Duration::from_secs(30);
 struct Node {
     _replica: RaftNode,
     _data: TempDir,
-    shards: BTreeMap<GroupId, Shard<LedgerMachine>>,
+    shards: BTreeMap<GroupId, Arc<Shard<LedgerMachine>>>,
+    directory: Directory,
 }
 
 async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>) -> Node {
@@ -52,13 +56,17 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
     for group in [HOT, COLD] {
         shards.insert(
             group,
-            Shard::new(
+            Arc::new(Shard::new(
                 replica.add_group(group).await.expect("the group opens"),
                 replica.recent_fsyncs(),
-            ),
+            )),
         );
     }
-    Node { _replica: replica, _data: data, shards }
+    let packet_group = replica.add_group(GroupId(101)).await.expect("the group opens");
+    let packet_shards = vec![Arc::new(Shard::new(packet_group, replica.recent_fsyncs()))];
+    let shard_map = ShardMap::new(shards.values().cloned().collect(), packet_shards);
+    let directory = Directory { shards: Arc::new(shard_map) };
+    Node { _replica: replica, _data: data, shards, directory }
 }
 
 async fn start_cluster() -> Vec<Node> {
@@ -116,6 +124,22 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     while time().await <= before {
         assert!(Instant::now() < until, "the time advances");
         sleep(Duration::from_millis(50)).await;
+    }
+
+    assert_joins_count_the_new_member(&nodes).await;
+}
+
+/// Joins a chat at each node in turn, so most joins are at a follower.
+async fn assert_joins_count_the_new_member(nodes: &[Node]) {
+    let (first, chat, owner) = (&nodes[0].directory, ChatId(9), UserId(1));
+    let command = PacketsMachine::time_command();
+    first.shards.directory().propose(&command, DEADLINE).await.expect("the group serves");
+    first.register(owner, "owner").await.expect("the owner is registered");
+    first.create_chat(chat, owner, "chat").await.expect("the chat is created");
+    for (members, node) in (2..=10_u32).zip(nodes.iter().cycle()) {
+        let user = UserId(u128::from(members));
+        node.directory.register(user, "user").await.expect("the user is registered");
+        assert_eq!(node.directory.join_chat(chat, user).await, Ok(members));
     }
 }
 
