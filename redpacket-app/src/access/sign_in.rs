@@ -101,7 +101,7 @@ pub(crate) async fn sign_in(
 
 /// Replaces the password and the recovery code, removes all passkeys and ends all other sessions.
 ///
-/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`.
+/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `RecoveryCodeReused`.
 pub(crate) async fn recover(
     app: &App,
     form: &SignInForm,
@@ -111,6 +111,9 @@ pub(crate) async fn recover(
     check_new_password(&form.password, &username)?;
     let (code_hash, new_code_hash) =
         (recovery_hash(&form.recovery_code)?, recovery_hash(&form.new_recovery_code)?);
+    if new_code_hash == code_hash {
+        return Err(RequestError::RecoveryCodeReused.into());
+    }
     app.admission.check_sign_in(address)?;
     // A retry of a successful recovery finds the new code stored, so the new code is accepted too.
     let is_valid = |login: &Login| [code_hash, new_code_hash].contains(&login.recovery_hash);

@@ -93,4 +93,7 @@ pub(crate) enum RequestError {
     /// The day of a reconciliation file is malformed or in the future.
     #[error("the day must be written as YYYY-MM-DD and must have begun in China")]
     DayInvalid = 42,
+    /// A recovery has the same code as its current and its new one.
+    #[error("the new recovery code must differ from the current one")]
+    RecoveryCodeReused = 43,
 }

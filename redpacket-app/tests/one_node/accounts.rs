@@ -144,6 +144,8 @@ fn guesses_lock_known_and_unknown_usernames_alike_and_recovery_ends_the_lock() {
     let other_code = "e".repeat(32);
     assert_eq!(recover("ann", &other_code, NEW_CODE).refusal(), CODE_WRONG);
     assert_eq!(recover("bob", CODE, NEW_CODE).refusal(), CODE_WRONG);
+    let same_code = CODE.replace('-', "");
+    assert_eq!(recover("ann", CODE, &same_code).refusal(), (400, 20_043), "the code must change");
     assert_eq!(recover("ann", CODE, NEW_CODE).refusal(), DONE);
     let found = Device::new(&node, &recover("ann", CODE, NEW_CODE));
     assert_eq!((&found.user, lost.account().refusal()), (&lost.user, BAD_TOKEN));
