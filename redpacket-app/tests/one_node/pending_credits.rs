@@ -269,7 +269,11 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
             .expect("the maximum balance is removed");
         let retry =
             RetrySuspenseItemRequest { id: id(order), group, number, account: bytes::Bytes::new() };
-        ledger_client.retry_suspense_item(retry).await.expect("the credit is booked");
+        let first = ledger_client.retry_suspense_item(retry.clone()).await;
+        let first = first.expect("the credit is booked").into_inner();
+        assert!(!first.in_transit, "the item is in the group of its account");
+        let repeat = ledger_client.retry_suspense_item(retry).await;
+        assert_eq!(repeat.expect("a repeat succeeds").into_inner(), first);
         // The retry itself updates the claim: nothing opens the packet again, and there is no
         // queue.
         let until = Instant::now() + DEADLINE;
