@@ -10,7 +10,7 @@
 //!  now = time of the last entry + elapsed ± at most a tenth of elapsed
 //! ```
 //! After the whole cluster was down, or the leader was suspended, the machine time can be far
-//! behind. Then it steps (jumps) forward to a time that the wall clocks of a majority of members
+//! behind. Then it steps (jumps) forward to a time that the wall clocks of a majority of voters
 //! have reached.
 //!
 //! This is the only file that reads the wall clock.
@@ -106,11 +106,11 @@ impl MachineClock {
     }
 
     /// Steps forward to the time that the wall clocks of a majority have reached, if that is far
-    /// ahead. `members` is the size of the group. Does nothing unless `wall_clocks` has the
+    /// ahead. `voters` is the number of voters. Does nothing unless `wall_clocks` has the
     /// readings of a majority.
-    pub(crate) fn step(&self, wall_clocks: &[u64], members: usize) {
+    pub(crate) fn step(&self, wall_clocks: &[u64], voters: usize) {
         let now = self.now();
-        if let Some(target) = majority_time(wall_clocks, members)
+        if let Some(target) = majority_time(wall_clocks, voters)
             && target.saturating_sub(now.0) > STEP_THRESHOLD_MS
         {
             let mut last = self.last.lock();
@@ -132,10 +132,10 @@ fn slew(last: u64, elapsed: u64, wall: u64) -> u64 {
 
 /// The latest time that a majority of clocks has reached. A single wrong clock does not change it
 /// much.
-fn majority_time(clocks: &[u64], members: usize) -> Option<u64> {
+fn majority_time(clocks: &[u64], voters: usize) -> Option<u64> {
     let mut sorted = clocks.to_vec();
     sorted.sort_unstable_by(|a, b| b.cmp(a));
-    sorted.get(members / 2).copied()
+    sorted.get(voters / 2).copied()
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use super::handle::Group;
 use super::retention::Retention;
 use crate::clock::STEP_THRESHOLD_MS;
 use crate::net::{ConnectionClass, Hello, Request, call};
+use crate::raft_types::StoredMembership;
 
 /// How often a leader checks the timers while entries are applied or a timer is about to expire.
 const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -87,7 +88,7 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
 
 /// Starts the machine time of a new leader. The time continues from the last entry of earlier
 /// terms, so all those entries must be applied first. No monotonic clock has measured the time
-/// since that entry, so the members' wall clocks are compared too. Returns false if the leadership
+/// since that entry, so the voters' wall clocks are compared too. Returns false if the leadership
 /// is not confirmed.
 async fn start_clock<M: Machine>(group: &Group<M>) -> bool {
     let barrier = group.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
@@ -139,11 +140,15 @@ async fn propose_while_leader<M: Machine>(group: &Group<M>, command: &M::Command
 }
 
 /// Steps the machine time to the time that a majority of wall clocks has reached, if it is far
-/// behind, as in a new group or after a long stop. Waits only for a majority of answers.
+/// behind, as in a new group or after a long stop. Waits only for a majority of the voters.
 async fn step_clock<M: Machine>(group: &Group<M>) {
-    let members = group.members();
+    let voters = {
+        let metrics = group.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        voter_addresses(&metrics.membership_config)
+    };
     let requests =
-        members.iter().filter(|(node, _)| *node != group.0.node).map(|(_, address)| async move {
+        voters.iter().filter(|(node, _)| *node != group.0.node).map(|(_, address)| async move {
             let hello = Request::Hello { node: group.0.node }.encode(group.0.id);
             let body =
                 call(&*group.0.transport, ConnectionClass::Control, address, hello, HELLO_TIMEOUT)
@@ -153,10 +158,34 @@ async fn step_clock<M: Machine>(group: &Group<M>) {
         });
     let mut requests: FuturesUnordered<_> = requests.collect();
     let mut readings = vec![group.0.clock.wall_ms()];
-    while readings.len() <= members.len() / 2
+    while readings.len() <= voters.len() / 2
         && let Some(reading) = requests.next().await
     {
         readings.extend(reading);
     }
-    group.0.clock.step(&readings, members.len());
+    group.0.clock.step(&readings, voters.len());
+}
+
+/// The ids and addresses of the voters. A leader can be elected without the learners, so its clock
+/// must not depend on them.
+fn voter_addresses(stored: &StoredMembership) -> Vec<(u64, String)> {
+    let membership = stored.membership();
+    let with_address = |node: u64| Some((node, membership.get_node(&node)?.addr.clone()));
+    membership.voter_ids().filter_map(with_address).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use openraft::Membership;
+
+    use super::{StoredMembership, voter_addresses};
+
+    #[test]
+    fn clocks_of_learners_are_not_counted() {
+        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3])], [4, 5]);
+        let voters = voter_addresses(&StoredMembership::new(None, membership));
+        assert_eq!(voters.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1, 2, 3]);
+    }
 }
