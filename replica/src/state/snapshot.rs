@@ -107,10 +107,15 @@ impl SnapshotData {
         Ok(Self { files: files_in(&dir.0)?, storage: self.storage.clone(), completion: None })
     }
 
-    /// Whether the files are gone or could not be completed, so that a newer snapshot is needed.
-    /// False while they are being completed.
+    /// Whether the files are gone, truncated or could not be completed, so that a newer snapshot is
+    /// needed. A completion in progress is not a failure.
     pub(crate) fn has_failed(&self) -> bool {
-        if self.dir().is_some_and(|dir| !dir.exists()) {
+        let is_truncated = |dir: &Path, file: &SnapshotFile| {
+            fs::metadata(dir.join(&file.name)).is_ok_and(|data| data.len() < file.bytes)
+        };
+        if let Some(dir) = self.dir()
+            && (!dir.exists() || self.files.iter().any(|file| is_truncated(dir, file)))
+        {
             return true;
         }
         let state = self.completion.as_ref().and_then(|completion| completion.state.try_lock());
@@ -126,7 +131,8 @@ impl SnapshotData {
         Self { files: files_in_order, storage, completion: None }
     }
 
-    /// Reads up to `count` bytes of a file from `offset` on.
+    /// Reads up to `count` bytes of a file from `offset` on. Fails if the file is shorter than
+    /// listed.
     pub(crate) fn read(&self, name: &str, offset: u64, count: usize) -> io::Result<Bytes> {
         match &self.storage {
             SnapshotStorage::Memory(files) => {
@@ -138,7 +144,12 @@ impl SnapshotData {
             }
             SnapshotStorage::Dir(dir) => {
                 let file = File::open(dir.0.join(name))?;
-                let remaining_bytes = file.metadata()?.len().saturating_sub(offset);
+                let file_bytes = file.metadata()?.len();
+                if self.files.iter().any(|listed| listed.name == name && file_bytes < listed.bytes)
+                {
+                    return Err(io::Error::other(format!("snapshot file {name} is truncated")));
+                }
+                let remaining_bytes = file_bytes.saturating_sub(offset);
                 let mut buffer = BytesMut::zeroed(
                     usize::try_from(remaining_bytes)
                         .map_or(count, |remaining_bytes| remaining_bytes.min(count)),

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 use super::bodies::BODIES_FILE;
 use super::rocks::read_position_of;
+use super::snapshot::SnapshotData;
 use super::tables::{BODIES, BODY_INDEX, family, no_wal};
 use super::{
     Position, RocksBudget, RocksRows, RowEngine as _, body_index, relocate_without_peers, visit_all,
@@ -392,6 +393,20 @@ fn snapshot_has_all_live_bodies() {
     let TestStore { dir, engine, rows } = target;
     drop(rows);
     check(&open_rows(&dir.path().join("rows"), &engine), "after a restart");
+}
+
+#[test]
+fn truncated_snapshot_file_fails_the_read_and_the_snapshot() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let checkpoint = dir.path().join("checkpoint");
+    fs::create_dir(&checkpoint).expect("made");
+    let file = checkpoint.join("rows");
+    fs::write(&file, "abcd").expect("written");
+    let snapshot = SnapshotData::of_dir(checkpoint).expect("listed");
+    assert!(!snapshot.has_failed());
+    fs::write(&file, "ab").expect("truncated");
+    snapshot.read("rows", 2, 2).expect_err("an empty chunk would be sent forever");
+    assert!(snapshot.has_failed());
 }
 
 #[test]
