@@ -13,7 +13,8 @@
 //! would be a second copy of Raft's membership and would lag behind it.
 //!
 //! Invariant: a node becomes a non-member only through a committed membership that is at least as
-//! new as its own.
+//! new as its own. A node with data also needs the leader's confirmation: while a learner catches
+//! up, neither its own log nor a lagging follower may have the entry that added it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -70,6 +71,11 @@ async fn poll_membership<M: Machine>(
             if reported.membership.log_id().is_none() {
                 reported = query(group, candidates(group, seed_nodes, sink)).await;
             }
+            let has_replica = !group.is_non_member() && !group.members().is_empty();
+            if has_replica && !reported.has_member(group.0.node) {
+                let query_one = |node: u64, address: String| query(group, [(node, address)].into());
+                reported = confirm_with_leader(&reported, query_one).await.unwrap_or_default();
+            }
             update_membership(group, reported);
         }
         let pause =
@@ -124,6 +130,17 @@ async fn query<M: Machine>(group: &Group<M>, nodes: BTreeMap<u64, String>) -> Me
     reported
 }
 
+/// The report of the leader that `reported` names. Returns `None` unless that node answers and
+/// still leads. `query_one` queries a node by its id and address.
+async fn confirm_with_leader<F: Future<Output = MembershipInfo>>(
+    reported: &MembershipInfo,
+    query_one: impl FnOnce(u64, String) -> F,
+) -> Option<MembershipInfo> {
+    let (leader, address) = reported.leader_address()?;
+    let answer = query_one(leader, address.to_owned()).await;
+    (answer.leader == Some(leader)).then_some(answer)
+}
+
 fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
     let own_log_id = {
         let metrics = group.0.raft.metrics();
@@ -143,12 +160,17 @@ fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
 }
 
 impl<M: Machine> Group<M> {
-    /// The committed membership, if it includes this node.
+    /// The committed membership, if it includes this node. A leader reports none during a
+    /// membership change, because a learner that is being added would take it for its removal.
     pub(super) fn membership_info(&self) -> Option<MembershipInfo> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = (*metrics.committed_membership_config).clone();
         let leader = self.leader().map(|leader| leader.node);
+        if leader == Some(self.0.node) && membership.log_id() != metrics.membership_config.log_id()
+        {
+            return None;
+        }
         let info = MembershipInfo {
             membership,
             term: metrics.current_term,
@@ -190,6 +212,41 @@ impl<M: Machine> Group<M> {
             }
             // This replica has no membership at all, so the node was never a member.
             self.0.leadership.wait_for_non_member(false).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::future::ready;
+
+    use openraft::Membership;
+
+    use super::{MembershipInfo, confirm_with_leader};
+    use crate::raft_types::StoredMembership;
+
+    fn report(learners: &[u64], leader: Option<u64>) -> MembershipInfo {
+        let voters = vec![BTreeSet::from([1, 2, 3])];
+        let membership = Membership::new_with_defaults(voters, learners.iter().copied());
+        let membership = StoredMembership::new(None, membership);
+        MembershipInfo { membership, leader, ..MembershipInfo::default() }
+    }
+
+    #[tokio::test]
+    async fn only_the_leader_confirms_a_removal() {
+        // The leader that a follower names, the answer of that node, and whether node 4 is removed.
+        let table = [
+            (Some(1), report(&[], Some(1)), Some(true)),
+            (Some(1), report(&[4], Some(1)), Some(false)),
+            (Some(1), report(&[], Some(2)), None),
+            (Some(1), MembershipInfo::default(), None),
+            (None, report(&[], Some(1)), None),
+        ];
+        for (leader, answer, expected) in table {
+            let lagging = report(&[], leader);
+            let confirmed = confirm_with_leader(&lagging, |_, _| ready(answer.clone())).await;
+            assert_eq!(confirmed.map(|info| !info.has_member(4)), expected, "{answer:?}");
         }
     }
 }

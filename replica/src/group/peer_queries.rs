@@ -29,7 +29,8 @@ pub(super) async fn hello_at<M: Machine>(group: &Group<M>, address: &str) -> Opt
     Hello::from_bytes(&body).ok()
 }
 
-/// The membership according to the node at `address`. Also `None` if that node is not a member.
+/// The membership according to the node at `address`. Also `None` if that node is not a member,
+/// or leads a membership change.
 pub(super) async fn membership_at<M: Machine>(
     group: &Group<M>,
     address: &str,
