@@ -58,13 +58,18 @@ impl RocksRows {
         Ok(bytes.map(Bytes::from))
     }
 
-    pub(super) fn read_body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
+    /// Reads a body. Calls `quarantine` before it returns an error that a repair can remove.
+    pub(super) fn read_body(
+        &self,
+        body: BodyRef,
+        quarantine: impl FnOnce(BodyIndexEntry, &StoreFailure),
+    ) -> Result<Option<Bytes>, StoreFailure> {
         let Some(entry) = self.index_entry(body)? else { return self.stored_body(body) };
         match read_log_body(&self.log, body, &entry) {
             Ok(Some(bytes)) => return Ok(Some(bytes)),
             Ok(None) => {}
             Err(failure) if self.index_entry(body)?.is_some() => {
-                self.quarantine.add(body, entry, &failure);
+                quarantine(entry, &failure);
                 return Err(failure);
             }
             // The body was deleted or repaired meanwhile.
@@ -81,7 +86,7 @@ impl RocksRows {
             "body {} is missing: entry {} is not in the log any more",
             body.0, entry.location.index
         ));
-        self.quarantine.add(body, entry, &missing);
+        quarantine(entry, &missing);
         Err(missing)
     }
 }

@@ -44,10 +44,6 @@ impl Quarantine {
         self.0.lock().get(&body).map(|(entry, _)| entry.matches(bytes))
     }
 
-    pub(super) fn contains(&self, body: BodyRef) -> bool {
-        self.0.lock().contains_key(&body)
-    }
-
     /// Removes a body that is repaired or deleted.
     pub(super) fn remove(&self, body: BodyRef) {
         self.0.lock().remove(&body);

@@ -12,6 +12,7 @@
 //! Most bodies stay in the Raft log, and the store has only an index of them. The live bytes are
 //! the size of those bodies. Bodies that are damaged in the log wait in the quarantine for repair.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
@@ -202,6 +203,30 @@ impl RocksRows {
         let stored = || Ok(rows.scan(Some((from, to)), is_descending, is_one_time));
         self.store.memtables.visit(range, stored, visit)
     }
+
+    /// Reads a body. Damage that can be repaired goes to `quarantine`. Any other error stops the
+    /// replica.
+    pub(super) fn read_body_or_record_damage(
+        &self,
+        body: BodyRef,
+        quarantine: impl Fn(BodyIndexEntry, &StoreFailure),
+    ) -> Result<Option<Bytes>, StoreFailure> {
+        // A repair can remove the body from the quarantine at any time, so it is not looked up.
+        let is_repairable = Cell::new(false);
+        let result = self.store.read(|_| {
+            is_repairable.set(false);
+            self.read_body(body, |entry, failure| {
+                is_repairable.set(true);
+                quarantine(entry, failure);
+            })
+        });
+        if let Err(failure) = &result
+            && !is_repairable.get()
+        {
+            self.damage.lock().get_or_insert_with(|| failure.0.clone());
+        }
+        result
+    }
 }
 
 impl RowSource for RocksRows {
@@ -279,14 +304,9 @@ impl RowSource for RocksRows {
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
-        let result = self.store.read(|_| self.read_body(body));
-        // A quarantined body can be repaired. Any other error stops the replica.
-        if let Err(failure) = &result
-            && !self.quarantine.contains(body)
-        {
-            self.damage.lock().get_or_insert_with(|| failure.0.clone());
-        }
-        result
+        self.read_body_or_record_damage(body, |entry, failure| {
+            self.quarantine.add(body, entry, failure)
+        })
     }
 }
 

@@ -499,6 +499,19 @@ fn damaged_body_is_not_returned_until_it_is_repaired() {
 }
 
 #[test]
+fn repair_during_a_failed_read_does_not_stop_the_replica() {
+    let store = TestStore::new();
+    store.add(1..=3);
+    store.damage_body_2();
+    let read = store.rows.read_body_or_record_damage(BodyRef(2), |entry, failure| {
+        store.rows.quarantine.add(BodyRef(2), entry, failure);
+        assert_eq!(store.rows.repair(BodyRef(2), &body_bytes(2)), Ok(true));
+    });
+    read.expect_err("the read began before the repair");
+    assert_eq!((store.rows.damage(), store.body(2)), (None, Ok(Some(body_bytes(2)))));
+}
+
+#[test]
 fn dropped_body_leaves_the_quarantine() {
     let store = TestStore::new();
     store.add(1..=3);
