@@ -17,6 +17,20 @@ use crate::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, LOG_INTERVAL, MAX_DRAIN_BY
 use crate::peer_stream::PeerStream;
 use crate::protocol::Protocol;
 
+/// The alerts with which rustls rejects a certificate. `DecryptError` reports a wrong signature,
+/// as from another authority with the same name.
+const CERTIFICATE_ALERTS: [AlertDescription; 9] = [
+    AlertDescription::AccessDenied,
+    AlertDescription::BadCertificate,
+    AlertDescription::BadCertificateStatusResponse,
+    AlertDescription::CertificateExpired,
+    AlertDescription::CertificateRevoked,
+    AlertDescription::CertificateUnknown,
+    AlertDescription::DecryptError,
+    AlertDescription::UnknownCA,
+    AlertDescription::UnsupportedCertificate,
+];
+
 /// Accepts connections of one listener. Clones share their counters.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
@@ -149,10 +163,30 @@ pub(crate) fn describe(error: &IoError) -> String {
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => {
             "the peer requires a client certificate".to_owned()
         }
-        Some(Error::AlertReceived(alert)) => {
+        Some(Error::AlertReceived(alert)) if CERTIFICATE_ALERTS.contains(alert) => {
             format!("the peer rejected the certificate: {alert:?}")
         }
+        Some(Error::AlertReceived(alert)) => format!("the peer sent the TLS alert {alert:?}"),
         Some(other) => other.to_string(),
         None => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AlertDescription, Error, IoError, describe};
+
+    #[test]
+    fn only_certificate_alerts_are_described_as_a_rejected_certificate() {
+        let table = [
+            (AlertDescription::UnknownCA, "the peer rejected the certificate"),
+            (AlertDescription::DecryptError, "the peer rejected the certificate"),
+            (AlertDescription::NoApplicationProtocol, "the peer sent the TLS alert"),
+            (AlertDescription::ProtocolVersion, "the peer sent the TLS alert"),
+        ];
+        for (alert, expected) in table {
+            let text = describe(&IoError::other(Error::AlertReceived(alert)));
+            assert!(text.starts_with(expected), "{text}");
+        }
     }
 }
