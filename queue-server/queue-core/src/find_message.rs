@@ -3,8 +3,7 @@
 //! There is no index by id, so this scans the ranges of ids that each queue has in memory (see
 //! `run_map`), starting with the queue that assigned the id. For a leased message it looks at every
 //! lease of its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are
-//! read, and only in the queue that assigned the id. So a delayed message is not found after its
-//! queue was migrated.
+//! read, from the queue that assigned the id and then from those that may have been migrated here.
 
 use machine::{GroupId, RowSource, StoreFailure};
 
@@ -13,6 +12,7 @@ use crate::event::QueueEvent;
 use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::limits::MAX_SEARCH_ROWS;
+use crate::partition::has_prefix;
 use crate::peek::{MessageView, PeekState, read_delayed_from};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -77,22 +77,33 @@ impl QueueMachine {
     ) -> Result<MessageLookup, StoreFailure> {
         let origin = id.origin_queue();
         let others = self.queues.keys().copied().filter(|queue| *queue != origin);
-        for queue in
-            std::iter::once(origin).chain(others).filter_map(|queue| self.live_queue(queue))
-        {
+        let queues =
+            std::iter::once(origin).chain(others).filter_map(|queue| self.live_queue(queue));
+        for queue in queues.clone() {
             if let Some(found) = self.find_in_queue(rows, queue, id)? {
                 return Ok(MessageLookup { found: Some(found), is_complete: true });
             }
         }
-        let Some(queue) = self.live_queue(origin) else {
-            return Ok(MessageLookup { found: None, is_complete: true });
+        // A delayed message leaves the queue that assigned its id only in a migration, which gives
+        // the delivery count a prefix.
+        let may_have_message = |queue: &&Queue| {
+            queue.delays.count() > 0
+                && (queue.id == origin || has_prefix(queue.counters.next_delivery))
         };
-        let from = keys::delayed_epoch(queue.id, queue.counters.delay_epoch);
-        let delayed = read_delayed_from(rows, queue, &from, MAX_SEARCH_ROWS)?;
-        let has_read_all = delayed.len() < MAX_SEARCH_ROWS;
-        let found = delayed.into_iter().find(|delayed| delayed.message.id == id);
-        let found = found.map(|message| locate(queue, PeekState::Delayed, None, message));
-        Ok(MessageLookup { is_complete: has_read_all || found.is_some(), found })
+        let mut remaining_rows = MAX_SEARCH_ROWS;
+        for queue in queues.filter(may_have_message) {
+            let from = keys::delayed_epoch(queue.id, queue.counters.delay_epoch);
+            let delayed = read_delayed_from(rows, queue, &from, remaining_rows)?;
+            remaining_rows = remaining_rows.saturating_sub(delayed.len());
+            if let Some(message) = delayed.into_iter().find(|delayed| delayed.message.id == id) {
+                let found = Some(locate(queue, PeekState::Delayed, None, message));
+                return Ok(MessageLookup { found, is_complete: true });
+            }
+            if remaining_rows == 0 {
+                break;
+            }
+        }
+        Ok(MessageLookup { found: None, is_complete: remaining_rows > 0 })
     }
 
     fn find_in_queue(

@@ -88,7 +88,7 @@ pub(crate) fn first_delivery(name: &str, now: TimestampMs) -> u64 {
 /// Whether a delivery counter is a complete receipt: it includes the prefix, the upper 20 bits, and
 /// its lower bits have not overflowed. That is the case for partitions and migrated queues. Other
 /// queues use their id as the prefix.
-const fn has_prefix(count: u64) -> bool {
+pub(crate) const fn has_prefix(count: u64) -> bool {
     count >> DELIVERY_BITS != 0 && count & ((1 << DELIVERY_BITS) - 1) >= MIN_COUNT
 }
 

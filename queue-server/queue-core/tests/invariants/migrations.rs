@@ -147,6 +147,8 @@ fn messages_of_every_state_migrate_and_receipts_stay_valid() {
         "the source keeps only the redirect"
     );
     assert_eq!(remote.counts(target), (2, 1, 1));
+    let delayed = remote.machine().find_message(&remote.store, ids[3]).expect("rows can be read");
+    assert_eq!(delayed.found.map(|found| found.queue), Some(target), "it is found by its old id");
     let after = remote.status(target);
     assert_eq!(
         (after.totals, after.attributes, after.created),
