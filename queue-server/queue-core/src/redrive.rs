@@ -17,7 +17,7 @@ use machine::{GroupId, Layout, TimestampMs};
 use crate::address::{BlockedReason, QueueAddress, TransferTarget, check_group};
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
-use crate::ids::QueueId;
+use crate::ids::{DeliveryNumber, QueueId};
 use crate::limits::MAX_REDRIVE_RATE;
 use crate::message::{Header, MessageRow, headers_fit};
 use crate::refusal::Refusal;
@@ -108,6 +108,9 @@ pub struct RedriveJob {
     pub(crate) next_step_at: TimestampMs,
     /// The replication group of the queue.
     pub(crate) home: GroupId,
+    /// The queue's next delivery number at the start. Messages in transit with a lower number were
+    /// sent by an earlier redrive.
+    pub(crate) first_delivery: DeliveryNumber,
 }
 
 /// The row with the redrives before the last one, newest first.
@@ -134,6 +137,7 @@ impl RedriveJob {
     pub(crate) const fn new(
         options: RedriveOptions,
         home: GroupId,
+        first_delivery: DeliveryNumber,
         visible_at_start: u64,
         now: TimestampMs,
     ) -> Self {
@@ -151,6 +155,7 @@ impl RedriveJob {
             cursor: 0,
             next_step_at: now,
             home,
+            first_delivery,
         }
     }
 
@@ -165,6 +170,14 @@ impl RedriveJob {
         {
             self.state = RedriveState::Failed;
         }
+    }
+
+    /// Starts the scan again. It counts the remaining messages anew, so the counters go back to the
+    /// number of moved messages.
+    pub(crate) const fn restart_scan(&mut self) {
+        self.cursor = 0;
+        self.scanned = self.moved;
+        self.matched = self.moved;
     }
 
     /// How many messages may still be moved.

@@ -12,7 +12,7 @@ use machine::{Context, Layout, Rows, StoreFailure, TimestampMs};
 
 use crate::address::BlockedReason;
 use crate::due_work::{DueWork, RedriveBatch, RedriveCandidate, WorkOutcome};
-use crate::ids::QueueId;
+use crate::ids::{DeliveryNumber, QueueId};
 use crate::keys;
 use crate::limits::{
     MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN,
@@ -23,7 +23,7 @@ use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::redrive::{EarlierRedrives, RedriveJob, RedriveOptions, RedriveState};
 use crate::refusal::Refusal;
-use crate::remote_transfer::TransferCause;
+use crate::remote_transfer::{TransferCause, TransferSource};
 use crate::reply::Reply;
 use crate::transfer::LeavingMessage;
 use crate::work_finder::{BodyForTick, WorkFinder};
@@ -133,7 +133,10 @@ impl QueueMachine {
         Refusal::RedriveIdOutOfRange.unless(options.id.len() <= MAX_DEDUP_ID_BYTES)?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         let options = RedriveOptions { to, ..options };
-        let job = RedriveJob::new(options, context.group, queue.lanes.visible(), context.now);
+        let first_delivery = DeliveryNumber::from_count(id, queue.counters.next_delivery)
+            .unwrap_or(DeliveryNumber(u64::MAX));
+        let visible = queue.lanes.visible();
+        let job = RedriveJob::new(options, context.group, first_delivery, visible, context.now);
         let earlier = self.redrives_of(id).take(REDRIVES_KEPT.saturating_sub(1));
         let earlier = EarlierRedrives(earlier.cloned().collect());
         if !earlier.0.is_empty() {
@@ -277,10 +280,8 @@ impl QueueMachine {
         {
             job.state = RedriveState::Done;
         } else if is_scan_over {
-            // Some messages were blocked or are still in transit, so scan the queue again. That
-            // scan counts the remaining messages anew, so the counters go back to the number of
-            // moved messages.
-            (job.cursor, job.scanned, job.matched) = (0, job.moved, job.moved);
+            // Some messages were blocked or are still in transit, so scan the queue again.
+            job.restart_scan();
             job.next_step_at = job.next_step_at.max(now.plus(REDRIVE_POLL_MS));
         }
         self.put_redrive(id, job, rows);
@@ -290,15 +291,24 @@ impl QueueMachine {
     pub(crate) fn resume_redrive(
         &mut self,
         now: TimestampMs,
-        id: QueueId,
+        source: TransferSource,
         seq: u64,
         reason: BlockedReason,
         rows: &mut Rows,
     ) {
+        let id = source.queue;
         // Messages that were in transit when the job failed come back, too.
         let is_affected =
             |job: &&RedriveJob| matches!(job.state, RedriveState::Running | RedriveState::Failed);
         let Some(mut job) = self.redrives.get(&id).filter(is_affected).cloned() else { return };
+        if source.delivery < job.first_delivery {
+            // An earlier redrive sent the message. This one only has to scan it.
+            if job.state == RedriveState::Running && seq < job.cursor {
+                job.restart_scan();
+                self.put_redrive(id, job, rows);
+            }
+            return;
+        }
         job.moved = job.moved.saturating_sub(1);
         job.matched = job.matched.saturating_sub(1);
         job.scanned = job.scanned.saturating_sub(1);

@@ -121,7 +121,7 @@ impl QueueMachine {
         if let Some(seq) = returned.flatten()
             && source.cause == TransferCause::Redrive
         {
-            self.resume_redrive(context.now, source.queue, seq, reason, rows);
+            self.resume_redrive(context.now, source, seq, reason, rows);
         }
     }
 

@@ -270,6 +270,33 @@ fn redrive_ends_when_the_other_group_has_accepted_everything() {
 }
 
 #[test]
+fn late_rejections_of_a_stopped_redrive_do_not_fail_the_next() {
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let dead = local.create("dead", Attributes::default());
+    let orders = remote.create("orders", Attributes::default());
+    local.send(dead, &[("a", 0), ("b", 0), ("c", 0)]);
+    let redrive_to = |name: &str| {
+        let to = Some(remote_address(name));
+        let options =
+            RedriveOptions { to, fail_if_target_missing: true, ..RedriveOptions::default() };
+        TopicCommand::Redrive { queue: dead, options }
+    };
+    assert_eq!(local.run_topic(redrive_to("missing")), Reply::Done);
+    local.tick();
+    let stop = TopicCommand::StopRedrive { queue: dead, id: String::new() };
+    assert_eq!(local.run_topic(stop), Reply::Done);
+    assert_eq!(local.run_topic(redrive_to("orders")), Reply::Done);
+    for _ in 0..3 {
+        deliver_all_records(&mut local, &mut remote);
+        local.advance_ms(REDRIVE_RETRY_MS);
+        local.tick();
+    }
+    let job = local.machine().redrive_status(dead).expect("it was started");
+    assert_eq!((job.state, job.moved, job.blocked), (RedriveState::Done, 3, None));
+    assert_eq!(remote.counts(orders), (3, 0, 0));
+}
+
+#[test]
 fn redrive_pauses_at_the_limit_on_messages_in_transit() {
     let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
     let dead = local.create("dead", Attributes::default());
