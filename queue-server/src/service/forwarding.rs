@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
+use super::partitions::IsRepeatRequest;
 use super::queues::GetAttributesRequest;
 use super::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use super::{QueueService, ServiceState};
@@ -132,6 +133,7 @@ leader_calls! {
     SetQueueAttributesRequest -> SetQueueAttributesReply: set_queue_in on Queue queue, id request;
     DeleteQueueRequest -> DeleteQueueReply: delete_queue_in on Queue queue, id request;
     PurgeQueueRequest -> PurgeQueueReply: purge_queue_in on Queue queue, id request;
+    IsRepeatRequest -> bool: is_repeat_in on Queue queue, id request;
     ListQueuesRequest -> ListQueuesReply: list_queues_in;
     ListDeadLetterSourcesRequest -> ListDeadLetterSourcesReply: list_sources_in;
 

@@ -170,7 +170,7 @@ impl QueueService {
     }
 
     pub(super) async fn rewind(&self, call: RewindRequest) -> ServiceResult<RewindReply> {
-        let replies = self.call_each_partition(&call).await?;
+        let replies = self.call_each_partition_once(&call).await?;
         Ok(RewindReply { messages: replies.iter().map(|reply| reply.messages).sum() })
     }
 

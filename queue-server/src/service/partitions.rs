@@ -10,6 +10,9 @@
 //! The partitions are called in order, so nothing has changed if the first one refuses. A partition
 //! is counted in the directory (the Raft group that maps names to groups) only after it is created,
 //! and the first partition is deleted last. A retry therefore completes an interrupted change.
+//!
+//! A purge and a rewind also reach the first partition last. As for a deletion, a used request id
+//! then shows that the other partitions are done, and a retry does not change them again.
 
 use std::time::Duration;
 
@@ -28,7 +31,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::NamedCall;
+use super::forwarding::{NamedCall, request_id};
 
 /// At this interval a waiting receive looks up the partitions again. It then also tries a partition
 /// that has no replica on this node, because new messages there cannot wake it.
@@ -78,6 +81,15 @@ queue_calls! {
     GetRedriveRequest;
 }
 
+/// Whether a request id was used before, or has expired. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct IsRepeatRequest {
+    #[prost(string, tag = "1")]
+    pub(super) queue: String,
+    #[prost(message, optional, tag = "2")]
+    pub(super) request: Option<RequestId>,
+}
+
 /// A partition with a replica on this node.
 struct LocalPartition {
     partition: u32,
@@ -109,13 +121,61 @@ impl QueueService {
     ) -> ServiceResult<Vec<C::Reply>> {
         let (kind, queue) = call.target();
         let partitions = self.router().resolve_fresh(kind, queue).await?.partitions;
+        self.call_partitions(call, 0..partitions).await
+    }
+
+    /// As [`Self::call_each_partition`], in reverse order, for changes that must not be repeated.
+    /// The retry of a completed call reaches only the first partition, which has a cached reply.
+    pub(super) async fn call_each_partition_once<C: QueueCall>(
+        &self,
+        call: &C,
+    ) -> ServiceResult<Vec<C::Reply>> {
+        let (kind, queue) = call.target();
+        let mut partitions = self.router().resolve_fresh(kind, queue).await?.partitions;
+        if partitions > 1 && self.is_repeat(call).await? {
+            partitions = 1;
+        }
+        self.call_partitions(call, (0..partitions).rev()).await
+    }
+
+    /// Whether the first partition would answer the call from its session instead of applying it.
+    /// Fails if the request id belongs to another group.
+    pub(super) async fn is_repeat<C: NamedCall>(&self, call: &C) -> ServiceResult<bool> {
+        let request = call.request_id();
+        if request.is_none() {
+            return Ok(false);
+        }
+        self.at_leader(IsRepeatRequest { queue: call.target().1.to_owned(), request }).await
+    }
+
+    pub(super) async fn is_repeat_in(
+        &self,
+        group: &Group<QueueMachine>,
+        IsRepeatRequest { queue, request }: IsRepeatRequest,
+    ) -> ServiceResult<bool> {
+        let request = request_id(request, group.id())?;
+        // After this linearizable read, even a new leader has applied every completed attempt.
+        let has_queue = group.read(|view| view.machine.queue_id(&queue).is_some()).await?;
+        let is_repeat = !group.is_new(request);
+        if is_repeat || has_queue {
+            Ok(is_repeat)
+        } else {
+            Err(self.missing_queue_error(group, &queue, request).await)
+        }
+    }
+
+    async fn call_partitions<C: QueueCall>(
+        &self,
+        call: &C,
+        partitions: impl Iterator<Item = u32> + Send,
+    ) -> ServiceResult<Vec<C::Reply>> {
         let mut replies = Vec::new();
-        for partition in 0..partitions {
+        for partition in partitions {
             match self.at_leader(call.for_partition(partition)).await {
                 Ok(reply) => replies.push(reply),
-                Err(error) if C::IS_WRITE && partition > 0 => {
+                Err(error) if C::IS_WRITE && !replies.is_empty() => {
                     let text =
-                        format!("partition {partition}: {error}; earlier partitions were changed");
+                        format!("partition {partition}: {error}; other partitions were changed");
                     return Err(ServiceError::unknown(text));
                 }
                 Err(error) => return Err(error),

@@ -211,7 +211,7 @@ impl QueueService {
         &self,
         call: PurgeQueueRequest,
     ) -> ServiceResult<PurgeQueueReply> {
-        let purged = self.call_each_partition(&call).await?;
+        let purged = self.call_each_partition_once(&call).await?;
         Ok(PurgeQueueReply { purged: purged.iter().map(|reply| reply.purged).sum() })
     }
 
@@ -241,8 +241,12 @@ impl QueueService {
         if route.partitions == 1 {
             return self.at_leader(call).await;
         }
-        // A request id of another group must fail before any partition is deleted.
-        request_id(call.request, route.group.id())?;
+        if self.is_repeat(&call).await? {
+            // The partitions may be those of a new queue with the same name.
+            let deleted = self.at_leader(call).await?;
+            self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
+            return Ok(deleted);
+        }
         let deletion = async {
             self.delete_partitions(&queue, route.partitions).await?;
             let deleted = self.at_leader(call).await?;

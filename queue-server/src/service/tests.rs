@@ -19,6 +19,16 @@ impl TestNode {
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
         self.run(CreateQueueRequest { request: None, queue, attributes, partitions }).await;
     }
+
+    /// The first request id of a new session in the group of a queue.
+    async fn new_request_id(&self, queue: &str) -> RequestId {
+        let locate = LocateRequest { queue: queue.to_owned(), ..Default::default() };
+        let group = self.run(locate).await.group;
+        let caller = Caller::keyless("test");
+        let opened = self.service.open_session(&caller, OpenSessionRequest { group }).await;
+        let session = opened.expect("the session opens").session;
+        RequestId { session, sequence: 1, group, ..Default::default() }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,4 +266,42 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
     node.run(rewind).await;
     let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
     assert_eq!(counters.map(|counters| counters.rewound), Some(MESSAGES));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_rewind_purge_or_deletion_changes_no_partition() {
+    let node = TestNode::start().await;
+    let attributes = QueueAttributes { rewind_s: Some(600), ..Default::default() };
+    node.create("q", attributes.clone(), 2).await;
+    let (queue, second) = (|| "q".to_owned(), || "q.1".to_owned());
+    let messages = vec![NewMessage { body: "x".into(), ..Default::default() }];
+    let send = SendRequest { queue: second(), messages, ..Default::default() };
+    let visible = async || {
+        node.run(GetQueueRequest { queue: queue() }).await.counters.unwrap_or_default().visible
+    };
+
+    node.run(send.clone()).await;
+    let request = Some(node.new_request_id("q").await);
+    for expected in [1, 0] {
+        let receive = ReceiveRequest { queue: second(), max_messages: 1, ..Default::default() };
+        let receipts = vec![node.run(receive).await.messages[0].receipt];
+        node.run(AckRequest { request: None, queue: second(), receipts }).await;
+        node.run(RewindRequest { request, queue: queue(), to_ms: 1 }).await;
+        assert_eq!(visible().await, expected, "rewind");
+    }
+
+    let request = Some(node.new_request_id("q").await);
+    for expected in [0, 1] {
+        node.run(send.clone()).await;
+        node.run(PurgeQueueRequest { request, queue: queue() }).await;
+        assert_eq!(visible().await, expected, "purge");
+    }
+
+    let delete =
+        DeleteQueueRequest { request: Some(node.new_request_id("q").await), queue: queue() };
+    node.run(delete.clone()).await;
+    node.create("q", attributes, 2).await;
+    node.run(send).await;
+    node.run(delete).await;
+    assert_eq!(visible().await, 1, "the new queue keeps its partitions");
 }
