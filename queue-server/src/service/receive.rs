@@ -203,7 +203,11 @@ impl QueueService {
         if let Some(partition) = self.partition_for_repeated_key(&call, partitions).await? {
             return self.at_leader(without_wait(partition)).await;
         }
-        let mut start = self.next_partition();
+        // A counter that other calls share could skip the same partitions in every receive.
+        let mut start = rand::random::<u32>() % partitions;
+        if let Some(reply) = self.receive_if_remote(&without_wait(start)).await? {
+            return Ok(reply);
+        }
         while let Some(partition) = self.wait_for_ready_partition(&call.queue, start, until).await?
         {
             let reply = self.at_leader(without_wait(partition)).await?;
@@ -225,6 +229,27 @@ impl QueueService {
             }
         }
         Ok(ReceiveReply::default())
+    }
+
+    /// Receives from a partition if it has no local replica, so that busy local partitions do not
+    /// starve it. There is only one attempt, so that a group without a leader does not delay the
+    /// receive. Returns `None` if nothing was received.
+    async fn receive_if_remote(
+        &self,
+        call: &ReceiveRequest,
+    ) -> ServiceResult<Option<ReceiveReply>> {
+        let group = self.router().resolve(NameKind::Queue, &call.queue).await?.group;
+        if group.with_machine(|_| ()).is_ok() {
+            return Ok(None);
+        }
+        match self.at_leader_of(&group, call).await {
+            Ok(reply) => Ok((!reply.messages.is_empty()).then_some(reply)),
+            Err(error @ ServiceError::Unknown { .. }) => Err(error),
+            Err(_) => {
+                group.refresh_leader();
+                Ok(None)
+            }
+        }
     }
 
     /// The partition that granted leases to an earlier receive with the same idempotency key.
