@@ -110,7 +110,7 @@ impl KeyRing {
 
     /// The error for an id that was not found. A node that cannot read the directory, for example
     /// because it is starting, must not refuse permanently: the pair may be valid.
-    fn unknown_key_error(&self) -> ServiceError {
+    pub(crate) fn unknown_key_error(&self) -> ServiceError {
         let can_read_directory = |node: &Node| {
             node.directory().is_some_and(|directory| directory.with_machine(|_| ()).is_ok())
         };

@@ -21,7 +21,7 @@ pub(crate) struct TestNode {
 
 impl TestNode {
     /// A node that accepts calls but has not opened its groups yet.
-    pub(super) fn starting() -> (Self, Config) {
+    pub(crate) fn starting() -> (Self, Config) {
         let data = tempfile::tempdir().expect("a temporary folder can be made");
         let folder = data.path().display().to_string();
         let flags = ["--node", "1", "--member", "1=127.0.0.1:1", "--data", &folder];

@@ -38,6 +38,15 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
     }
 }
 
+/// The error for a failed check of a key pair. `wrong_key` is the code if the pair is not valid.
+pub(crate) fn key_error(error: &ServiceError, wrong_key: CmqCode) -> CmqError {
+    if error.is(ServiceRefusal::KeyWrong) {
+        wrong_key.into()
+    } else {
+        error_of(error, NameKind::Queue)
+    }
+}
+
 /// The error for one item of a batch. The refusal number 0 means success.
 pub(super) fn item_error(number: u32) -> Option<CmqError> {
     (number != 0).then(|| refusal_error(number))

@@ -17,8 +17,8 @@ use queue_core::{NameKind, Refusal, is_queue_name, partition_address, split_part
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::error_map::error_of;
 use self::error_map::item_error;
+pub(crate) use self::error_map::{error_of, key_error};
 pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
 use crate::service::{Caller, QueueService, ServiceError, ServiceOperation};

@@ -44,7 +44,7 @@ use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes};
+use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes, key_error};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing};
@@ -116,12 +116,13 @@ impl CmqHttp {
             let (signature, secret) = signed.verify(pair.secrets(now))?;
             Some((signature, Credentials::new(id, secret.expose())))
         });
-        let (signature, credentials) =
-            verified.ok_or(codes::NO_SECRET_ID)?.ok_or(codes::SIGNATURE)?;
+        let unknown_key = || key_error(&self.keys.unknown_key_error(), codes::NO_SECRET_ID);
+        let (signature, credentials) = verified.ok_or_else(unknown_key)?.ok_or(codes::SIGNATURE)?;
         params.required("Timestamp")?;
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
         check_time(timestamp)?;
-        let caller = Caller::with_key(&self.keys, credentials).map_err(|_| codes::SIGNATURE)?;
+        let caller = Caller::with_key(&self.keys, credentials)
+            .map_err(|error| key_error(&error, codes::SIGNATURE))?;
         let caller = caller.with_protocol("cmq-http");
         let request_key = action.is_change.then(|| RequestKey::new(id, &signature, timestamp));
         Ok(SignedCall { action, pairs, caller, body_bytes, request_key })

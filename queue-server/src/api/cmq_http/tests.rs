@@ -661,6 +661,16 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     assert_eq!(api.call("AKIDx", receive).await["code"], 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_starting_node_does_not_refuse_a_signed_request_permanently() {
+    let (node, _) = TestNode::starting();
+    let keys = KeyRing::new(Arc::clone(node.service.node()), None, false, 0);
+    let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
+    let router = CmqHttp::new(cmq, Arc::new(keys)).router();
+    let api = Api { other_router: router.clone(), router, _node: node };
+    assert_eq!(api.call("AKIDx", "Action=ListQueue").await["code"], 4420);
+}
+
 #[tokio::test]
 async fn unread_responses_hold_a_limited_number_of_bytes() {
     let budget = Budget::new(10_000);

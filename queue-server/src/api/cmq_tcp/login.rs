@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use proto::credentials::Credentials;
 
 use super::wire::Auth;
-use crate::api::cmq::{CmqError, CmqResult, codes};
+use crate::api::cmq::{CmqError, CmqResult, codes, key_error};
 use crate::api::cmq_http::is_valid_hmac;
 use crate::service::{Caller, KeyRing};
 
@@ -29,7 +29,24 @@ pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
         let signer = pair.secrets(now).find(|key| is_valid_hmac(key, &text, &signature, is_sha256));
         signer.map(|secret| Credentials::new(secret_id, secret.expose()))
     });
-    let credentials = credentials.ok_or(codes::NO_SECRET_ID)?.ok_or(codes::SIGNATURE)?;
-    let caller = Caller::with_key(keys, credentials).map_err(|_| codes::SIGNATURE)?;
+    let unknown_key = || key_error(&keys.unknown_key_error(), codes::NO_SECRET_ID);
+    let credentials = credentials.ok_or_else(unknown_key)?.ok_or(codes::SIGNATURE)?;
+    let caller =
+        Caller::with_key(keys, credentials).map_err(|error| key_error(&error, codes::SIGNATURE))?;
     Ok(caller.with_protocol("cmq-tcp"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_starting_node_does_not_refuse_a_login_permanently() {
+        let (node, _) = TestNode::starting();
+        let keys = Arc::new(KeyRing::new(Arc::clone(node.service.node()), None, false, 0));
+        let auth = Auth { secret_id: "AKIDx".to_owned(), ..Auth::default() };
+        let code = log_in(&auth, &keys).err().map(|error| error.code);
+        assert_eq!(code, Some(codes::THROTTLED.code));
+    }
 }
