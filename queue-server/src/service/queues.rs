@@ -203,8 +203,9 @@ impl QueueService {
         propose_change(group, request, &Command::SetQueueAttributes { name, changes }).await?;
         let status = group.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
         let status = status.map_err(|error| ServiceError::from(error).after_change())?;
-        let status = status.ok_or(ServiceRefusal::QueueNotFound)?;
-        Ok(SetQueueAttributesReply { attributes: Some(wire_attributes(&status.attributes)) })
+        // The change is applied, even if the queue has been deleted or has migrated since.
+        let attributes = status.map(|status| wire_attributes(&status.attributes));
+        Ok(SetQueueAttributesReply { attributes })
     }
 
     pub(super) async fn purge_queue(

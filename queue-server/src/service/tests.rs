@@ -305,3 +305,18 @@ async fn a_repeated_rewind_purge_or_deletion_changes_no_partition() {
     node.run(delete).await;
     assert_eq!(visible().await, 1, "the new queue keeps its partitions");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_applied_change_of_attributes_is_not_refused_after_the_queue_is_deleted() {
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default(), 1).await;
+    let set = SetQueueAttributesRequest {
+        request: Some(node.new_request_id("q").await),
+        queue: "q".to_owned(),
+        attributes: Some(QueueAttributes { rewind_s: Some(600), ..Default::default() }),
+        ..Default::default()
+    };
+    node.run(set.clone()).await;
+    node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
+    assert_eq!(node.run(set).await.attributes, None);
+}
