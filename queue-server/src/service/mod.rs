@@ -147,7 +147,7 @@ impl QueueService {
             audit.finish(&result, result.as_ref().ok().and_then(O::audit_subject_from_reply));
         }
         self.request_durations().record(caller, O::NAME, started, &result);
-        result
+        result.map(|reply| O::redact(reply, caller))
     }
 
     /// Binds the request id to the caller, and checks the caller's permission.

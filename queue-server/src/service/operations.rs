@@ -7,11 +7,11 @@ use futures::stream::BoxStream;
 use machine::GroupId;
 use proto::admin::v1::*;
 use proto::queue::v1::*;
-use queue_core::NameKind;
+use queue_core::{NameKind, Permission};
 
 use super::error::ServiceResult;
 use super::forwarding::NamedCall;
-use super::permissions::ServiceRequest;
+use super::permissions::{RequiredPermission, ServiceRequest};
 use super::{Caller, QueueService};
 
 /// A request that any protocol may make with [`QueueService::call`].
@@ -25,6 +25,12 @@ pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
     fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
         let _ = reply;
         None
+    }
+
+    /// Removes the parts of a reply that need more permissions than the request.
+    fn redact(reply: Self::Reply, caller: &Caller) -> Self::Reply {
+        let _ = caller;
+        reply
     }
 }
 
@@ -93,7 +99,6 @@ operations! {
     GrantKeyRequest -> GrantKeyReply: grant_key;
     RevokeKeyRequest -> RevokeKeyReply: revoke_key;
 
-    StatusRequest -> StatusReply: node_status;
     TransferLeaderRequest -> TransferLeaderReply: transfer_leader;
     AuditRequest -> AuditReply: audit_money;
     StateHashRequest -> StateHashReply: state_hash;
@@ -121,6 +126,22 @@ impl ServiceOperation for CreateKeyRequest {
 
     fn audit_subject_from_reply(reply: &CreateKeyReply) -> Option<String> {
         Some(format!("key {}", reply.id))
+    }
+}
+
+/// Any key pair may read the status, but the blocked messages name queues and topics.
+impl ServiceOperation for StatusRequest {
+    type Reply = StatusReply;
+
+    async fn run(self, service: &QueueService) -> ServiceResult<StatusReply> {
+        service.node_status(self).await
+    }
+
+    fn redact(mut reply: StatusReply, caller: &Caller) -> StatusReply {
+        if caller.authorize(&RequiredPermission::one(Permission::Manage, "")).is_err() {
+            reply.blocked.clear();
+        }
+        reply
     }
 }
 

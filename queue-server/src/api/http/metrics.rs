@@ -233,5 +233,17 @@ mod tests {
             assert!(page.lines().any(|line| line == expected), "no {expected} in:\n{page}");
             assert!(value(&page, "tercet_blocked_age_seconds", labels) < 60.0, "{page}");
         }
+
+        // The status names the same queues, but only to a key pair that manages all of them.
+        for (grants, lines) in [(vec![queue_core::Grant::everything()], 2), (Vec::new(), 0)] {
+            let keys =
+                crate::service::KeyRing::of(vec![crate::service::pair("AKIDx", "s", grants)]);
+            let credentials = proto::credentials::Credentials::new("AKIDx", "s");
+            let caller = Caller::with_key(&std::sync::Arc::new(keys), credentials)
+                .expect("the pair is valid");
+            let status =
+                node.service.call(&caller, proto::admin::v1::StatusRequest::default()).await;
+            assert_eq!(status.map(|status| status.blocked.len()), Ok(lines));
+        }
     }
 }
