@@ -97,6 +97,7 @@ impl SqsCall<'_> {
     async fn delete_topic(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
         self.authorize(Some(Permission::Manage), &topic)?;
+        let mut has_unsubscribed = false;
         let deletion = async {
             // A topic has fewer subscriptions than this, so one page lists all of them.
             let limit = 1_000;
@@ -104,11 +105,14 @@ impl SqsCall<'_> {
                 ListSubscriptionsRequest { topic: topic.clone(), limit, ..Default::default() };
             for SubscriptionName { name, .. } in self.call(list).await?.subscriptions {
                 let request = UnsubscribeRequest { request: None, topic: topic.clone(), name };
-                ignore_refusals(self.call(request).await, &[Refusal::SubscriptionMissing])?;
+                let removed =
+                    ignore_refusals(self.call(request).await, &[Refusal::SubscriptionMissing])?;
+                has_unsubscribed |= removed.is_some();
             }
             self.call(DeleteTopicRequest { request: None, topic: topic.clone() }).await
         };
-        match deletion.await {
+        let deleted = deletion.await;
+        match deleted.map_err(|error| if has_unsubscribed { error.after_change() } else { error }) {
             Err(error) if !error.is(ServiceRefusal::QueueNotFound) => Err(error.into()),
             _ => Ok(Value::Null),
         }
