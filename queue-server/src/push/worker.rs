@@ -13,7 +13,8 @@
 //!
 //! Invariant: a message is posted only under a lease, and acknowledged only after a 2xx response.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +54,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the addresses of the cluster's nodes are resolved.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The addresses from the last successful lookup of each node's name.
+type NodeAddresses = BTreeMap<String, Vec<SocketAddr>>;
+
 /// Pushes for every group this node leads, until `stopped` is true. `configured_nodes` has the
 /// addresses of queue nodes and app nodes from the command line.
 pub(crate) async fn run(
@@ -62,9 +66,10 @@ pub(crate) async fn run(
     tls: TlsClient,
     mut stopped: watch::Receiver<bool>,
 ) {
+    let mut addresses = NodeAddresses::new();
     // No push may start before the filter has the addresses of the nodes.
     tokio::select! {
-        () = resolve_nodes(&node, &filter, &configured_nodes) => {}
+        () = resolve_nodes(&node, &filter, &configured_nodes, &mut addresses) => {}
         _ = stopped.wait_for(|stopped| *stopped) => return,
     }
     let permit_pool = Arc::new(Semaphore::new(MAX_PERMITS));
@@ -90,7 +95,7 @@ pub(crate) async fn run(
     let resolver = tokio::spawn(async move {
         loop {
             sleep(RESOLVE_INTERVAL).await;
-            resolve_nodes(&node, &filter, &configured_nodes).await;
+            resolve_nodes(&node, &filter, &configured_nodes, &mut addresses).await;
         }
     });
     // A closed channel means that the node is gone, so it stops the pushers too.
@@ -100,17 +105,29 @@ pub(crate) async fn run(
 }
 
 /// Sets the current addresses of the cluster's nodes in the filter.
-async fn resolve_nodes(node: &Node, filter: &AddressFilter, configured_nodes: &[String]) {
+async fn resolve_nodes(
+    node: &Node,
+    filter: &AddressFilter,
+    configured_nodes: &[String],
+    addresses: &mut NodeAddresses,
+) {
     let groups = node.replica().status();
     let members = groups.into_iter().flat_map(|group| group.members);
     let names: BTreeSet<String> =
         members.map(|(_, address, _)| address).chain(configured_nodes.iter().cloned()).collect();
-    let mut addresses = BTreeSet::new();
+    update_addresses(addresses, names).await;
+    filter.set_nodes(addresses.values().flatten().copied().collect());
+}
+
+/// Looks up `names`, and forgets all other names. A name that does not resolve keeps its previous
+/// addresses; it has none until its first successful lookup.
+async fn update_addresses(addresses: &mut NodeAddresses, names: BTreeSet<String>) {
+    addresses.retain(|name, _| names.contains(name));
     for name in names {
-        // If a name does not resolve, the filter lacks its addresses until it resolves again.
-        addresses.extend(lookup_host(&name).await.into_iter().flatten());
+        if let Ok(resolved) = lookup_host(name.clone()).await {
+            addresses.insert(name, resolved.collect());
+        }
     }
-    filter.set_nodes(addresses);
 }
 
 /// What the dispatcher and the workers of one Raft group share.
@@ -396,6 +413,16 @@ fn read_notifications(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_node_keeps_its_addresses_while_its_name_does_not_resolve() {
+        let entry =
+            |name: &str, host: u8| (name.to_owned(), vec![SocketAddr::from(([10, 0, 0, host], 1))]);
+        // The lookup of a name without a port fails without a DNS query.
+        let mut addresses = NodeAddresses::from([entry("failing", 1), entry("removed", 2)]);
+        update_addresses(&mut addresses, ["failing", "10.0.0.3:1"].map(str::to_owned).into()).await;
+        assert_eq!(addresses, NodeAddresses::from([entry("failing", 1), entry("10.0.0.3:1", 3)]));
+    }
 
     #[test]
     fn large_messages_allow_fewer_concurrent_pushes() {
