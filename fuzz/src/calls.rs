@@ -1,8 +1,8 @@
 //! Fuzzes the gRPC requests of the payment server: decodes any bytes as requests, and requests as
 //! operations.
 //!
-//! This is a separate crate that includes the source files of the server. They use limits and
-//! errors by the paths of that crate.
+//! This binary includes source files of the server by path. Those files refer to `crate::limits`,
+//! `crate::failure` and `crate::ids`, so the modules below must have these names.
 #![no_main]
 #![expect(dead_code, reason = "only the decoding functions are called")]
 
@@ -27,8 +27,9 @@ use proto::ledger::v1::*;
 use proto::packet::v1::SendPacketRequest;
 use proto::pay::v1::PlaceOrderRequest;
 
-/// The log must contain exactly what was decoded.
-fn propose(operations: impl IntoIterator<Item = (bool, Operation)>) {
+/// Checks that a batch of these operations survives a round trip through its encoding in the Raft
+/// log. Each operation comes with its flag `is_linked`.
+fn check_round_trip(operations: impl IntoIterator<Item = (bool, Operation)>) {
     let items: Vec<BatchItem> = operations
         .into_iter()
         .map(|(is_linked, operation)| BatchItem { is_linked, ..BatchItem::single(operation) })
@@ -47,7 +48,7 @@ fn decode_all(bytes: &Bytes) {
         assert_eq!(PacketTerms::from_bytes(&terms.to_bytes()).as_ref(), Ok(&terms));
     }
     if let Ok(request) = TransferRequest::decode(bytes.clone()) {
-        propose(
+        check_round_trip(
             decode::transfer_request(&request)
                 .map(|transfer| (false, Operation::Transfer(transfer))),
         );
@@ -57,7 +58,7 @@ fn decode_all(bytes: &Bytes) {
         .and_then(|request| decode::batch_transfers(&request).ok());
     let packed = packed_batch::read(bytes).ok();
     for transfers in [batch, packed].into_iter().flatten() {
-        propose(
+        check_round_trip(
             transfers
                 .into_iter()
                 .map(|(is_linked, transfer)| (is_linked, Operation::Transfer(transfer))),
@@ -67,7 +68,7 @@ fn decode_all(bytes: &Bytes) {
         && let Ok(place) = decode::place(&request, |_| OrderId(1))
     {
         assert_eq!(decode::order(&Bytes::new(), &request.number, |_| OrderId(1)), Ok(place.order));
-        propose([(false, Operation::PlaceOrder(place))]);
+        check_round_trip([(false, Operation::PlaceOrder(place))]);
     }
     if let Ok(request) = StatementRequest::decode(bytes.clone()) {
         let _ = (
@@ -83,10 +84,14 @@ fn decode_all(bytes: &Bytes) {
         let _ = decode::customer_kind(request.kind());
     }
     if let Ok(Some(cursor)) = decode::cursor(bytes) {
-        // The lowest byte of a packet's id belongs to its transfers and is ignored in a list.
-        let written = Bytes::from([cursor.at.to_bytes(), cursor.packet.to_bytes()].concat());
-        let read = decode::cursor(&written).ok().flatten().map(|read| (read.at, read.packet));
-        assert_eq!(read, Some((cursor.at, cursor.packet)));
+        // Compare the decoded values and not the bytes, because decoding ignores the lowest byte of
+        // a packet's id. That byte is reserved for the ids of the packet's transfers.
+        let encoded = Bytes::from([cursor.at.to_bytes(), cursor.packet.to_bytes()].concat());
+        let decoded = decode::cursor(&encoded).ok().flatten();
+        assert_eq!(
+            decoded.map(|cursor| (cursor.at, cursor.packet)),
+            Some((cursor.at, cursor.packet))
+        );
     }
 }
 

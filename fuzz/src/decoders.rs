@@ -46,9 +46,11 @@ fn fuzz_entries(bytes: Bytes) {
 }
 
 fuzz_target!(|input: &[u8]| {
-    static ONLY: OnceLock<Option<usize>> = OnceLock::new();
-    let only = *ONLY
+    static FIXED_DECODER: OnceLock<Option<usize>> = OnceLock::new();
+    let fixed_decoder = *FIXED_DECODER
         .get_or_init(|| std::env::var("FUZZ_ONLY").ok().and_then(|number| number.parse().ok()));
     let [selector, rest @ ..] = input else { return };
-    DECODERS[only.unwrap_or(usize::from(*selector)) % DECODERS.len()](Bytes::copy_from_slice(rest));
+    DECODERS[fixed_decoder.unwrap_or(usize::from(*selector)) % DECODERS.len()](
+        Bytes::copy_from_slice(rest),
+    );
 });

@@ -1,8 +1,11 @@
 //! Fuzzes the state machines. A panic in `apply` would halt a group on all its replicas.
 //!
 //! The first byte selects the state machine and the feature level. Steps follow, each as `kind u8 |
-//! length u16 | bytes`: a command, an outbox record, or time that passes. After kind 255, the rest
-//! of the input replaces one row.
+//! length u16 | bytes`. By `kind % 8`, a step advances the clock and applies `bytes` as a command
+//! (0), delivers `bytes` as a record from another group's outbox (1), applies the timer command
+//! that is due (2), or only applies `bytes` as a command (the rest).
+//!
+//! Kind 255 ends the steps. The rest of the input then overwrites one stored row.
 #![no_main]
 
 use bytes::Bytes;
@@ -22,18 +25,18 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
     let Ok(mut host) = Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST) else { return };
     let mut now = TimestampMs(1_700_000_000_000);
     for index in 1..=MAX_ENTRIES {
-        let [kind, high, low, rest @ ..] = input else { break };
+        let [kind, length_high, length_low, rest @ ..] = input else { break };
         if *kind == u8::MAX {
             input = rest;
             break;
         }
-        let length = usize::from(u16::from_be_bytes([*high, *low])).min(rest.len());
+        let length = usize::from(u16::from_be_bytes([*length_high, *length_low])).min(rest.len());
         let (bytes, remaining) = rest.split_at(length);
         input = remaining;
         let bytes = Bytes::copy_from_slice(bytes);
         let mut command = Command::Machine(bytes.clone());
         match kind % 8 {
-            0 => now = now.plus(u64::from(*low) << (high % 32)),
+            0 => now = now.plus(u64::from(*length_low) << (length_high % 32)),
             1 => {
                 let source = GroupId(u32::from(kind / 64));
                 command = Command::System(SystemCommand::Deliver {
@@ -66,9 +69,9 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
         && let Some(value) = rows.values_mut().nth(usize::from(*selector))
     {
         *value = Bytes::copy_from_slice(bytes);
-        let mut damaged = MemoryStore::default();
-        damaged.replace(rows, std::collections::BTreeMap::new());
-        drop(Host::<M>::load(GroupId(1), &damaged, FeatureLevel::LATEST));
+        let mut corrupt_store = MemoryStore::default();
+        corrupt_store.replace(rows, std::collections::BTreeMap::new());
+        drop(Host::<M>::load(GroupId(1), &corrupt_store, FeatureLevel::LATEST));
     }
     assert!(
         Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST).is_ok(),

@@ -1,4 +1,4 @@
-//! The gRPC messages, and their conversion to commands of the queue.
+//! Fuzzes the decoding of gRPC messages, and the conversion of the queue's requests to commands.
 
 use bytes::Bytes;
 use prost::Message;

@@ -20,6 +20,6 @@ pub(crate) fn fuzz(bytes: Bytes) {
     });
     assert!(
         result.is_err() || decoded_bytes <= bytes.len(),
-        "the bodies are larger than the input"
+        "the decoded bodies are no larger than the input"
     );
 }

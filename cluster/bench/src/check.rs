@@ -1,5 +1,8 @@
-//! `tercet-bench check`: loads that run while other programs break the cluster. One accounts for
-//! every message, the other for every payment. The faults are the scripts in `cluster/chaos`.
+//! `tercet-bench check`: loads that run while the scripts in `cluster/chaos` inject faults.
+//!
+//! `check messages` verifies that no message is lost, doubled (stored or consumed twice) or
+//! returned (delivered again after its acknowledgement). `check payments` verifies that every
+//! payment is booked exactly once.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +26,7 @@ use crate::users;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is checked.
+/// The subcommands of `tercet-bench check`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   tercet-bench check messages --secs 60     exit 0 only if no message was lost, doubled or returned
@@ -44,13 +47,13 @@ pub(crate) struct MessageCheck {
     /// Duration of the load; SIGINT ends it earlier. Units: seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
-    /// Continue, also after SIGINT, until this number of messages is acknowledged.
+    /// Continue, even after SIGINT, until the queue has confirmed this number of messages.
     #[arg(long, default_value_t = 0)]
     messages: u64,
     /// Messages per second of all producers; 0 = as many as possible.
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// Clients that send, and clients that receive.
+    /// Number of clients that send, and also of clients that receive.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
     /// Messages per call.
@@ -59,7 +62,8 @@ pub(crate) struct MessageCheck {
     /// Bytes of a message.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(16..))]
     size: u16,
-    /// The queue must be empty when no message has arrived for this time. Units: seconds.
+    /// After the load, fail if the queue is not empty and delivers nothing for this long. Units:
+    /// seconds.
     #[arg(long, default_value_t = 180, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     drain_secs: u64,
     /// Output format.
@@ -100,7 +104,7 @@ impl MessageCheck {
         let cluster = ClusterDir::open(&self.dir)?.cluster()?;
         let (client, queue) = create_queue(&cluster, "check", 1).await?;
         let (clients, batch) = (usize::from(self.clients), usize::from(self.batch));
-        // The rate of a load counts calls.
+        // `--rate` counts messages, but `LoadShape::rate` counts calls.
         let rate = self.rate.div_ceil(u64::from(self.batch));
         let shape = QueueLoadShape {
             producers: LoadShape { clients, window: 1, rate },
@@ -118,7 +122,7 @@ impl MessageCheck {
 
         let (mut longest_gap, mut is_aborted) = (Duration::ZERO, false);
         let until = async {
-            is_aborted = self.wait(&load, &mut interrupts).await.is_err();
+            is_aborted = self.wait_for_end(&load, &mut interrupts).await.is_err();
             longest_gap = load.messages().lock().longest_gap();
         };
         let max_idle = Duration::from_secs(self.drain_secs);
@@ -133,33 +137,35 @@ impl MessageCheck {
             describe(&counts)
         });
         if counts.is_correct() {
-            // Otherwise the queue is kept as evidence.
+            // After a failed check, the queue is kept as evidence.
             client.delete_queue(&queue).await.map_err(Error::call("delete queue"))?;
         }
         Ok(counts.is_correct())
     }
 
-    /// Waits until the load has run long enough. Errors: `Interrupted`, at the second SIGINT.
-    async fn wait(
+    /// Waits until the load has run long enough and enough messages are confirmed. The first SIGINT
+    /// counts as the end of `--secs`; the second one returns `Error::Interrupted`.
+    async fn wait_for_end(
         &self,
         load: &QueueLoad<TercetQueue>,
         interrupts: &mut Signal,
     ) -> Result<(), Error> {
-        let (start, mut progress, mut is_over) = (Instant::now(), Progress::default(), false);
+        let (start, mut progress, mut is_time_up) = (Instant::now(), Progress::default(), false);
         let duration = Duration::from_secs(self.secs);
         loop {
             let confirmed = load.messages().lock().confirmed();
             progress.show(&format!("{} s: {confirmed} acknowledged", start.elapsed().as_secs()));
-            is_over |= start.elapsed() >= duration;
-            if is_over && confirmed >= self.messages {
+            is_time_up |= start.elapsed() >= duration;
+            if is_time_up && confirmed >= self.messages {
                 return Ok(());
             }
-            let left = duration.saturating_sub(start.elapsed());
-            let pause = if is_over { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL.min(left) };
+            let remaining = duration.saturating_sub(start.elapsed());
+            let pause =
+                if is_time_up { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL.min(remaining) };
             tokio::select! {
                 () = sleep(pause) => {}
                 _ = interrupts.recv() => {
-                    if std::mem::replace(&mut is_over, true) {
+                    if std::mem::replace(&mut is_time_up, true) {
                         return Err(Error::Interrupted);
                     }
                 }
@@ -172,9 +178,9 @@ fn describe(counts: &MessageSummary) -> String {
     let MessageSummary { sent, acknowledged, unknown, consumed, redelivered, .. } = counts;
     let MessageSummary { lost, doubled, returned, longest_gap_ms, is_drained, .. } = counts;
     let summary = if counts.is_correct() { "every message is accounted for" } else { "ERROR" };
-    let left = if *is_drained { "" } else { "; the queue is not empty" };
+    let not_empty_note = if *is_drained { "" } else { "; the queue is not empty" };
     format!(
-        "{summary}{left}\n  sent {sent}, acknowledged {acknowledged}, no reply {unknown}\n  \
+        "{summary}{not_empty_note}\n  sent {sent}, acknowledged {acknowledged}, no reply {unknown}\n  \
          consumed {consumed}, redelivered {redelivered}\n  \
          lost {lost}, doubled {doubled}, returned {returned}\n  \
          longest time without an acknowledgement: {longest_gap_ms} ms"
@@ -197,7 +203,7 @@ impl PaymentCheck {
             interrupts.recv().await;
         };
         let (result, outage) = tokio::select! {
-            ended = Box::pin(load) => ended?,
+            load_result = Box::pin(load) => load_result?,
             () = interrupted_twice => return Err(Error::Interrupted),
         };
         let outage_ms = outage.as_millis();
@@ -206,7 +212,8 @@ impl PaymentCheck {
             json["longest_gap_ms"] = json!(outage_ms);
             output::out(&json.to_string());
         } else {
-            let (sent, queued, arrived) = (result.sent(), result.queued(), result.arrived());
+            let (sent, queued, arrived) =
+                (result.sent_text(), result.queued_text(), result.arrived_text());
             output::out(&format!("{sent}\n{queued}\n{arrived}"));
             output::out(&format!("Longest time without a write to the ledger: {outage_ms} ms"));
         }

@@ -57,9 +57,9 @@ pub(crate) struct Demo {
 struct DemoReport {
     seed: u64,
     payments: PaymentResults,
-    /// How long a ledger group accepted no writes.
+    /// How long the paused ledger group accepted no writes.
     paused: Duration,
-    /// The killed queue server and the killed ledger server.
+    /// The results of killing a queue server and a ledger server, in this order.
     kills: [FaultResult; 2],
 }
 
@@ -70,7 +70,7 @@ impl Demo {
         let path = self.dir.clone().unwrap_or_else(|| temporary_dir(seed));
         let directory = ClusterDir::create(&DirOption { path })?;
         let result = tokio::select! {
-            result = Box::pin(run_on(&directory, self.secs, seed, self.keep)) => result,
+            result = Box::pin(run_demo(&directory, self.secs, seed, self.keep)) => result,
             interrupted = interruption() => Err(interrupted),
         };
         let is_kept = self.keep && result.is_ok();
@@ -93,7 +93,8 @@ impl Demo {
     }
 }
 
-/// A directory on a real disk: an fsync to a file system in memory has no effect.
+/// A path for a temporary cluster. The default is `/var/tmp`, because `/tmp` is often in memory,
+/// where an fsync has no effect.
 fn temporary_dir(seed: u64) -> PathBuf {
     let parent =
         std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
@@ -125,17 +126,18 @@ async fn start_shop(directory: &ClusterDir) -> Option<String> {
 
 /// Addresses of the web pages.
 fn pages(cluster: &ClusterFile, shop_url: Option<&str>) -> String {
-    let http =
+    let first_address =
         |nodes: &[NodeEntry]| nodes.first().map(|node| node.http.clone()).unwrap_or_default();
-    let (phone, console) = (http(&cluster.app), http(&cluster.queue));
+    let (phone, console) = (first_address(&cluster.app), first_address(&cluster.queue));
     // Browsers allow no passkeys on an IP address.
     let phone = phone.replace("127.0.0.1", "localhost");
     let shop = shop_url.map(|url| format!("Tea shop: {url}\n")).unwrap_or_default();
     format!("Phone's page: http://{phone}/\n{shop}Queue console: http://{console}/console")
 }
 
-/// Returns the results, and the addresses of the web pages.
-async fn run_on(
+/// Starts the cluster, and runs the users and the faults. Returns the results, and the addresses of
+/// the web pages.
+async fn run_demo(
     directory: &ClusterDir,
     secs: u64,
     seed: u64,
@@ -150,23 +152,24 @@ async fn run_on(
     output::out(&pages);
     let faults = async {
         let start = Instant::now();
-        let at = |percent: u64| sleep_until(start + Duration::from_millis(secs * 10 * percent));
+        let sleep_until_percent =
+            |percent: u64| sleep_until(start + Duration::from_millis(secs * 1000 * percent / 100));
         let note =
             |text: &str| output::note(&format!("{:>3} s  {text}", start.elapsed().as_secs()));
-        at(10).await;
+        sleep_until_percent(10).await;
         note("The leader of the queue is killed");
-        let queue = inject(LocalFault::KillQueue, directory, &cluster).await?;
+        let queue_kill = inject(LocalFault::KillQueue, directory, &cluster).await?;
         note("It is running again");
-        at(40).await;
+        sleep_until_percent(40).await;
         note("Half of the accounts accept no payments now: phones show \"waiting\"");
         let paused = inject(LocalFault::PauseLedger, directory, &cluster).await?.outage;
         note("They accept payments again: \"waiting\" becomes \"arrived\"");
-        at(70).await;
+        sleep_until_percent(70).await;
         note("The leader of the ledger is killed");
-        let ledger = inject(LocalFault::KillLedger, directory, &cluster).await?;
+        let ledger_kill = inject(LocalFault::KillLedger, directory, &cluster).await?;
         note("It is running again");
-        at(100).await;
-        Ok::<_, Error>((paused, [queue, ledger]))
+        sleep_until_percent(100).await;
+        Ok::<_, Error>((paused, [queue_kill, ledger_kill]))
     };
     let (payments, (paused, kills)) = Box::pin(run_small_load(&cluster, seed, faults)).await?;
     Ok((DemoReport { seed, payments, paused, kills }, pages))
@@ -184,15 +187,15 @@ impl DemoReport {
         let arrived = if self.payments.totals.queued == 0 && self.payments.errors().is_empty() {
             "ERROR: no payment went through the queue, so this run shows nothing. Start the demo again.".to_owned()
         } else {
-            self.payments.arrived()
+            self.payments.arrived_text()
         };
         [
-            self.payments.sent(),
+            self.payments.sent_text(),
             format!(
                 "For {} half of the accounts could not be changed, as during a backup.",
                 seconds(self.paused)
             ),
-            self.payments.queued(),
+            self.payments.queued_text(),
             arrived,
             format!(
                 "Two of the six servers were killed and restarted: the queue was unavailable for {}, the ledger for {}.",

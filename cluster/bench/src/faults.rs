@@ -1,4 +1,8 @@
-//! Faults: a leader is killed and restarted; a ledger group accepts no writes for a while.
+//! Injects faults into a local cluster: kills and restarts a leader, or pauses the writes of a
+//! ledger group.
+//!
+//! While a leader is killed, test writes to its Raft group measure how long the group is
+//! unavailable.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -24,13 +28,14 @@ use crate::packet_client::{Id, bytes};
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 /// How long a ledger group accepts no writes.
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
-/// The group that is paused: the last one. The leader of the first one is killed.
+/// The last ledger group is paused, so that this fault hits another group than `KillLedger`.
 const PAUSED_GROUP: u32 = GROUPS;
 /// Pause between two test writes.
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Names or ids that are tried until one is placed in the first group.
+/// The name of a queue, or the id of an account, determines its group. At most this many are tried
+/// to find one in the first group.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
 /// Attempts to pause a ledger group. An attempt fails if the group's leader changes.
 const MAX_PAUSE_ATTEMPTS: u32 = 5;
@@ -55,7 +60,7 @@ impl LocalFault {
         ("pause-ledger", Self::PauseLedger),
     ];
 
-    /// Its name on the command line.
+    /// The name of the fault on the command line.
     pub(crate) fn name(self) -> &'static str {
         Self::ALL.iter().find(|(_, fault)| *fault == self).map_or("", |(name, _)| name)
     }
@@ -71,7 +76,7 @@ impl FromStr for LocalFault {
     }
 }
 
-/// A fault that is over.
+/// The effect of a fault, measured when the fault is over.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultResult {
     /// The server that was killed, if one was.
@@ -93,7 +98,8 @@ pub(crate) async fn inject(
             let queue = TestQueue::create(cluster).await?;
             let node = local::wait_for_leader(directory, &NodeSelector::Leader).await?;
             let (restarted, outage) =
-                longest_outage(async || queue.write().await, restart(directory, &node)).await;
+                longest_outage(async || queue.write().await, kill_and_restart(directory, &node))
+                    .await;
             restarted?;
             queue.delete().await?;
             Ok(FaultResult { node: Some(node), outage })
@@ -102,7 +108,8 @@ pub(crate) async fn inject(
             let account = TestAccount::open(cluster).await?;
             let node = local::wait_for_leader(directory, &NodeSelector::LedgerLeader).await?;
             let (restarted, outage) =
-                longest_outage(async || account.write().await, restart(directory, &node)).await;
+                longest_outage(async || account.write().await, kill_and_restart(directory, &node))
+                    .await;
             restarted?;
             Ok(FaultResult { node: Some(node), outage })
         }
@@ -113,7 +120,7 @@ pub(crate) async fn inject(
     }
 }
 
-async fn restart(directory: &ClusterDir, node: &str) -> Result<(), Error> {
+async fn kill_and_restart(directory: &ClusterDir, node: &str) -> Result<(), Error> {
     match local::kill_node(directory, node, Signal::KILL).await {
         // The disk may delay the end of the process. The restart waits for it.
         Ok(()) | Err(Error::NodeStillExiting { .. }) => {}
@@ -123,12 +130,12 @@ async fn restart(directory: &ClusterDir, node: &str) -> Result<(), Error> {
     local::start_killed(directory, node).await.map(drop)
 }
 
-/// Pauses the writes of a ledger group, as a backup does. Returns how long that was.
+/// Pauses the writes of a ledger group, as a backup does. Returns the length of the pause.
 async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
     for _ in 1..MAX_PAUSE_ATTEMPTS {
         match pause_once(cluster).await {
             Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_INTERVAL * 20).await,
-            ended => return ended,
+            result => return result,
         }
     }
     pause_once(cluster).await
@@ -143,7 +150,7 @@ async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
     let timeout_ms = u64::try_from((length + RESUME_MARGIN).as_millis()).unwrap_or(u64::MAX);
     let paused = client.pause_writes(PauseWritesRequest { group, timeout_ms }).await;
     let paused = paused.map_err(|status| Error::call("pause a ledger group")(status.message()))?;
-    let begun = Instant::now();
+    let start = Instant::now();
     sleep(length).await;
     let resumed = client.resume_writes(ResumeWritesRequest { group }).await;
     let resumed =
@@ -151,22 +158,23 @@ async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
     if resumed.into_inner().index != paused.into_inner().index {
         return Err(Error::call("pause a ledger group")("it accepted writes during the pause"));
     }
-    Ok(begun.elapsed())
+    Ok(start.elapsed())
 }
 
-/// Repeats a write until `fault_task` ends. Returns the longest time in which no write succeeded.
+/// Repeats `write` until `fault_task` ends. Returns the task's output and the longest time in which
+/// no write succeeded.
 pub(crate) async fn longest_outage<T>(
     write: impl AsyncFn() -> bool,
     fault_task: impl Future<Output = T>,
 ) -> (T, Duration) {
     let mut fault_task = std::pin::pin!(fault_task);
-    let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+    let (mut last_success, mut longest) = (Instant::now(), Duration::ZERO);
     loop {
         tokio::select! {
-            ended = &mut fault_task => return (ended, longest.max(last.elapsed())),
+            output = &mut fault_task => return (output, longest.max(last_success.elapsed())),
             is_written = write() => if is_written {
-                longest = longest.max(last.elapsed());
-                last = Instant::now();
+                longest = longest.max(last_success.elapsed());
+                last_success = Instant::now();
             },
         }
         sleep(TEST_WRITE_PAUSE).await;
@@ -248,22 +256,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn outage_is_the_longest_time_without_a_successful_write() {
-        let begun = Instant::now();
+        let start = Instant::now();
         let ms = Duration::from_millis;
         // Writes fail from `from` until `until`; the measurement ends after a second.
         for (from, until, expected) in
             [(ms(300), ms(700), ms(400)), (ms(500), ms(5000), ms(500)), (ms(0), ms(0), ms(0))]
         {
-            let (begun, writes) = (Instant::now(), Cell::new(0));
+            let (start, writes) = (Instant::now(), Cell::new(0));
             let write = async || {
                 sleep(ms(1)).await;
                 writes.set(writes.get() + 1);
-                begun.elapsed() < from || begun.elapsed() >= until
+                start.elapsed() < from || start.elapsed() >= until
             };
             let ((), outage) = longest_outage(write, sleep(ms(1000))).await;
             assert!(outage >= expected && outage < expected + ms(20), "{from:?} {outage:?}");
             assert!(writes.get() > 100);
         }
-        assert!(begun.elapsed() >= ms(3000));
+        assert!(start.elapsed() >= ms(3000));
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, POLL_INTERVAL};
 use crate::settings::LoadSettings;
 
-/// Accounts that are opened at the same time.
+/// The maximum number of accounts that are opened concurrently.
 const CONCURRENT_OPENS: usize = 1_024;
 /// An account's id determines its group. At most this many random ids are tried per account.
 const IDS_PER_ACCOUNT: usize = 64;
@@ -33,9 +33,10 @@ const IDS_PER_ACCOUNT: usize = 64;
 const SECOND_GROUP: u32 = FIRST_GROUP + 1;
 /// Opening balance of an account that pays.
 const FUND_FEN: i64 = 1_000_000_000_000;
-/// Phases of `--transfers`.
+/// `--transfers` is divided into this many phases, to show how the cost changes as the ledger
+/// grows.
 const GROWTH_PHASES: u64 = 20;
-/// Transfers between groups arrive within this time.
+/// How long a phase waits for its transfers to arrive in the other group.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Transfer money between accounts, then to a single account.
@@ -73,7 +74,7 @@ struct BenchmarkAccounts {
     payers: Vec<Id>,
     payees: Vec<Id>,
     is_across: bool,
-    /// `None`: ids of transfers are random.
+    /// Generates increasing transfer ids. With `None`, the ids are random.
     ids: Option<IdGenerator>,
 }
 
@@ -86,20 +87,21 @@ enum TransferClient {
 }
 
 impl LedgerBenchmark {
-    /// Returns `false` if a phase had no success.
+    /// Runs and prints all phases. Returns `false` if no transfer succeeded in one of them.
     pub(crate) async fn run(self) -> Result<bool, Error> {
         let cluster = ClusterDir::open(&self.load.dir)?.cluster()?;
-        let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
-        let leader = admin::leader_of(&views, FIRST_GROUP);
-        let first = cluster.app.iter().position(|node| Some(&node.node) == leader.as_ref());
+        let statuses = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
+        let leader = admin::leader_of(&statuses, FIRST_GROUP);
+        let leader_index = cluster.app.iter().position(|node| Some(&node.node) == leader.as_ref());
         let connect = |_| {
-            app_endpoints(cluster.addresses(NodeKind::App), first.unwrap_or_default()).map(Arc::new)
+            app_endpoints(cluster.addresses(NodeKind::App), leader_index.unwrap_or_default())
+                .map(Arc::new)
         };
         let endpoints = (0..self.load.producers).map(connect).collect::<Result<Vec<_>, _>>()?;
         let accounts = self.open_accounts(&endpoints[0]).await;
         let accounts = Arc::new(accounts.map_err(Error::call("open accounts"))?);
-        let is_shared = self.load.batch() == 1 && !self.own_calls;
-        let client = |endpoints| match is_shared {
+        let shares_calls = self.load.batch() == 1 && !self.own_calls;
+        let client = |endpoints| match shares_calls {
             true => TransferClient::Batching(BatchingClient::new(endpoints, FIRST_ATTEMPT_TIMEOUT)),
             false => TransferClient::Calls(endpoints),
         };
@@ -107,12 +109,16 @@ impl LedgerBenchmark {
         let mut is_ok = true;
         if let Some(transfers) = self.transfers {
             for _ in 0..GROWTH_PHASES {
-                let result =
-                    self.phase("transfer", &cluster, (&clients, &accounts, false), async |done| {
-                        while done.operations() < transfers / GROWTH_PHASES {
+                let result = self.run_phase(
+                    "transfer",
+                    &cluster,
+                    (&clients, &accounts, false),
+                    async |recorder| {
+                        while recorder.operations() < transfers / GROWTH_PHASES {
                             sleep(POLL_INTERVAL).await;
                         }
-                    });
+                    },
+                );
                 is_ok &= self.load.print(&result.await?);
             }
             return Ok(is_ok);
@@ -120,13 +126,14 @@ impl LedgerBenchmark {
         for (name, is_single_payee) in [("transfer", false), ("transfer to one account", true)] {
             let target = (&clients, &accounts, is_single_payee);
             let timer = async |_: &Recorder| sleep(self.load.duration()).await;
-            is_ok &= self.load.print(&self.phase(name, &cluster, target, timer).await?);
+            is_ok &= self.load.print(&self.run_phase(name, &cluster, target, timer).await?);
         }
         Ok(is_ok)
     }
 
-    /// Transfers money until `until` ends.
-    async fn phase(
+    /// Measures one phase: transfers money until `until` ends. With `is_single_payee`, all
+    /// transfers go to the same account.
+    async fn run_phase(
         &self,
         name: &str,
         cluster: &ClusterFile,
@@ -140,16 +147,16 @@ impl LedgerBenchmark {
         let servers: Vec<u32> = cluster.of(NodeKind::App).iter().map(|node| node.pid).collect();
         let (recorder, costs) = (Arc::new(Recorder::default()), CostMeasurement::start(&servers));
         let (stop, batch) = (Arc::new(AtomicBool::new(false)), self.load.batch());
-        let (clients, accounts, done) =
+        let (clients, accounts, call_recorder) =
             (Arc::clone(clients), Arc::clone(accounts), Arc::clone(&recorder));
         let call = move |producer: usize, intended: Instant| {
-            let (clients, accounts, done) =
-                (Arc::clone(&clients), Arc::clone(&accounts), Arc::clone(&done));
+            let (clients, accounts, call_recorder) =
+                (Arc::clone(&clients), Arc::clone(&accounts), Arc::clone(&call_recorder));
             async move {
                 let transfers = (0..batch).map(|_| accounts.transfer(is_single_payee));
                 match clients[producer].book(&transfers.collect::<Vec<_>>()).await {
-                    Ok(count) => done.record(intended.elapsed(), count),
-                    Err(error) => done.fail(&error),
+                    Ok(count) => call_recorder.record(intended.elapsed(), count),
+                    Err(error) => call_recorder.fail(&error),
                 }
             }
         };
@@ -179,8 +186,8 @@ impl LedgerBenchmark {
         };
         let ids = (0..IDS_PER_ACCOUNT.saturating_mul(count)).map(|_| rand::random::<Id>());
         // With two groups, about half of the random ids fall into the wanted group.
-        let together = CONCURRENT_OPENS.min(count.saturating_mul(2));
-        let mut opened = futures::stream::iter(ids.map(open)).buffer_unordered(together);
+        let concurrency = CONCURRENT_OPENS.min(count.saturating_mul(2));
+        let mut opened = futures::stream::iter(ids.map(open)).buffer_unordered(concurrency);
         let (mut payers, mut payees) = (Vec::new(), Vec::new());
         while payers.len() < count || (self.across && payees.len() < count) {
             match opened.try_next().await? {
@@ -208,9 +215,9 @@ impl LedgerBenchmark {
 async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
     let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     while Instant::now() < deadline {
-        let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
+        let statuses = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
         // The leader of the paying group has the newest state of its outbox.
-        let leader = admin::leader_of(&views, FIRST_GROUP);
+        let leader = admin::leader_of(&statuses, FIRST_GROUP);
         if let Some(node) = cluster.app.iter().find(|node| Some(&node.node) == leader.as_ref()) {
             let status = admin::client(&node.grpc)?.outbox_status(OutboxStatusRequest {}).await;
             let status = status.map_err(|status| {
@@ -302,9 +309,16 @@ mod tests {
                 ids: generator,
             };
             for _ in 0..100 {
-                let (any, single) = (accounts.transfer(false), accounts.transfer(true));
-                assert!(any.id != single.id && any.debit != any.credit);
-                assert!(single.debit != single.credit && single.credit == ids[0]);
+                let (to_any_payee, to_single_payee) =
+                    (accounts.transfer(false), accounts.transfer(true));
+                assert!(
+                    to_any_payee.id != to_single_payee.id
+                        && to_any_payee.debit != to_any_payee.credit
+                );
+                assert!(
+                    to_single_payee.debit != to_single_payee.credit
+                        && to_single_payee.credit == ids[0]
+                );
             }
         }
     }

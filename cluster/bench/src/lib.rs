@@ -1,4 +1,5 @@
-//! Load generator that `tercet-bench` and the comparison in `cluster/peers` share.
+//! The load generator that `tercet-bench` shares with `cluster/peers`, the comparison with other
+//! systems. A phase is one measured part of a run, such as "send" or "receive".
 //!
 //! ```text
 //!  load ──> calls in a closed or an open loop

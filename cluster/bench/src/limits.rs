@@ -1,15 +1,16 @@
-//! Limits of the checks and simulated users.
+//! Timeouts and limits of the checks and of the simulated users.
 
 use std::time::Duration;
 
 pub(crate) use tercet::limits::{CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL, READY_TIMEOUT};
 
-/// After a load, all payments arrive within this time. If a server died before it booked or queued
-/// a credit, the app queues it after a minute.
+/// How long a check waits for all payments to arrive after the load. It is long because of one
+/// case: if a server dies before it has booked or queued the credit of an opened share, the app
+/// queues that credit only after a minute.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Concurrent calls while users are registered and their accounts are checked.
 pub(crate) const CONCURRENT_USER_CALLS: usize = 48;
-/// Errors that a summary lists; the others are counted.
+/// A summary lists at most this many errors, and only counts the rest.
 pub(crate) const ERRORS_SHOWN: usize = 10;
 
 const _: () = assert!(CALL_TIMEOUT.as_millis() < SETTLE_TIMEOUT.as_millis());

@@ -1,8 +1,8 @@
 //! Makes calls in a closed loop (each reply is followed by the next call) or in an open loop (calls
 //! start at a given rate, however long the replies take).
 //!
-//! Invariant: in an open loop latency counts from the time at which a call should have started.
-//! Otherwise a server that stalls would look fast.
+//! In an open loop, latency counts from the time at which a call should have started, its
+//! `intended` time. Otherwise a server that stalls would look fast ("coordinated omission").
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,15 +37,15 @@ impl LoadShape {
     {
         let Self { clients, window, rate } = self;
         if rate > 0 {
-            let mut next = 0;
-            let in_flight = OPEN_LOOP_IN_FLIGHT.saturating_mul(clients);
+            let mut client = 0;
+            let max_in_flight = OPEN_LOOP_IN_FLIGHT.saturating_mul(clients);
             return open_loop(
                 move |_| rate as f64,
-                in_flight,
+                max_in_flight,
                 stop,
                 move |intended| {
-                    next = (next + 1) % clients;
-                    call(next, intended)
+                    client = (client + 1) % clients;
+                    call(client, intended)
                 },
             )
             .await;
@@ -88,21 +88,21 @@ pub async fn open_loop<C, F>(
     while calls.join_next().await.is_some() {}
 }
 
-/// Start times of calls, each delivered when it is due. A thread of its own waits for them, because
-/// the runtime's timer has a resolution of a millisecond.
+/// Returns a channel that delivers the start time of each call when the call is due. A dedicated
+/// thread does the waiting, because the runtime's timer has a resolution of only a millisecond.
 fn schedule(
     rate: impl Fn(Duration) -> f64 + Send + 'static,
     stop: Arc<AtomicBool>,
 ) -> mpsc::Receiver<Instant> {
     let (due, receiver) = mpsc::channel(OPEN_LOOP_IN_FLIGHT);
     std::thread::spawn(move || {
-        let (start, mut next) = (Instant::now(), Duration::ZERO);
+        let (start, mut next_offset) = (Instant::now(), Duration::ZERO);
         while !stop.load(Ordering::Relaxed) {
-            std::thread::sleep(next.saturating_sub(start.elapsed()));
-            if due.blocking_send(start + next).is_err() {
+            std::thread::sleep(next_offset.saturating_sub(start.elapsed()));
+            if due.blocking_send(start + next_offset).is_err() {
                 return;
             }
-            next += Duration::from_secs_f64(1.0 / rate(next).max(MIN_RATE));
+            next_offset += Duration::from_secs_f64(1.0 / rate(next_offset).max(MIN_RATE));
         }
     });
     receiver
@@ -123,7 +123,7 @@ mod tests {
         // The receiver is slow; the start times do not change.
         tokio::time::sleep(Duration::from_millis(50)).await;
         for expected_ms in [5, 10, 11, 12] {
-            let next = due.recv().await.expect("the schedule goes on");
+            let next = due.recv().await.expect("the schedule continues");
             assert_eq!((next - start).as_millis(), expected_ms);
             assert!(next <= Instant::now(), "no call is due early");
         }
@@ -133,17 +133,18 @@ mod tests {
     async fn closed_loop_keeps_its_window_in_flight() {
         let stop = Arc::new(AtomicBool::new(false));
         let counts = Arc::new((AtomicUsize::new(0), AtomicUsize::new(0), AtomicUsize::new(0)));
-        let (seen, ended) = (Arc::clone(&counts), Arc::clone(&stop));
+        let (call_counts, call_stop) = (Arc::clone(&counts), Arc::clone(&stop));
         let shape = LoadShape { clients: 3, window: 2, rate: 0 };
         let call = move |_, _| {
-            let (seen, ended) = (Arc::clone(&seen), Arc::clone(&ended));
+            let (call_counts, call_stop) = (Arc::clone(&call_counts), Arc::clone(&call_stop));
             async move {
-                let (in_flight, most, calls) = &*seen;
-                most.fetch_max(in_flight.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+                let (in_flight, max_in_flight, calls) = &*call_counts;
+                max_in_flight
+                    .fetch_max(in_flight.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 in_flight.fetch_sub(1, Ordering::Relaxed);
                 if calls.fetch_add(1, Ordering::Relaxed) > 100 {
-                    ended.store(true, Ordering::Relaxed);
+                    call_stop.store(true, Ordering::Relaxed);
                 }
             }
         };

@@ -39,9 +39,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
     max_term_width = 100,
     after_help = "Exit codes:
   0  done, and every check passed
-  1  done, and a check failed: a message or a payment is wrong, a goal was missed
+  1  done, but a check failed: a message or a payment is wrong, or a goal was missed
   2  invalid command line
-  3  it could not be done; stderr has the reason"
+  3  the command could not run; stderr has the reason"
 )]
 struct Args {
     #[command(flatten)]

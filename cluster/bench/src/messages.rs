@@ -1,4 +1,7 @@
-//! The state of every message of a run, by its number.
+//! Tracks every message of a run, to find messages that the queue loses or duplicates.
+//!
+//! The load generator numbers its messages. The queue *confirms* a send, and a consumer
+//! *acknowledges* a delivery.
 //!
 //! ```text
 //!  sent ──> confirmed ──> delivered (once or more) ──> acknowledged
@@ -10,16 +13,16 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 /// The number of the first message.
-const FIRST: u64 = 1;
+const FIRST_NUMBER: u64 = 1;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct MessageState {
-    /// The id that the queue gave it; 0 = unknown.
+    /// The id that the queue assigned to the message, or 0 if it is not known.
     id: u64,
     is_confirmed: bool,
     is_delivered: bool,
     is_acknowledged: bool,
-    /// An acknowledgement got no reply.
+    /// An acknowledgement was sent but got no reply, so the queue may have applied it.
     may_be_acknowledged: bool,
 }
 
@@ -28,7 +31,7 @@ struct MessageState {
 pub struct MessageLog {
     messages: Vec<MessageState>,
     confirmed: u64,
-    /// Confirmed messages that may still have to be delivered.
+    /// Confirmed messages that no consumer has acknowledged, with or without a reply.
     outstanding: u64,
     duplicates: u64,
     returned: u64,
@@ -89,19 +92,19 @@ impl Default for MessageLog {
 impl MessageLog {
     /// Returns the number of the first of `count` messages that are about to be sent.
     pub(crate) fn start_send(&mut self, count: usize) -> u64 {
-        let first = self.sent() + FIRST;
+        let first = self.sent() + FIRST_NUMBER;
         self.messages.resize(self.messages.len() + count, MessageState::default());
         first
     }
 
-    /// Records confirmed sends. `ids`: the ids that the queue assigned, in order; empty if it
-    /// assigns none.
+    /// Records that the queue has confirmed these messages. `ids` are the ids that it assigned, in
+    /// the same order. The slice is empty if the queue assigns no ids.
     pub(crate) fn confirm(&mut self, numbers: impl Iterator<Item = u64>, ids: &[u64]) {
         self.update_gap();
         self.last_confirm = Instant::now();
         for (index, number) in numbers.enumerate() {
-            self.check_id(number, ids.get(index).copied().unwrap_or(0));
-            let Some(message) = self.get(number) else { continue };
+            self.record_id(number, ids.get(index).copied().unwrap_or(0));
+            let Some(message) = self.message_mut(number) else { continue };
             if !std::mem::replace(&mut message.is_confirmed, true) {
                 let is_outstanding = !message.is_acknowledged && !message.may_be_acknowledged;
                 self.confirmed += 1;
@@ -110,10 +113,10 @@ impl MessageLog {
         }
     }
 
-    /// A message was delivered. One that was never sent counts as a duplicate.
+    /// Records a delivery. A message that was never sent counts as a duplicate.
     pub(crate) fn deliver(&mut self, number: u64, id: u64) {
-        self.check_id(number, id);
-        let Some(message) = self.get(number) else {
+        self.record_id(number, id);
+        let Some(message) = self.message_mut(number) else {
             self.duplicates += 1;
             return;
         };
@@ -125,9 +128,9 @@ impl MessageLog {
         }
     }
 
-    /// A consumer acknowledged a message. `is_certain` is `false` if it got no reply.
+    /// Records an acknowledgement. `is_certain` is `false` if the consumer got no reply to it.
     pub(crate) fn acknowledge(&mut self, number: u64, is_certain: bool) {
-        let Some(message) = self.get(number) else { return };
+        let Some(message) = self.message_mut(number) else { return };
         let was_outstanding =
             message.is_confirmed && !message.is_acknowledged && !message.may_be_acknowledged;
         let was_acknowledged = message.is_acknowledged;
@@ -137,16 +140,17 @@ impl MessageLog {
         self.outstanding -= u64::from(was_outstanding);
     }
 
-    fn get(&mut self, number: u64) -> Option<&mut MessageState> {
-        self.messages.get_mut(usize::try_from(number.checked_sub(FIRST)?).ok()?)
+    fn message_mut(&mut self, number: u64) -> Option<&mut MessageState> {
+        self.messages.get_mut(usize::try_from(number.checked_sub(FIRST_NUMBER)?).ok()?)
     }
 
-    /// A second id for one number means that the message exists twice.
-    fn check_id(&mut self, number: u64, id: u64) {
-        let Some(message) = self.get(number) else { return };
-        let is_second = id != 0 && message.id != 0 && message.id != id;
+    /// Stores the queue's id of a message. If the message already has a different id, the queue
+    /// holds it twice, which counts as a duplicate.
+    fn record_id(&mut self, number: u64, id: u64) {
+        let Some(message) = self.message_mut(number) else { return };
+        let is_second_id = id != 0 && message.id != 0 && message.id != id;
         message.id = if id == 0 { message.id } else { id };
-        self.duplicates += u64::from(is_second);
+        self.duplicates += u64::from(is_second_id);
     }
 
     fn update_gap(&mut self) {
@@ -180,8 +184,8 @@ impl MessageLog {
         self.outstanding
     }
 
-    /// Counts everything. `longest_gap` is the result of [`Self::longest_gap`] when the last send
-    /// ended.
+    /// Summarizes the run. `longest_gap` is the value that [`Self::longest_gap`] had when the last
+    /// send ended.
     #[must_use]
     pub fn counts(&self, longest_gap: Duration, is_drained: bool) -> MessageSummary {
         let sent = self.sent();
@@ -221,6 +225,7 @@ mod tests {
 
     #[test]
     fn lost_doubled_and_returned_messages_are_counted() {
+        // The expected numbers are `[lost, doubled, returned]`.
         let table: [(&str, Events, [u64; 3]); 9] = [
             ("never delivered", |_| {}, [1, 0, 0]),
             ("delivered, never acknowledged", |log| log.deliver(1, 10), [1, 0, 0]),
@@ -234,7 +239,7 @@ mod tests {
             ),
             ("acknowledgement without a reply", |log| log.acknowledge(1, false), [0, 0, 0]),
             (
-                "unconfirmed message is there",
+                "an unconfirmed message is consumed too",
                 |log| {
                     log.acknowledge(1, true);
                     log.acknowledge(2, true);
@@ -275,9 +280,13 @@ mod tests {
             ),
         ];
         for (name, events, expected) in table {
-            let found = counts(events);
-            assert_eq!([found.lost, found.doubled, found.returned], expected, "{name}: {found:?}");
-            assert_eq!(found.is_correct(), expected == [0, 0, 0], "{name}");
+            let summary = counts(events);
+            assert_eq!(
+                [summary.lost, summary.doubled, summary.returned],
+                expected,
+                "{name}: {summary:?}"
+            );
+            assert_eq!(summary.is_correct(), expected == [0, 0, 0], "{name}");
         }
     }
 

@@ -24,10 +24,10 @@ use tonic::metadata::{Ascii, MetadataValue};
 /// Lines of one page of an account statement; the API allows no more.
 const STATEMENT_PAGE_LINES: u32 = 100;
 
-/// A packet as its sender offers it.
+/// The parameters with which a user sends a red packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PacketOffer {
-    /// Id of the payment; the packet's id follows from it.
+    /// The id of the order that pays for the packet. The packet's id is derived from it.
     pub(crate) order: Id,
     /// The user that pays.
     pub(crate) sender: Id,
@@ -39,7 +39,7 @@ pub(crate) struct PacketOffer {
     pub(crate) total_fen: i64,
     /// The number of shares.
     pub(crate) shares: u32,
-    /// How long it can be opened; 0 = 24 hours.
+    /// How long the packet can be opened. 0 means the default of 24 hours.
     pub(crate) lifetime_ms: u64,
 }
 
@@ -48,20 +48,25 @@ pub(crate) struct PacketOffer {
 pub(crate) struct PacketClient {
     endpoints: Endpoints,
     timeout: Duration,
+    /// The session token of each registered user.
     tokens: Arc<Mutex<BTreeMap<Id, MetadataValue<Ascii>>>>,
 }
 
 impl PacketClient {
-    /// A client of these app nodes. `timeout` limits a call with its retries. Errors: `NoApp`, an
-    /// address is invalid.
+    /// A client of the payment servers at `addresses`. `timeout` limits each call, including its
+    /// retries. Fails if there is no address, or if one is invalid.
     pub(crate) fn new(addresses: Vec<String>, timeout: Duration) -> Result<Self, Error> {
         Ok(Self { endpoints: app_endpoints(addresses, 0)?, timeout, tokens: Arc::default() })
     }
 
-    /// Another client for the same users, with connections of its own. Its calls start at the
-    /// node with index `first`.
-    pub(crate) fn new_connection(&self, first: usize, timeout: Duration) -> Result<Self, Error> {
-        let endpoints = reconnect(&self.endpoints, first)?;
+    /// Another client that shares the users' session tokens, but has its own connections. Its calls
+    /// go to the node with index `first_node` first.
+    pub(crate) fn new_connection(
+        &self,
+        first_node: usize,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
+        let endpoints = reconnect(&self.endpoints, first_node)?;
         Ok(Self { endpoints, timeout, tokens: Arc::clone(&self.tokens) })
     }
 
@@ -128,7 +133,7 @@ impl PacketClient {
             async move { RedPacketClient::new(channel).send_packet(request).await }
         });
         let packet = sent.await?.packet;
-        let invalid = |_| unknown(&format!("the packet's id has {} bytes", packet.len()));
+        let invalid = |_| unknown_outcome(&format!("the packet's id has {} bytes", packet.len()));
         packet.as_ref().try_into().map_err(invalid)
     }
 
@@ -140,7 +145,7 @@ impl PacketClient {
             let request = self.with_session(user, request);
             async move { RedPacketClient::new(channel).open(request).await }
         });
-        opened.await?.claim.ok_or_else(|| unknown("the reply to an open has no claim"))
+        opened.await?.claim.ok_or_else(|| unknown_outcome("the reply to an open has no claim"))
     }
 
     /// Returns the number of shares that are left in a packet.
@@ -153,18 +158,22 @@ impl PacketClient {
         grabbed.await.map(|reply| reply.shares_left)
     }
 
-    /// A packet with its claims.
-    pub(crate) async fn packet(&self, user: Id, packet: Id) -> Result<GetPacketReply, CallError> {
-        let shown = self.endpoints.call(self.timeout, |channel| {
+    /// Reads a packet with its claims, which are the shares that users have opened.
+    pub(crate) async fn get_packet(
+        &self,
+        user: Id,
+        packet: Id,
+    ) -> Result<GetPacketReply, CallError> {
+        let reply = self.endpoints.call(self.timeout, |channel| {
             let request = self
                 .with_session(user, GetPacketRequest { user: bytes(user), packet: bytes(packet) });
             async move { RedPacketClient::new(channel).get_packet(request).await }
         });
-        shown.await
+        reply.await
     }
 
-    /// Lists the packets that a user has opened.
-    pub(crate) async fn received(&self, user: Id) -> Result<(), CallError> {
+    /// Requests the list of packets that a user has opened, and discards the reply.
+    pub(crate) async fn list_received(&self, user: Id) -> Result<(), CallError> {
         let listed = self.endpoints.call(self.timeout, |channel| {
             let request = ListReceivedRequest { user: bytes(user), ..Default::default() };
             let request = self.with_session(user, request);
@@ -192,7 +201,7 @@ impl PacketClient {
         }
     }
 
-    /// A request in a user's session.
+    /// Wraps `message` in a request that carries the user's session token.
     fn with_session<T>(&self, user: Id, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = self.tokens.lock().get(&user) {
@@ -202,7 +211,7 @@ impl PacketClient {
     }
 }
 
-fn unknown(reason: &str) -> CallError {
+fn unknown_outcome(reason: &str) -> CallError {
     CallError::Unknown { reason: reason.to_owned() }
 }
 

@@ -21,38 +21,38 @@ pub(crate) struct PaymentResults {
 }
 
 impl PaymentResults {
-    /// Everything that is wrong with the money; empty if all is right.
+    /// Describes every error in the users' money. Empty if there is none.
     pub(crate) fn errors(&self) -> Vec<String> {
-        let broken = self.audit.items.iter().filter(|item| !item.ok);
-        let mut errors: Vec<String> = self.differences.all().cloned().collect();
-        errors.extend(broken.map(|item| format!("audit: {}: {}", item.name, item.detail)));
+        let failed_items = self.audit.items.iter().filter(|item| !item.ok);
+        let mut errors: Vec<String> = self.differences.iter().cloned().collect();
+        errors.extend(failed_items.map(|item| format!("audit: {}: {}", item.name, item.detail)));
         if errors.is_empty() && !audit::audit_passed(&self.audit) {
             errors.push("audit: it checked nothing".to_owned());
         }
         errors
     }
 
-    /// What was sent and paid out.
-    pub(crate) fn sent(&self) -> String {
+    /// A sentence with the numbers of packets and shares, and the amount paid out.
+    pub(crate) fn sent_text(&self) -> String {
         format!(
             "{} red packets were sent and {} shares opened: {} yuan were paid out.",
-            grouped(self.totals.packets),
-            grouped(self.totals.shares),
+            with_commas(self.totals.packets),
+            with_commas(self.totals.shares),
             yuan(self.totals.shares_fen)
         )
     }
 
-    /// What went through the queue.
-    pub(crate) fn queued(&self) -> String {
+    /// A sentence with the number of payments that went through the queue.
+    pub(crate) fn queued_text(&self) -> String {
         format!(
             "{} payments could not be booked at once and went into the queue; {} phones showed \"waiting\".",
-            grouped(self.totals.queued),
-            grouped(self.totals.waiting_users)
+            with_commas(self.totals.queued),
+            with_commas(self.totals.waiting_users)
         )
     }
 
-    /// Whether every payment arrived once, or the errors.
-    pub(crate) fn arrived(&self) -> String {
+    /// A sentence that states that every payment arrived once, or else a list of the errors.
+    pub(crate) fn arrived_text(&self) -> String {
         let errors = self.errors();
         if errors.is_empty() {
             let wait = Duration::from_millis(self.differences.longest_wait_ms);
@@ -96,11 +96,11 @@ pub(crate) fn seconds(time: Duration) -> String {
 
 fn yuan(fen: i64) -> String {
     let fen = fen.unsigned_abs();
-    format!("{}.{:02}", grouped(fen / 100), fen % 100)
+    format!("{}.{:02}", with_commas(fen / 100), fen % 100)
 }
 
 /// A number with commas between its thousands.
-fn grouped(number: impl ToString + Copy) -> String {
+fn with_commas(number: impl ToString + Copy) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn thousands_are_grouped() {
         for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
-            assert_eq!(grouped(number), text);
+            assert_eq!(with_commas(number), text);
         }
         assert_eq!(yuan(105), "1.05");
     }

@@ -44,7 +44,8 @@ pub struct ResourceCosts {
     pub peak_resident_mib: Option<u64>,
 }
 
-/// The servers and this process at the start of a phase.
+/// Measures what a phase costs. It holds the usage of the servers, and of this process as their
+/// client, at the start of the phase.
 #[derive(Clone, Debug)]
 pub struct CostMeasurement {
     started: Instant,
@@ -54,7 +55,8 @@ pub struct CostMeasurement {
 }
 
 impl ProcessUsage {
-    /// `None`: one of the processes cannot be read.
+    /// Reads the usage of these processes. Returns `None` if there are none, or if one cannot be
+    /// read.
     #[must_use]
     pub fn of(pids: &[u32]) -> Option<Self> {
         let mut usage = Self::default();
@@ -70,7 +72,8 @@ impl ProcessUsage {
         (usage.processes > 0).then_some(usage)
     }
 
-    /// Processor time since `before` in milliseconds. `None`: a process was restarted.
+    /// Processor time since `before`, in milliseconds. Returns `None` if the counter has decreased,
+    /// which means that a process was restarted.
     fn cpu_ms_since(&self, before: &Self) -> Option<u64> {
         Some(self.cpu_ticks.checked_sub(before.cpu_ticks)? * MS_PER_TICK)
     }
@@ -94,8 +97,8 @@ impl CostMeasurement {
         // Counts stay far below 2^53, up to which f64 is exact.
         let per_operation = |total: u64| total as f64 / operations.max(1) as f64;
         let now = ProcessUsage::of(&self.servers);
-        let both = now.zip(self.servers_before);
-        let client = ProcessUsage::of(&[std::process::id()]).zip(self.client_before);
+        let server_usage = now.zip(self.servers_before);
+        let client_usage = ProcessUsage::of(&[std::process::id()]).zip(self.client_before);
         let cpu_ms = |(now, before): (ProcessUsage, ProcessUsage)| {
             now.cpu_ms_since(&before).map(|ms| per_operation(ms) * 1000.0)
         };
@@ -108,10 +111,10 @@ impl CostMeasurement {
             Some(100.0 * cpu_secs / self.started.elapsed().as_secs_f64())
         };
         ResourceCosts {
-            server_cpu_ms_per_1000: both.and_then(cpu_ms),
-            server_cpu_percent: both.and_then(percent),
-            client_cpu_ms_per_1000: client.and_then(cpu_ms),
-            written_bytes_per_operation: both.and_then(written),
+            server_cpu_ms_per_1000: server_usage.and_then(cpu_ms),
+            server_cpu_percent: server_usage.and_then(percent),
+            client_cpu_ms_per_1000: client_usage.and_then(cpu_ms),
+            written_bytes_per_operation: server_usage.and_then(written),
             resident_mib: now.map(|now| now.resident_kib / 1024),
             peak_resident_mib: now.map(|now| now.peak_resident_kib / 1024),
         }
@@ -119,7 +122,7 @@ impl CostMeasurement {
 }
 
 impl ResourceCosts {
-    /// For a terminal; empty if nothing was measured.
+    /// The costs as a suffix for a line of terminal output. Empty if nothing was measured.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -136,12 +139,12 @@ impl ResourceCosts {
     }
 }
 
-/// User and system time: fields 14 and 15 of `/proc/PID/stat`. The name in field 2 may contain
-/// spaces and brackets.
+/// Adds user and system time, fields 14 and 15 of `/proc/PID/stat`. Fields are counted from the
+/// last `)`, because the process name in field 2 may contain spaces and parentheses.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);
-    let mut next = || fields.next()?.parse::<u64>().ok();
-    Some(next()? + next()?)
+    let mut next_number = || fields.next()?.parse::<u64>().ok();
+    Some(next_number()? + next_number()?)
 }
 
 /// The number after `name` in a file with lines of the form `name number`.

@@ -1,7 +1,8 @@
 //! Load on a queue of any system: producers send numbered messages, consumers acknowledge them.
 //!
-//! Each phase returns a [`PhaseResult`]. Latencies of `send` end with the confirmation, those of an
-//! end-to-end phase with the delivery; both start when the message should have been sent.
+//! A run consists of phases, and each phase returns a [`PhaseResult`]. Latency starts at the time
+//! at which a message should have been sent. It ends with the queue's confirmation in a send phase,
+//! and with the delivery in an end-to-end phase.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +20,8 @@ use crate::process::CostMeasurement;
 use crate::recorder::{PhaseResult, Recorder};
 
 /// A body begins with the number of the message and the time at which it should have been sent.
-const HEAD_BYTES: usize = 16;
-/// Connections and caches are warm after this. It is not measured.
+const HEADER_BYTES: usize = 16;
+/// Producers run this long before the measurement starts, to warm up connections and caches.
 const WARM_UP: Duration = Duration::from_millis(1500);
 /// The lower bound of a consumer's prefetch count.
 const MIN_PREFETCH: usize = 256;
@@ -31,10 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Consumers that receive nothing for this time stop waiting for messages.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A connection to the queue under test, by the system's own client.
+/// A connection to the queue under test, made with that system's own client library.
 pub trait QueueClient: Send + Sync + 'static {
-    /// Sends messages. Returns when they are confirmed, with the ids that the queue gave them, if
-    /// any.
+    /// Sends messages and waits for their confirmation. Returns the ids that the queue assigned, or
+    /// an empty list if it assigns none.
     fn send(&self, bodies: Vec<Bytes>) -> impl Future<Output = Result<Vec<u64>, String>> + Send;
 
     /// Receives and acknowledges messages until [`DeliveryRecorder::is_stopped`].
@@ -75,6 +76,14 @@ pub struct DeliveryRecorder {
     pub batch: usize,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PhaseKind {
+    /// Only the producers run, or only the consumers.
+    OneWay,
+    /// Producers and consumers run at the same time.
+    EndToEnd,
+}
+
 /// State that the producers and consumers of a phase share.
 #[derive(Debug)]
 struct QueuePhase {
@@ -84,7 +93,8 @@ struct QueuePhase {
     epoch: Instant,
     is_end_to_end: bool,
     are_consumers_stopped: AtomicBool,
-    /// One permit for each message that may be sent. An acknowledgement returns the permit.
+    /// Limits the unacknowledged messages if producers wait for consumers. Sending a message takes
+    /// a permit, and its acknowledgement returns the permit.
     unacknowledged: Option<Semaphore>,
 }
 
@@ -99,7 +109,8 @@ pub struct QueueLoad<C> {
 }
 
 impl<C: QueueClient> QueueLoad<C> {
-    /// Producers and consumers use `clients` in turn. `servers`: process ids of the servers.
+    /// Producers and consumers are assigned to `clients` round-robin. `servers` are the process ids
+    /// of the servers.
     #[must_use]
     pub fn new(clients: Vec<C>, shape: QueueLoadShape, servers: Vec<u32>) -> Self {
         let clients = clients.into_iter().map(Arc::new).collect();
@@ -118,7 +129,8 @@ impl<C: QueueClient> QueueLoad<C> {
         &self.messages
     }
 
-    fn phase(&self, is_end_to_end: bool) -> Arc<QueuePhase> {
+    fn new_phase(&self, kind: PhaseKind) -> Arc<QueuePhase> {
+        let is_end_to_end = kind == PhaseKind::EndToEnd;
         let QueueLoadShape { producers, batch, waits_for_consumers, .. } = self.shape;
         let LoadShape { clients, window, rate } = producers;
         let is_limited = is_end_to_end && waits_for_consumers && rate == 0;
@@ -134,7 +146,7 @@ impl<C: QueueClient> QueueLoad<C> {
 
     /// Sends messages until `until` ends. The queue keeps them.
     pub async fn send(&self, name: &str, until: impl Future<Output = ()>) -> PhaseResult {
-        let phase = self.phase(false);
+        let phase = self.new_phase(PhaseKind::OneWay);
         let costs = self.produce(&phase, until).await;
         let mut result = phase.recorder.result(name);
         result.costs = costs.finish(result.operations);
@@ -144,19 +156,19 @@ impl<C: QueueClient> QueueLoad<C> {
     /// Sends until the given number of messages are confirmed.
     pub async fn fill(&self, count: u64) -> PhaseResult {
         let target = self.messages.lock().confirmed() + count;
-        let is_filled = async {
+        let until_filled = async {
             while self.messages.lock().confirmed() < target {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        self.send("fill", is_filled).await
+        self.send("fill", until_filled).await
     }
 
     /// Sends single messages until one is confirmed.
     pub async fn wait_until_available(&self) {
-        let (phase, before) = (self.phase(false), self.messages.lock().confirmed());
+        let (phase, before) = (self.new_phase(PhaseKind::OneWay), self.messages.lock().confirmed());
         for client in self.clients.iter().cycle() {
-            phase.send(&**client, (1, self.shape.size), Instant::now()).await;
+            phase.send(&**client, 1, self.shape.size, Instant::now()).await;
             if self.messages.lock().confirmed() > before {
                 return;
             }
@@ -165,7 +177,8 @@ impl<C: QueueClient> QueueLoad<C> {
 
     /// Receives and acknowledges everything that the queue holds.
     pub async fn drain(&self, name: &str) -> PhaseResult {
-        let (phase, costs) = (self.phase(false), CostMeasurement::start(&self.servers));
+        let (phase, costs) =
+            (self.new_phase(PhaseKind::OneWay), CostMeasurement::start(&self.servers));
         let consumers = self.start_consumers(&phase);
         self.wait_until_drained(&phase, IDLE_TIMEOUT).await;
         let mut result = phase.recorder.result(name);
@@ -174,14 +187,15 @@ impl<C: QueueClient> QueueLoad<C> {
         result
     }
 
-    /// Sends and receives at the same time until `until` ends; then waits until the queue is empty,
-    /// or no message has arrived for `max_idle`.
+    /// Sends and receives at the same time until `until` ends. Then waits until the queue is empty,
+    /// or until no message has arrived for `max_idle`. The returned flag is `true` if the queue
+    /// became empty.
     pub async fn end_to_end(
         &self,
         until: impl Future<Output = ()>,
         max_idle: Duration,
     ) -> (PhaseResult, bool) {
-        let phase = self.phase(true);
+        let phase = self.new_phase(PhaseKind::EndToEnd);
         let consumers = self.start_consumers(&phase);
         let costs = self.produce(&phase, until).await;
         let mut result = phase.recorder.result("send and receive");
@@ -203,7 +217,7 @@ impl<C: QueueClient> QueueLoad<C> {
         let call = move |producer: usize, intended| {
             let client = Arc::clone(&clients[producer % clients.len()]);
             let phase = Arc::clone(&shared);
-            async move { phase.send(&*client, (batch, size), intended).await }
+            async move { phase.send(&*client, batch, size, intended).await }
         };
         let measured = async {
             sleep(WARM_UP).await;
@@ -256,7 +270,8 @@ impl QueuePhase {
     async fn send<C: QueueClient>(
         &self,
         client: &C,
-        (batch, size): (usize, usize),
+        batch: usize,
+        size: usize,
         mut intended: Instant,
     ) {
         if let Some(unacknowledged) = &self.unacknowledged {
@@ -292,10 +307,11 @@ impl QueuePhase {
 }
 
 impl DeliveryRecorder {
-    /// A message was delivered. Returns its number. `id`: the queue's id of it, or 0.
+    /// Records a delivery, and returns the number of the message. `id` is the id that the queue
+    /// assigned, or 0 if there is none.
     #[must_use]
     pub fn deliver(&self, body: &[u8], id: u64) -> u64 {
-        let (number, sent_ns) = head(body).unwrap_or_default();
+        let (number, sent_ns) = read_header(body).unwrap_or_default();
         self.phase.messages.lock().deliver(number, id);
         if self.phase.is_end_to_end {
             let latency = self.phase.epoch.elapsed().saturating_sub(Duration::from_nanos(sent_ns));
@@ -304,7 +320,7 @@ impl DeliveryRecorder {
         number
     }
 
-    /// Messages were acknowledged. `is_certain` is `false` if no reply came.
+    /// Records acknowledgements. `is_certain` is `false` if they got no reply.
     pub fn acknowledge(&self, numbers: &[u64], is_certain: bool) {
         let mut messages = self.phase.messages.lock();
         numbers.iter().for_each(|number| messages.acknowledge(*number, is_certain));
@@ -313,7 +329,7 @@ impl DeliveryRecorder {
         self.phase.unacknowledged.iter().for_each(|permits| permits.add_permits(numbers.len()));
     }
 
-    /// A call failed.
+    /// Records a failed call.
     pub fn fail(&self, error: &impl ToString) {
         self.phase.recorder.fail(error);
     }
@@ -326,14 +342,14 @@ impl DeliveryRecorder {
 }
 
 fn body(number: u64, sent_ns: u64, size: usize) -> Bytes {
-    let mut body = vec![b'.'; size.max(HEAD_BYTES)];
+    let mut body = vec![b'.'; size.max(HEADER_BYTES)];
     body[..8].copy_from_slice(&number.to_be_bytes());
-    body[8..HEAD_BYTES].copy_from_slice(&sent_ns.to_be_bytes());
+    body[8..HEADER_BYTES].copy_from_slice(&sent_ns.to_be_bytes());
     body.into()
 }
 
 /// The number of a message, and when it should have been sent.
-fn head(body: &[u8]) -> Option<(u64, u64)> {
+fn read_header(body: &[u8]) -> Option<(u64, u64)> {
     let (number, rest) = body.split_first_chunk()?;
     Some((u64::from_be_bytes(*number), u64::from_be_bytes(*rest.first_chunk()?)))
 }
@@ -344,7 +360,7 @@ mod tests {
 
     use super::*;
 
-    /// A queue in memory that drops the message with the number `lost`.
+    /// A queue in memory that drops the message with the number `lost`. With 0 it drops none.
     #[derive(Clone, Default)]
     struct MemoryQueue {
         messages: Arc<Mutex<VecDeque<Bytes>>>,
@@ -353,7 +369,8 @@ mod tests {
 
     impl QueueClient for MemoryQueue {
         async fn send(&self, bodies: Vec<Bytes>) -> Result<Vec<u64>, String> {
-            let is_kept = |body: &Bytes| head(body).is_some_and(|(number, _)| number != self.lost);
+            let is_kept =
+                |body: &Bytes| read_header(body).is_some_and(|(number, _)| number != self.lost);
             self.messages.lock().extend(bodies.into_iter().filter(is_kept));
             tokio::task::yield_now().await;
             Ok(Vec::new())
@@ -361,9 +378,9 @@ mod tests {
 
         async fn consume(&self, deliveries: DeliveryRecorder) -> Result<(), String> {
             while !deliveries.is_stopped() {
-                let taken: Vec<Bytes> = self.messages.lock().drain(..).collect();
+                let bodies: Vec<Bytes> = self.messages.lock().drain(..).collect();
                 let numbers: Vec<u64> =
-                    taken.iter().map(|body| deliveries.deliver(body, 0)).collect();
+                    bodies.iter().map(|body| deliveries.deliver(body, 0)).collect();
                 deliveries.acknowledge(&numbers, true);
                 sleep(Duration::from_millis(1)).await;
             }
@@ -384,8 +401,9 @@ mod tests {
         QueueLoad::new(vec![queue.clone(), queue], shape, Vec::new())
     }
 
-    /// Ends after more messages were confirmed than can be in flight, so some were delivered too.
-    async fn progress(load: &QueueLoad<MemoryQueue>) {
+    /// Waits until more messages were confirmed than can be in flight, so that some were delivered
+    /// too.
+    async fn wait_for_progress(load: &QueueLoad<MemoryQueue>) {
         let target = load.messages().lock().confirmed() + 100;
         while load.messages().lock().confirmed() < target {
             sleep(POLL_INTERVAL).await;
@@ -396,19 +414,23 @@ mod tests {
     async fn every_message_is_accounted_for_and_a_lost_one_is_found() {
         let correct = async {
             let load = load(0);
-            let sent = load.send("send", progress(&load)).await;
+            let sent = load.send("send", wait_for_progress(&load)).await;
             let received = load.drain("receive").await;
-            let (both, is_drained) = load.end_to_end(progress(&load), Duration::from_secs(5)).await;
+            let (end_to_end_result, is_drained) =
+                load.end_to_end(wait_for_progress(&load), Duration::from_secs(5)).await;
             assert!(is_drained && load.messages().lock().counts(Duration::ZERO, true).is_correct());
-            for result in [&sent, &received, &both] {
+            for result in [&sent, &received, &end_to_end_result] {
                 assert!(result.operations > 0 && result.errors == 0, "{result:?}");
             }
-            assert!(sent.p50_us > 0 && both.p50_us > 0, "{sent:?} {both:?}");
+            assert!(
+                sent.p50_us > 0 && end_to_end_result.p50_us > 0,
+                "{sent:?} {end_to_end_result:?}"
+            );
         };
         let lossy = async {
             let load = load(7);
             let (_, is_drained) =
-                load.end_to_end(progress(&load), Duration::from_millis(100)).await;
+                load.end_to_end(wait_for_progress(&load), Duration::from_millis(100)).await;
             let counts = load.messages().lock().counts(Duration::ZERO, is_drained);
             assert!(!is_drained && counts.lost == 1, "{counts:?}");
         };

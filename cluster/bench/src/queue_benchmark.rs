@@ -49,7 +49,8 @@ pub(crate) struct QueueBenchmark {
 }
 
 impl QueueBenchmark {
-    /// Creates a queue, measures, and deletes the queue. Returns `false` if a phase had no success.
+    /// Creates a queue, measures, and deletes the queue. Returns `false` if no operation succeeded
+    /// in one of the phases.
     pub(crate) async fn run(self) -> Result<bool, Error> {
         if self.load.batch() > MAX_MESSAGES_PER_CALL {
             let text = format!("a call has at most {MAX_MESSAGES_PER_CALL} messages");
@@ -61,7 +62,7 @@ impl QueueBenchmark {
             result = Box::pin(self.measure(&cluster, &queue)) => result,
             interrupted = interruption() => Err(interrupted),
         };
-        // After a second interrupt the queue is not deleted.
+        // The queue is deleted even after an interrupt. Only another interrupt cancels that.
         tokio::select! {
             deleted = client.delete_queue(&queue) => deleted.map_err(Error::call("delete queue"))?,
             interrupted = interruption() => return Err(interrupted),
@@ -85,20 +86,21 @@ impl QueueBenchmark {
         let servers = cluster.of(NodeKind::Queue).iter().map(|node| node.pid).collect();
         let load = QueueLoad::new(clients, shape, servers);
         if let Some(backlog) = self.backlog {
-            let is_filled = self.load.print(&load.fill(backlog).await);
+            let has_filled = self.load.print(&load.fill(backlog).await);
             if self.delayed {
-                return Ok(is_filled);
+                return Ok(has_filled);
             }
         }
-        // Starts when it is first polled, after the warm-up.
+        // The `async` block delays the start of the timer until it is first polled, which is after
+        // the warm-up.
         let timer = || async { sleep(self.load.duration()).await };
-        let is_sent = self.load.print(&load.send("send", timer()).await);
-        let is_received = self.load.print(&load.drain("receive").await);
+        let has_sent = self.load.print(&load.send("send", timer()).await);
+        let has_received = self.load.print(&load.drain("receive").await);
         if self.backlog.is_some() {
-            return Ok(is_sent && is_received);
+            return Ok(has_sent && has_received);
         }
-        let (both, _) = load.end_to_end(timer(), IDLE_TIMEOUT).await;
-        Ok(self.load.print(&both) && is_sent && is_received)
+        let (end_to_end, _) = load.end_to_end(timer(), IDLE_TIMEOUT).await;
+        Ok(self.load.print(&end_to_end) && has_sent && has_received)
     }
 }
 

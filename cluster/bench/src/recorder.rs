@@ -1,4 +1,5 @@
-//! Counts the operations and errors of a phase, and records latencies.
+//! Counts the operations and errors of a phase, which is one measured part of a benchmark, and
+//! records their latencies.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::process::ResourceCosts;
 const MAX_LATENCY_US: u64 = 120_000_000;
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// Shared by all tasks of a phase.
+/// Collects the measurements of one phase. All tasks of the phase share it.
 #[derive(Debug)]
 pub struct Recorder(Mutex<RecorderState>);
 
@@ -31,15 +32,15 @@ struct RecorderState {
 /// The result of a phase: one line of JSON.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PhaseResult {
-    /// Its name.
+    /// The name of the phase.
     pub phase: String,
-    /// From its start to the last operation.
+    /// Seconds from the start of the phase to its last operation.
     pub secs: f64,
     /// Messages, transfers or calls that succeeded.
     pub operations: u64,
     /// Operations per second.
     pub per_s: f64,
-    /// Median latency. 0: none was recorded. Units: microseconds.
+    /// Median latency, or 0 if none was recorded. Units: microseconds.
     pub p50_us: u64,
     /// 99th percentile.
     pub p99_us: u64,
@@ -73,11 +74,11 @@ impl Default for Recorder {
 impl Recorder {
     /// Resets all counters and latencies at the end of the warm-up.
     pub fn restart(&self) {
-        let mut counts = self.0.lock();
-        counts.latencies.reset();
-        (counts.operations, counts.errors, counts.last_error) = (0, 0, None);
-        counts.started = Instant::now();
-        counts.last_operation = counts.started;
+        let mut state = self.0.lock();
+        state.latencies.reset();
+        (state.operations, state.errors, state.last_error) = (0, 0, None);
+        state.started = Instant::now();
+        state.last_operation = state.started;
     }
 
     /// Records `operations` that succeeded in one call, with that call's latency.
@@ -94,10 +95,10 @@ impl Recorder {
 
     /// Counts operations without a latency.
     pub fn count(&self, operations: u64) {
-        let mut counts = self.0.lock();
+        let mut state = self.0.lock();
         if operations > 0 {
-            counts.operations += operations;
-            counts.last_operation = Instant::now();
+            state.operations += operations;
+            state.last_operation = Instant::now();
         }
     }
 
@@ -106,11 +107,11 @@ impl Recorder {
         self.0.lock().last_operation = Instant::now();
     }
 
-    /// A call failed.
+    /// Records a failed call.
     pub fn fail(&self, error: &impl ToString) {
-        let mut counts = self.0.lock();
-        counts.errors += 1;
-        counts.last_error = Some(error.to_string());
+        let mut state = self.0.lock();
+        state.errors += 1;
+        state.last_error = Some(error.to_string());
     }
 
     /// Operations so far.
@@ -125,21 +126,21 @@ impl Recorder {
 
     /// The result so far.
     pub fn result(&self, phase: &str) -> PhaseResult {
-        let counts = self.0.lock();
-        let secs = (counts.last_operation - counts.started).as_secs_f64();
-        let is_empty = counts.latencies.is_empty();
+        let state = self.0.lock();
+        let secs = (state.last_operation - state.started).as_secs_f64();
+        let is_empty = state.latencies.is_empty();
         let quantile =
-            |quantile| if is_empty { 0 } else { counts.latencies.value_at_quantile(quantile) };
+            |quantile| if is_empty { 0 } else { state.latencies.value_at_quantile(quantile) };
         PhaseResult {
             phase: phase.to_owned(),
             secs,
-            operations: counts.operations,
-            per_s: counts.operations as f64 / secs.max(f64::MIN_POSITIVE),
+            operations: state.operations,
+            per_s: state.operations as f64 / secs.max(f64::MIN_POSITIVE),
             p50_us: quantile(0.5),
             p99_us: quantile(0.99),
             p999_us: quantile(0.999),
-            errors: counts.errors,
-            last_error: counts.last_error.clone(),
+            errors: state.errors,
+            last_error: state.last_error.clone(),
             costs: ResourceCosts::default(),
         }
     }
@@ -152,13 +153,13 @@ impl PhaseResult {
         Recorder::default().result(name)
     }
 
-    /// One line of JSON with further fields, which come first.
+    /// The result as one line of JSON, with `labels` as additional fields.
     #[must_use]
     pub fn json(&self, labels: &[(&str, Value)]) -> String {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
         let mut line: serde_json::Map<String, Value> = labels.collect();
-        if let Ok(Value::Object(own)) = serde_json::to_value(self) {
-            line.extend(own);
+        if let Ok(Value::Object(fields)) = serde_json::to_value(self) {
+            line.extend(fields);
         }
         Value::Object(line).to_string()
     }

@@ -1,6 +1,8 @@
 //! Reference model: the postings that each simulated user's account statement must contain.
 //!
-//! It is built only from the replies that the users received, not from balances or audits.
+//! A posting is one line of a statement: the opening balance, the payment for a packet, or a share
+//! received. The model is built only from the replies that the users received, so it is independent
+//! of the servers' balances and audits.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +19,11 @@ type PostingKey = (StatementLineKind, Id);
 struct ExpectedPosting {
     /// Negative if the user paid. Units: fen.
     fen: i64,
-    /// `false`: the user received no answer, so the posting may exist or not.
+    /// If this is `false`, the user received no reply, so the posting may or may not exist.
     is_certain: bool,
     /// When the share was opened. Milliseconds since the Unix epoch; 0 for other postings.
     opened_ms: u64,
-    /// The phone showed "waiting": the credit went through the queue.
+    /// The share was credited later, through the queue. Meanwhile the phone showed "waiting".
     is_queued: bool,
 }
 
@@ -61,21 +63,21 @@ pub(crate) struct StatementDifferences {
 
 impl StatementDifferences {
     /// Adds the differences of another statement.
-    pub(crate) fn add(&mut self, more: Self) {
-        self.missing.extend(more.missing);
-        self.duplicate.extend(more.duplicate);
-        self.other.extend(more.other);
-        self.longest_wait_ms = self.longest_wait_ms.max(more.longest_wait_ms);
+    pub(crate) fn add(&mut self, other_statement: Self) {
+        self.missing.extend(other_statement.missing);
+        self.duplicate.extend(other_statement.duplicate);
+        self.other.extend(other_statement.other);
+        self.longest_wait_ms = self.longest_wait_ms.max(other_statement.longest_wait_ms);
     }
 
     /// All differences, the missing postings first.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &String> {
         self.missing.iter().chain(&self.duplicate).chain(&self.other)
     }
 }
 
 impl ReferenceModel {
-    /// A user was registered with an opening balance.
+    /// Records that a user was registered with an opening balance.
     pub(crate) fn add_user(&mut self, user: Id, fen: i64) {
         self.insert(
             user,
@@ -84,13 +86,13 @@ impl ReferenceModel {
         );
     }
 
-    /// A user sent a packet. `is_certain` is `false` if no answer came.
+    /// Records that a user sent a packet. `is_certain` is `false` if no reply came.
     pub(crate) fn add_packet(&mut self, offer: &PacketOffer, is_certain: bool) {
         let posting = ExpectedPosting { is_certain, ..ExpectedPosting::certain(-offer.total_fen) };
         self.insert(offer.sender, (StatementLineKind::PacketSent, offer.order), posting);
     }
 
-    /// A user opened a share.
+    /// Records that a user opened a share.
     pub(crate) fn add_share(&mut self, user: Id, packet: Id, claim: &Claim) {
         let posting = ExpectedPosting {
             opened_ms: claim.claimed_ms,
@@ -139,48 +141,50 @@ impl ReferenceModel {
 
     /// Compares a user's statement, newest line first, with the expected postings.
     pub(crate) fn compare(&self, user: Id, statement: &[StatementLine]) -> StatementDifferences {
-        let mut found = StatementDifferences::default();
+        let mut differences = StatementDifferences::default();
         let expected = self.0.get(&user).cloned().unwrap_or_default();
-        let (mut missing, mut refunds) = (expected.clone(), BTreeMap::new());
+        let (mut unmatched, mut refunds) = (expected.clone(), BTreeMap::new());
         for line in statement {
             let id = match line.kind() {
                 StatementLineKind::Funded => Id::default(),
                 StatementLineKind::PacketSent => to_id(&line.transfer),
                 _ => to_id(&line.packet),
             };
-            let name = describe(user, (line.kind(), id), line.amount_fen);
+            let description = describe(user, (line.kind(), id), line.amount_fen);
             if line.kind() == StatementLineKind::PacketRefunded {
                 // The model has no record of packets that expired with shares left. The audit
                 // checks those refunds.
                 if refunds.insert(id, line.amount_fen).is_some() {
-                    found.duplicate.push(name);
+                    differences.duplicate.push(description);
                 }
                 continue;
             }
-            match missing.remove(&(line.kind(), id)) {
+            match unmatched.remove(&(line.kind(), id)) {
                 Some(posting) if posting.fen != line.amount_fen => {
-                    found.other.push(format!("{name}: expected {} fen", posting.fen));
+                    differences.other.push(format!("{description}: expected {} fen", posting.fen));
                 }
                 Some(posting) if posting.is_queued => {
                     let wait_ms = line.booked_ms.saturating_sub(posting.opened_ms);
-                    found.longest_wait_ms = found.longest_wait_ms.max(wait_ms);
+                    differences.longest_wait_ms = differences.longest_wait_ms.max(wait_ms);
                 }
                 Some(_) => {}
-                None if expected.contains_key(&(line.kind(), id)) => found.duplicate.push(name),
-                None => found.other.push(format!("{name}: not expected")),
+                None if expected.contains_key(&(line.kind(), id)) => {
+                    differences.duplicate.push(description)
+                }
+                None => differences.other.push(format!("{description}: not expected")),
             }
         }
-        let certain = missing.iter().filter(|(_, posting)| posting.is_certain);
-        found.missing.extend(certain.map(|(key, posting)| describe(user, *key, posting.fen)));
+        let certain = unmatched.iter().filter(|(_, posting)| posting.is_certain);
+        differences.missing.extend(certain.map(|(key, posting)| describe(user, *key, posting.fen)));
         let balance_fen = statement.first().map_or(0, |line| line.balance_fen);
         let sum_fen: i64 = statement.iter().map(|line| line.amount_fen).sum();
         if balance_fen != sum_fen {
             let user = hex(&user);
-            found.other.push(format!(
+            differences.other.push(format!(
                 "account {user}: the balance is {balance_fen} fen, its postings add up to {sum_fen}"
             ));
         }
-        found
+        differences
     }
 }
 
@@ -190,7 +194,7 @@ impl ExpectedPosting {
     }
 }
 
-/// An id that a server sent; one of another length matches nothing.
+/// Converts an id from a reply. An id of the wrong length becomes a value that matches no posting.
 fn to_id(bytes: &[u8]) -> Id {
     bytes.try_into().unwrap_or([0xff; 16])
 }
@@ -270,9 +274,10 @@ mod tests {
     #[test]
     fn differences_are_missing_duplicate_or_other_postings() {
         let unanswered = (StatementLineKind::PacketSent, UNANSWERED, -100);
-        let unknown = (StatementLineKind::ShareReceived, ORDER, 60);
-        let less = (StatementLineKind::ShareReceived, PACKET, 59);
-        // statement, missing, duplicate, other
+        let unexpected = (StatementLineKind::ShareReceived, ORDER, 60);
+        let wrong_amount = (StatementLineKind::ShareReceived, PACKET, 59);
+        // Each row has a statement and the expected numbers of missing, duplicate and other
+        // postings.
         let table: [(&[ExpectedLine], usize, usize, usize); 9] = [
             (&[FUNDED, SENT, RECEIVED], 0, 0, 0),
             (&[FUNDED, SENT, RECEIVED, REFUNDED], 0, 0, 0),
@@ -281,13 +286,14 @@ mod tests {
             (&[], 3, 0, 0),
             (&[FUNDED, SENT, RECEIVED, RECEIVED], 0, 1, 0),
             (&[FUNDED, SENT, RECEIVED, REFUNDED, REFUNDED], 0, 1, 0),
-            (&[FUNDED, SENT, RECEIVED, unknown], 0, 0, 1),
-            (&[FUNDED, SENT, less], 0, 0, 1),
+            (&[FUNDED, SENT, RECEIVED, unexpected], 0, 0, 1),
+            (&[FUNDED, SENT, wrong_amount], 0, 0, 1),
         ];
         for (postings, missing, duplicate, other) in table {
-            let found = model().compare(ANN, &statement(postings));
-            let counts = (found.missing.len(), found.duplicate.len(), found.other.len());
-            assert_eq!(counts, (missing, duplicate, other), "{postings:?}: {found:?}");
+            let differences = model().compare(ANN, &statement(postings));
+            let counts =
+                (differences.missing.len(), differences.duplicate.len(), differences.other.len());
+            assert_eq!(counts, (missing, duplicate, other), "{postings:?}: {differences:?}");
         }
     }
 
@@ -296,12 +302,15 @@ mod tests {
         let mut lines = statement(&[FUNDED, SENT, RECEIVED]);
         assert_eq!(model().compare(ANN, &lines).longest_wait_ms, 20);
         lines[0].balance_fen += 1;
-        let found = model().compare(ANN, &lines).other;
-        assert!(matches!(&found[..], [one] if one.contains("961 fen")), "{found:?}");
+        let differences = model().compare(ANN, &lines).other;
+        assert!(
+            matches!(&differences[..], [difference] if difference.contains("961 fen")),
+            "{differences:?}"
+        );
     }
 
     #[test]
-    fn totals_count_what_was_answered() {
+    fn totals_count_only_calls_that_got_a_reply() {
         let expected = PaymentTotals {
             users: 1,
             packets: 1,

@@ -31,7 +31,7 @@ use tokio::time::{sleep, timeout};
 use crate::faults::{FaultResult, LocalFault, inject};
 use crate::packet_client::{Id, PacketOffer};
 use crate::payments::PaymentResults;
-use crate::users::{SimulatedChat, SimulatedUsers, UserAction, create_chat};
+use crate::users::{SimulatedChat, SimulatedUsers, UserAction, UserSettings, create_chat};
 
 const USERS_PER_CHAT: usize = 50;
 /// Connections that the users share. Each carries thousands of requests at a time.
@@ -40,13 +40,14 @@ const CONNECTIONS: usize = 24;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests in flight; a request beyond them starts late.
 const MAX_IN_FLIGHT: usize = 50_000;
-/// Out of this many requests, one sends a packet, and three open one; the others look at packets.
-/// Source: the published mix of WeChat's New Year's Eves.
+/// Out of this many requests, one sends a packet, three open one, and the rest only read. Source:
+/// the request mix that WeChat has published for New Year's Eve.
 const REQUEST_MIX_TOTAL: u32 = 94;
 /// The lowest acceptable ratio of opens per second at the peak to those in the steady stage.
 const MIN_OVERLOAD_RATIO: f64 = 0.9;
 
-/// The popular packet: the largest that the API allows, in the largest chat.
+/// The popular packet is a single packet that very many users request (`--hot-requests`). It has
+/// the most shares that the API allows, and is sent to a chat of the maximum size.
 const POPULAR_SHARES: u32 = 100;
 const POPULAR_FEN: i64 = 100_000;
 const POPULAR_MEMBERS: usize = 500;
@@ -90,17 +91,21 @@ pub(crate) struct Scenario {
     output: Output,
 }
 
-/// The stages, and the part of the time at which each ends. Units: percent.
+/// The name of each stage, and the percentage of the duration at which it ends. The constants below
+/// are indexes into this array.
 const STAGES: [(&str, u32); 5] =
     [("ramp", 10), ("steady", 25), ("fault", 50), ("peak", 85), ("recovery", 100)];
+const RAMP: usize = 0;
 const STEADY: usize = 1;
 const FAULT: usize = 2;
 const PEAK: usize = 3;
 const RECOVERY: usize = 4;
 
-/// Kinds of requests.
+/// The names of the kinds of requests. The constants below are indexes into this array.
 const KINDS: [&str; 3] = ["send", "open", "look"];
+const SEND: usize = 0;
 const OPEN: usize = 1;
+const LOOK: usize = 2;
 
 /// Latencies by stage and kind.
 type StageRecorders = [[Recorder; KINDS.len()]; STAGES.len()];
@@ -114,8 +119,8 @@ struct LoadProfile {
 }
 
 impl LoadProfile {
-    fn stage(&self, at: Duration) -> usize {
-        let percent = at.as_secs_f64() / self.duration.as_secs_f64() * 100.0;
+    fn stage(&self, elapsed: Duration) -> usize {
+        let percent = elapsed.as_secs_f64() / self.duration.as_secs_f64() * 100.0;
         STAGES.iter().position(|(_, end)| percent < f64::from(*end)).unwrap_or(RECOVERY)
     }
 
@@ -125,9 +130,11 @@ impl LoadProfile {
         (self.duration * start / 100, self.duration * STAGES[stage].1 / 100)
     }
 
-    fn rate(&self, at: Duration) -> f64 {
-        match self.stage(at) {
-            0 => self.rate * (0.2 + 0.8 * at.as_secs_f64() / self.span(0).1.as_secs_f64()),
+    fn rate(&self, elapsed: Duration) -> f64 {
+        match self.stage(elapsed) {
+            RAMP => {
+                self.rate * (0.2 + 0.8 * elapsed.as_secs_f64() / self.span(RAMP).1.as_secs_f64())
+            }
             PEAK => self.rate * self.peak,
             _ => self.rate,
         }
@@ -142,11 +149,15 @@ impl Scenario {
         let cluster = directory.cluster()?;
         let mut rng = StdRng::seed_from_u64(self.seed.unwrap_or_else(rand::random));
         let count = usize::try_from(self.users).unwrap_or(usize::MAX);
-        let size = (count.div_ceil(USERS_PER_CHAT), USERS_PER_CHAT);
-        let connections = (CONNECTIONS, REPLY_TIMEOUT);
+        let settings = UserSettings {
+            chats: count.div_ceil(USERS_PER_CHAT),
+            users_per_chat: USERS_PER_CHAT,
+            connections: CONNECTIONS,
+            call_timeout: REPLY_TIMEOUT,
+        };
         output::note(&format!("Registering {count} users"));
         let users = tokio::select! {
-            users = SimulatedUsers::register(&cluster, size, connections, &mut rng) => users?,
+            users = SimulatedUsers::register(&cluster, settings, &mut rng) => users?,
             interrupted = interruption() => return Err(interrupted),
         };
         let popular = match self.hot_requests {
@@ -216,7 +227,7 @@ impl Scenario {
             }
         };
         output::note("The load begins");
-        let load = open_loop(move |at| profile.rate(at), MAX_IN_FLIGHT, &stop, call);
+        let load = open_loop(move |elapsed| profile.rate(elapsed), MAX_IN_FLIGHT, &stop, call);
         let timer = async {
             sleep(profile.duration).await;
             stop.store(true, Ordering::Relaxed);
@@ -231,14 +242,15 @@ impl Scenario {
         let ((), (), popular_errors) = tokio::join!(load, timer, popular_load);
         output::note("The load has ended. Checking every account");
         let payments = users.check(cluster).await?;
-        let stages = results(&profile, &recorders);
+        let stages = stage_results(&profile, &recorders);
         Ok(ScenarioResult { stages, popular_errors: popular_errors?, payments })
     }
 
     fn report(&self, result: &ScenarioResult, fault: Option<&FaultResult>) -> Result<bool, Error> {
         let ScenarioResult { stages, popular_errors, payments } = result;
-        let ratio = stages[PEAK][OPEN].per_s / stages[STEADY][OPEN].per_s.max(f64::MIN_POSITIVE);
-        let is_ok = ratio >= MIN_OVERLOAD_RATIO
+        let peak_ratio =
+            stages[PEAK][OPEN].per_s / stages[STEADY][OPEN].per_s.max(f64::MIN_POSITIVE);
+        let is_ok = peak_ratio >= MIN_OVERLOAD_RATIO
             && popular_errors.is_empty()
             && payments.errors().is_empty();
         let fault = self.fault.zip(fault);
@@ -246,7 +258,7 @@ impl Scenario {
             stages.iter().flatten().for_each(|stage| output::out(&stage.json(&[])));
             let mut summary = payments.json();
             summary["ok"] = json!(is_ok);
-            summary["opens_at_peak_ratio"] = json!(ratio);
+            summary["opens_at_peak_ratio"] = json!(peak_ratio);
             summary["popular_packet_errors"] = json!(popular_errors);
             summary["fault"] = json!(fault.map(|(fault, _)| fault.name()));
             summary["outage_ms"] = json!(fault.map(|(_, result)| result.outage.as_millis()));
@@ -258,9 +270,11 @@ impl Scenario {
             output::out(&format!("{}: no write for {} ms", fault.name(), outage.as_millis()));
         }
         popular_errors.iter().for_each(|error| output::out(&format!("ERROR: {error}")));
-        let mark = if ratio >= MIN_OVERLOAD_RATIO { "" } else { "ERROR: " };
-        output::out(&format!("{mark}Opens per second at the peak: {ratio:.1} times those before"));
-        output::out(&format!("{}\n{}", payments.sent(), payments.arrived()));
+        let prefix = if peak_ratio >= MIN_OVERLOAD_RATIO { "" } else { "ERROR: " };
+        output::out(&format!(
+            "{prefix}Opens per second at the peak: {peak_ratio:.1} times those before"
+        ));
+        output::out(&format!("{}\n{}", payments.sent_text(), payments.arrived_text()));
         Ok(is_ok)
     }
 }
@@ -280,15 +294,16 @@ fn next_action(users: &SimulatedUsers, rng: &mut StdRng) -> (usize, UserAction) 
         _ => users.look_action(rng),
     };
     let kind = match action {
-        UserAction::Send { .. } => 0,
+        UserAction::Send { .. } => SEND,
         UserAction::Open { .. } => OPEN,
-        _ => 2,
+        _ => LOOK,
     };
     (kind, action)
 }
 
-/// Results per second of the whole stage, not of the time until the last reply.
-fn results(profile: &LoadProfile, recorders: &StageRecorders) -> Vec<Vec<PhaseResult>> {
+/// The results by stage and kind. Rates are computed over the whole stage, not only until its last
+/// reply.
+fn stage_results(profile: &LoadProfile, recorders: &StageRecorders) -> Vec<Vec<PhaseResult>> {
     let stage = |(number, recorders): (usize, &[Recorder; KINDS.len()])| {
         let (start, end) = profile.span(number);
         let secs = (end - start).as_secs_f64();
@@ -309,7 +324,7 @@ struct PopularPacket {
 
 impl PopularPacket {
     async fn create_chat(users: &SimulatedUsers, rng: &mut StdRng) -> Result<Self, Error> {
-        let members: Vec<Id> = users.all().take(POPULAR_MEMBERS).collect();
+        let members: Vec<Id> = users.ids().take(POPULAR_MEMBERS).collect();
         let chat = SimulatedChat { id: rng.random(), members };
         let sender = chat.members.first().copied().unwrap_or_default();
         let created = create_chat(&users.control_client()?, "Everybody", &chat).await;
@@ -326,23 +341,25 @@ impl PopularPacket {
         Ok(Self { chat, offer })
     }
 
-    /// Sends the packet, and makes the requests for it. Returns errors of its shares.
+    /// Sends the packet, and lets the users make `requests` requests for it. Returns the errors
+    /// that are found in its shares afterwards.
     async fn request(&self, users: &SimulatedUsers, requests: u32) -> Result<Vec<String>, Error> {
         let sender = users.control_client()?;
         let packet = sender.send(&self.offer).await.map_err(Error::call("send a packet"))?;
         users.add_packet(&self.offer);
-        let all: Vec<Id> = users.all().collect();
-        let requests = all.iter().cycle().take(usize::try_from(requests).unwrap_or(usize::MAX));
+        let user_ids: Vec<Id> = users.ids().collect();
+        let requests =
+            user_ids.iter().cycle().take(usize::try_from(requests).unwrap_or(usize::MAX));
         let requests =
             stream::iter(requests).for_each_concurrent(POPULAR_IN_FLIGHT, |user| async {
                 let shares_left = users.client(*user).grab(*user, packet).await;
                 if shares_left.is_ok_and(|left| left > 0) {
-                    // The reference model and the reply of `packet` contain the result.
+                    // The reference model records the result, and `errors` checks the claims.
                     let _ = users.open(*user, packet).await;
                 }
             });
         requests.await;
-        let reply = sender.packet(self.offer.sender, packet).await;
+        let reply = sender.get_packet(self.offer.sender, packet).await;
         Ok(self.errors(&reply.map_err(Error::call("read a packet"))?))
     }
 
@@ -355,8 +372,7 @@ impl PopularPacket {
             errors.push("a user has two shares of the popular packet".to_owned());
         }
         if openers.iter().any(|user| !self.chat.members.iter().any(|member| &member[..] == *user)) {
-            errors
-                .push("a user who is not in the chat has a share of the popular packet".to_owned());
+            errors.push("a user outside the chat has a share of the popular packet".to_owned());
         }
         if opened_fen + left_fen != POPULAR_FEN {
             errors.push(format!("{opened_fen} fen opened and {left_fen} left of {POPULAR_FEN}"));
@@ -374,7 +390,7 @@ mod tests {
     #[test]
     fn rate_rises_peaks_and_falls_back() {
         let profile = LoadProfile { rate: 100.0, peak: 10.0, duration: Duration::from_secs(100) };
-        for (at, expected) in [
+        for (elapsed, expected) in [
             (0, 20.0),
             (10, 100.0),
             (49, 100.0),
@@ -383,8 +399,8 @@ mod tests {
             (85, 100.0),
             (500, 100.0),
         ] {
-            let rate = profile.rate(Duration::from_secs(at));
-            assert!((rate - expected).abs() < 1e-9, "{rate} at {at} s");
+            let rate = profile.rate(Duration::from_secs(elapsed));
+            assert!((rate - expected).abs() < 1e-9, "{rate} at {elapsed} s");
         }
         assert_eq!(profile.span(PEAK), (Duration::from_secs(50), Duration::from_secs(85)));
     }

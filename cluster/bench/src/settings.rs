@@ -46,7 +46,8 @@ impl LoadSettings {
         Duration::from_secs(self.secs)
     }
 
-    /// Prints the result of a phase. Returns whether anything succeeded in it.
+    /// Prints the result of a phase. Returns whether at least one operation succeeded in that
+    /// phase.
     pub(crate) fn print(&self, result: &PhaseResult) -> bool {
         let is_json = self.output == Output::Json;
         output::out(&if is_json { result.json(&[]) } else { result.text() });

@@ -1,7 +1,7 @@
 //! `tercet-bench simulate`: runs seeds of the deterministic simulation of whole clusters.
 //!
-//! The simulation needs the state machines and a simulated clock, so it is a test program. This
-//! command finds the newest one beside its own binary and starts it.
+//! The simulation needs the state machines and a simulated clock, so it is built as a test program.
+//! This command runs the newest such program from the `deps` directory next to its own binary.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,10 +9,12 @@ use std::process::Command;
 use tercet::error::Error;
 use tercet::output;
 
-/// Tests of the queue and of the app that run the seeds in `TERCET_SEEDS`.
-const QUEUE: &str = "seeds::queue_random_seeds";
-const APP: &str = "seeds::app_random_seeds";
-const PROGRAM: &str = "simulation-";
+/// The names of the tests that simulate the queue and the app. `TERCET_SEEDS` sets how many seeds
+/// they run.
+const QUEUE_TEST: &str = "seeds::queue_random_seeds";
+const APP_TEST: &str = "seeds::app_random_seeds";
+/// Cargo appends a hash to this prefix to name the test program.
+const PROGRAM_PREFIX: &str = "simulation-";
 
 /// Run seeds of the simulation of whole clusters; exit 0 only if every invariant held.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,20 +37,19 @@ pub(crate) struct Simulate {
 }
 
 impl Simulate {
-    /// Returns `false` if an invariant was violated. Errors: the simulation is not
-    /// built.
+    /// Returns `false` if an invariant was violated. Fails if the simulation has not been built.
     pub(crate) fn run(&self) -> Result<bool, Error> {
-        let own = std::env::current_exe()
+        let own_path = std::env::current_exe()
             .map_err(|source| Error::Io { what: "path of this program".to_owned(), source })?;
-        let directory = own.with_file_name("deps");
-        let program = newest(&directory).ok_or_else(|| {
+        let directory = own_path.with_file_name("deps");
+        let program = newest_simulation(&directory).ok_or_else(|| {
             let build = "build it with cargo test --release --workspace --test simulation --no-run";
             Error::Other(format!("no simulation in {}: {build}", directory.display()))
         })?;
         output::note(&format!("running {}", program.display()));
         let mut is_ok = true;
-        for (test, is_left_out) in [(QUEUE, self.app), (APP, self.queue)] {
-            if is_left_out {
+        for (test, is_skipped) in [(QUEUE_TEST, self.app), (APP_TEST, self.queue)] {
+            if is_skipped {
                 continue;
             }
             let mut command = Command::new(&program);
@@ -63,16 +64,16 @@ impl Simulate {
 }
 
 /// The simulation that was built last.
-fn newest(directory: &Path) -> Option<PathBuf> {
+fn newest_simulation(directory: &Path) -> Option<PathBuf> {
     let files = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
     let programs = files.filter(|file| {
         let name = file.file_name();
-        let hash = name.to_str().and_then(|name| name.strip_prefix(PROGRAM));
+        let hash = name.to_str().and_then(|name| name.strip_prefix(PROGRAM_PREFIX));
         hash.is_some_and(|hash| !hash.contains('.'))
     });
-    let dated =
+    let with_times =
         programs.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file.path())));
-    dated.max().map(|(_, path)| path)
+    with_times.max().map(|(_, path)| path)
 }
 
 #[cfg(test)]
@@ -82,10 +83,13 @@ mod tests {
     #[test]
     fn newest_program_is_found_among_other_files() {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
-        assert_eq!(newest(directory.path()), None);
+        assert_eq!(newest_simulation(directory.path()), None);
         for name in ["simulation-1.d", "other-2", "simulation-3"] {
             std::fs::write(directory.path().join(name), "").expect("a file can be written");
         }
-        assert_eq!(newest(directory.path()), Some(directory.path().join("simulation-3")));
+        assert_eq!(
+            newest_simulation(directory.path()),
+            Some(directory.path().join("simulation-3"))
+        );
     }
 }

@@ -1,5 +1,7 @@
-//! Tercet as the queue under test. Single messages go through the client's `Producer`, which
-//! batches concurrent ones; batches of the caller are one call. Consumers receive on a stream.
+//! Tercet as the queue under test.
+//!
+//! Single messages go through the client's `Producer`, which batches concurrent messages. A batch
+//! of messages is sent in one call. Consumers receive from a stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +15,12 @@ use tokio::time::timeout;
 
 use crate::queue::{DeliveryRecorder, QueueClient};
 
-/// Longer than the client retries an acknowledgement. Otherwise a message could be delivered again
-/// while it is being acknowledged.
+/// The lease of a delivered message. It must outlast the client's retries of an acknowledgement.
+/// Otherwise a message could be delivered again while it is being acknowledged.
 const LEASE: Duration = Duration::from_secs(40);
 /// How often a consumer without messages checks whether it should end.
-const IDLE_CHECK: Duration = Duration::from_millis(200);
-/// Messages that a stream may hold.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of messages that a stream may deliver ahead.
 const MAX_PREFETCH: usize = 10_000;
 
 /// A client of one queue.
@@ -59,7 +61,7 @@ impl TercetQueue {
         acks: &mut JoinSet<()>,
     ) -> Result<(), queue_client::Error> {
         while !deliveries.is_stopped() {
-            let Ok(messages) = timeout(IDLE_CHECK, stream.next()).await else { continue };
+            let Ok(messages) = timeout(STOP_CHECK_INTERVAL, stream.next()).await else { continue };
             let Some(messages) = messages? else { return Ok(()) };
             let numbers =
                 messages.iter().map(|message| deliveries.deliver(&message.body, message.id));
@@ -67,7 +69,7 @@ impl TercetQueue {
             let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
             let (client, queue) = (self.client.clone(), Arc::clone(&self.queue));
             acks.spawn(acknowledge(client, queue, messages, numbers, deliveries.clone()));
-            // The next messages are sent while these are being acknowledged.
+            // Let the server deliver the next messages while these are being acknowledged.
             stream.grant(count).await?;
             while acks.try_join_next().is_some() {}
         }
@@ -90,18 +92,20 @@ impl QueueClient for TercetQueue {
     async fn consume(&self, deliveries: DeliveryRecorder) -> Result<(), String> {
         let credits = u32::try_from(deliveries.prefetch.min(MAX_PREFETCH)).unwrap_or(u32::MAX);
         let mut acks = JoinSet::new();
-        let ended = match self.client.consume(&self.queue, credits, Some(LEASE)).await {
+        let result = match self.client.consume(&self.queue, credits, Some(LEASE)).await {
             Ok(stream) => self.consume_stream(stream, &deliveries, &mut acks).await,
             Err(error) => Err(error),
         };
         while acks.join_next().await.is_some() {}
-        ended.map_err(|error| error.to_string())
+        result.map_err(|error| error.to_string())
     }
 
     async fn is_empty(&self) -> bool {
         let reply = self.client.get_queue(&self.queue).await;
         let counters = reply.ok().and_then(|reply| reply.counters);
-        counters.is_some_and(|left| left.visible + left.leased + left.delayed + left.arriving == 0)
+        counters.is_some_and(|counts| {
+            counts.visible + counts.leased + counts.delayed + counts.arriving == 0
+        })
     }
 }
 

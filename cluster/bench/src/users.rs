@@ -1,5 +1,8 @@
-//! Simulated users: they send red packets to chats, look at them, and open them. Afterwards every
-//! account statement is compared with the replies that the users received.
+//! Simulated users send red packets to chats, look at them, and open them. Afterwards every account
+//! statement is compared with the replies that the users received.
+//!
+//! A packet's money is split into shares, and a user that opens the packet gets one. If the share
+//! cannot be booked at once, its credit goes through the queue and arrives later.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +39,7 @@ const SHORT_LIFETIME_MS: u64 = 3_000;
 /// Pause before accounts with missing credits are read again.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
-/// The load of the demo and of `check payments`.
+/// The size of [`run_small_load`], which the demo and `check payments` use.
 const CHATS: usize = 5;
 const USERS_PER_CHAT: usize = 12;
 /// Pause of a user between two actions. Units: milliseconds.
@@ -47,7 +50,7 @@ const SEND_ONE_IN: u32 = 5;
 /// What a user does.
 #[derive(Clone, Debug)]
 pub(crate) enum UserAction {
-    /// Sends a packet to a chat. `openers`: members that will open it.
+    /// Sends a packet to a chat. `openers` are the members that will open it.
     Send { offer: PacketOffer, chat: Arc<SimulatedChat>, openers: Vec<Id> },
     /// Takes a share of a packet.
     Open { user: Id, packet: Id },
@@ -66,29 +69,40 @@ pub(crate) struct SimulatedChat {
     pub(crate) members: Vec<Id>,
 }
 
-/// All users of a load, and what they have seen.
+/// How many users there are, and how they connect.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UserSettings {
+    pub(crate) chats: usize,
+    pub(crate) users_per_chat: usize,
+    /// Connections that all users share.
+    pub(crate) connections: usize,
+    /// How long a user waits for a reply.
+    pub(crate) call_timeout: Duration,
+}
+
+/// All users of a load, and the results of their calls.
 #[derive(Debug)]
 pub(crate) struct SimulatedUsers {
     chats: Vec<Arc<SimulatedChat>>,
     /// Connections, which users share.
     clients: Vec<PacketClient>,
     model: Mutex<ReferenceModel>,
-    /// Users that have not opened a packet of their chat yet, with the packet.
+    /// Opens that are still to be made, as `(user, packet)`.
     unopened: Mutex<Vec<(Id, Id)>>,
+    /// The newest packets, each with its chat.
     recent: Mutex<VecDeque<(Arc<SimulatedChat>, Id)>>,
-    /// Users that got no reply when they opened a packet, with the packet.
+    /// Opens with an unknown outcome, as `(user, packet)`. The final check repeats them.
     unanswered: Mutex<Vec<(Id, Id)>>,
 }
 
 impl SimulatedUsers {
-    /// Registers users with an opening balance, and creates their chats. The users share
-    /// `connections` clients, and each of their calls times out after `call_timeout`.
+    /// Registers users with an opening balance, and creates their chats.
     pub(crate) async fn register(
         cluster: &ClusterFile,
-        (chats, users_per_chat): (usize, usize),
-        (connections, call_timeout): (usize, Duration),
+        settings: UserSettings,
         rng: &mut StdRng,
     ) -> Result<Arc<Self>, Error> {
+        let UserSettings { chats, users_per_chat, connections, call_timeout } = settings;
         let client = PacketClient::new(cluster.addresses(NodeKind::App), CALL_TIMEOUT)?;
         let chats: Vec<Arc<SimulatedChat>> = (0..chats)
             .map(|_| {
@@ -125,17 +139,17 @@ impl SimulatedUsers {
     }
 
     /// A random user.
-    fn any_user(&self, rng: &mut StdRng) -> Id {
+    fn random_user(&self, rng: &mut StdRng) -> Id {
         let chat = self.chats.choose(rng);
         chat.and_then(|chat| chat.members.choose(rng)).copied().unwrap_or_default()
     }
 
-    /// All users.
-    pub(crate) fn all(&self) -> impl Iterator<Item = Id> {
+    /// The ids of all users.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = Id> {
         self.chats.iter().flat_map(|chat| chat.members.iter().copied())
     }
 
-    /// A packet with random shares and a random amount.
+    /// An action that sends a packet with a random amount and a random number of shares.
     pub(crate) fn send_action(&self, rng: &mut StdRng) -> UserAction {
         let shares: u32 = rng.random_range(2..=8);
         let chat = &self.chats[rng.random_range(0..self.chats.len())];
@@ -153,7 +167,7 @@ impl SimulatedUsers {
                 0
             },
         };
-        // One more than there are shares: the last one finds the packet empty.
+        // There is one opener more than there are shares, so the last one finds the packet empty.
         let openers = usize::try_from(shares).unwrap_or(usize::MAX).saturating_add(1);
         let openers = chat.members.choose_multiple(rng, openers).copied().collect();
         UserAction::Send { offer, chat: Arc::clone(chat), openers }
@@ -161,8 +175,8 @@ impl SimulatedUsers {
 
     /// Opens the newest packet that a user has not opened yet. Falls back to [`Self::look_action`].
     pub(crate) fn open_action(&self, rng: &mut StdRng) -> UserAction {
-        let next = self.unopened.lock().pop();
-        match next {
+        let next_open = self.unopened.lock().pop();
+        match next_open {
             Some((user, packet)) => UserAction::Open { user, packet },
             None => self.look_action(rng),
         }
@@ -172,7 +186,7 @@ impl SimulatedUsers {
     pub(crate) fn look_action(&self, rng: &mut StdRng) -> UserAction {
         let recent = self.recent.lock();
         if recent.is_empty() || rng.random_ratio(1, 10) {
-            return UserAction::List { user: self.any_user(rng) };
+            return UserAction::List { user: self.random_user(rng) };
         }
         let (chat, packet) = &recent[rng.random_range(0..recent.len())];
         let (user, packet) = (chat.members.choose(rng).copied().unwrap_or_default(), *packet);
@@ -184,8 +198,8 @@ impl SimulatedUsers {
         }
     }
 
-    /// Performs an action and adds its result to the reference model. Errors: its outcome is
-    /// unknown. A refusal is a reply.
+    /// Performs an action and adds its result to the reference model. Fails only if the outcome is
+    /// unknown: a refusal is a valid reply.
     pub(crate) async fn perform(&self, action: UserAction) -> Result<(), String> {
         let result = match action {
             UserAction::Send { offer, chat, openers } => self.send(offer, chat, &openers).await,
@@ -194,9 +208,9 @@ impl SimulatedUsers {
                 self.client(user).grab(user, packet).await.map(drop)
             }
             UserAction::View { user, packet } => {
-                self.client(user).packet(user, packet).await.map(drop)
+                self.client(user).get_packet(user, packet).await.map(drop)
             }
-            UserAction::List { user } => self.client(user).received(user).await,
+            UserAction::List { user } => self.client(user).list_received(user).await,
         };
         match result {
             Ok(()) | Err(CallError::Refused { .. }) => Ok(()),
@@ -252,7 +266,8 @@ impl SimulatedUsers {
         self.model.lock().add_packet(offer, true);
     }
 
-    /// A client for set-up and checks. Its timeout outlasts an overload, unlike that of the users.
+    /// A client for set-up and checks. Unlike the users' clients, it has a timeout that is long
+    /// enough for an overloaded cluster.
     pub(crate) fn control_client(&self) -> Result<PacketClient, Error> {
         self.clients[0].new_connection(0, CALL_TIMEOUT)
     }
@@ -283,25 +298,25 @@ impl SimulatedUsers {
         }
         let model = self.model.lock().clone();
         let deadline = Instant::now() + SETTLE_TIMEOUT;
-        let mut users: Vec<Id> = model.users().collect();
-        while !users.is_empty() {
-            let checks = stream::iter(std::mem::take(&mut users)).map(|user| {
+        let mut unchecked_users: Vec<Id> = model.users().collect();
+        while !unchecked_users.is_empty() {
+            let checks = stream::iter(std::mem::take(&mut unchecked_users)).map(|user| {
                 let (client, model) = (&client, &model);
                 async move { (user, check_user(client, model, user).await) }
             });
             let checked: Vec<_> = checks.buffer_unordered(CONCURRENT_USER_CALLS).collect().await;
-            for (user, found) in checked {
-                if found.missing.is_empty() || Instant::now() >= deadline {
-                    differences.add(found);
+            for (user, user_differences) in checked {
+                if user_differences.missing.is_empty() || Instant::now() >= deadline {
+                    differences.add(user_differences);
                 } else {
-                    users.push(user);
+                    unchecked_users.push(user);
                 }
             }
-            if !users.is_empty() {
+            if !unchecked_users.is_empty() {
                 sleep(CHECK_PAUSE).await;
             }
         }
-        let audit = audit_of(cluster).await?;
+        let audit = fetch_audit(cluster).await?;
         Ok(PaymentResults { totals: model.totals(), differences, audit })
     }
 }
@@ -327,7 +342,7 @@ async fn check_user(
     model: &ReferenceModel,
     user: Id,
 ) -> StatementDifferences {
-    let mut found = match client.statement(user).await {
+    let mut differences = match client.statement(user).await {
         Ok(statement) => model.compare(user, &statement),
         Err(error) => {
             let missing = vec![format!("account {}: no statement: {error}", hex(&user))];
@@ -337,18 +352,18 @@ async fn check_user(
     for (packet, fen) in model.queued_shares(user) {
         match client.open(user, packet).await {
             Ok(claim) if (claim.fen, claim.credit()) == (fen, CreditState::Arrived) => {}
-            shown => found.missing.push(format!(
-                "account {}: the share of packet {} is not shown as arrived: {shown:?}",
+            reply => differences.missing.push(format!(
+                "account {}: the share of packet {} is not shown as arrived: {reply:?}",
                 hex(&user),
                 hex(&packet)
             )),
         }
     }
-    found
+    differences
 }
 
-/// The servers' audit. While leaders are changing it is requested again.
-async fn audit_of(cluster: &ClusterFile) -> Result<AuditReply, Error> {
+/// Fetches the servers' audit. Failed calls are retried, because leaders may still be changing.
+async fn fetch_audit(cluster: &ClusterFile) -> Result<AuditReply, Error> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         match audit::fetch(cluster).await {
@@ -367,8 +382,14 @@ pub(crate) async fn run_small_load<T>(
     meanwhile: impl Future<Output = Result<T, Error>>,
 ) -> Result<(PaymentResults, T), Error> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let (chats, count) = ((CHATS, USERS_PER_CHAT), CHATS * USERS_PER_CHAT);
-    let users = SimulatedUsers::register(cluster, chats, (count, CALL_TIMEOUT), &mut rng).await?;
+    let count = CHATS * USERS_PER_CHAT;
+    let settings = UserSettings {
+        chats: CHATS,
+        users_per_chat: USERS_PER_CHAT,
+        connections: count,
+        call_timeout: CALL_TIMEOUT,
+    };
+    let users = SimulatedUsers::register(cluster, settings, &mut rng).await?;
     output::note(&format!(
         "{count} simulated users send red packets to {CHATS} chats; code to join the first: {}",
         hex(&users.chats[0].id)

@@ -1,7 +1,6 @@
-//! Clients of RabbitMQ and NATS. Unlike Tercet's client they do not change to another server by
-//! themselves: after a failed send they connect to the next one.
+//! Failover for the clients of RabbitMQ and NATS. Unlike Tercet's client, they do not switch to
+//! another server by themselves, so [`PeerClient`] connects to the next server after a failed send.
 
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +12,12 @@ use tokio::time::timeout;
 
 use crate::servers::{Placement, QUEUE, Servers};
 
-/// A send without a reply has failed after this time. During a fault it is shorter.
-const MAX_REPLY: Duration = Duration::from_secs(60);
-const MAX_REPLY_IN_FAULT: Duration = Duration::from_millis(500);
-const MAX_CONNECT: Duration = Duration::from_secs(3);
+/// A send fails if it gets no reply within this time. Tests with a fault use the shorter timeout.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT_DURING_FAULT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a consumer without messages checks whether it should end.
-pub(crate) const IDLE_CHECK: Duration = Duration::from_millis(200);
+pub(crate) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A connection to one server, by the system's own client.
 pub(crate) trait PeerConnection: Send + Sync + Sized + 'static {
@@ -36,17 +35,22 @@ pub(crate) trait PeerConnection: Send + Sync + Sized + 'static {
     ) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-/// The connection of a client, and the number of the server.
-type Current<C> = (usize, Option<Arc<C>>);
+/// The server that a client currently sends to.
+#[derive(Debug)]
+struct CurrentServer<C> {
+    /// Grows with each failover. Modulo the number of servers, it is an index into the addresses.
+    server: usize,
+    connection: Option<Arc<C>>,
+}
 
 /// A client that sends to one server at a time.
 #[derive(Debug)]
 pub(crate) struct PeerClient<C> {
     addresses: Vec<String>,
-    first: usize,
-    max_reply: Duration,
-    current: Mutex<Current<C>>,
-    connection: PhantomData<C>,
+    /// The server that the client uses first. Its consumers never use another one.
+    first_server: usize,
+    reply_timeout: Duration,
+    current: Mutex<CurrentServer<C>>,
 }
 
 impl<C: PeerConnection> PeerClient<C> {
@@ -57,12 +61,15 @@ impl<C: PeerConnection> PeerClient<C> {
         placement: Placement,
     ) -> Result<Vec<Self>, Error> {
         let client = |number| {
-            let (first, max_reply) = match placement {
-                Placement::At(server) => (server, MAX_REPLY),
-                Placement::Spread => (number, MAX_REPLY_IN_FAULT),
+            let (first_server, reply_timeout) = match placement {
+                Placement::At(server) => (server, REPLY_TIMEOUT),
+                Placement::Spread => (number, REPLY_TIMEOUT_DURING_FAULT),
             };
-            let (addresses, current) = (servers.addresses().to_vec(), Mutex::new((first, None)));
-            Self { addresses, first, max_reply, current, connection: PhantomData }
+            let (addresses, current) = (
+                servers.addresses().to_vec(),
+                Mutex::new(CurrentServer { server: first_server, connection: None }),
+            );
+            Self { addresses, first_server, reply_timeout, current }
         };
         Ok((0..count).map(client).collect())
     }
@@ -74,45 +81,45 @@ impl<C: PeerConnection> PeerClient<C> {
     /// The current connection, or a new one.
     async fn connection(&self) -> Result<(usize, Arc<C>), String> {
         let mut current = self.current.lock().await;
-        if let (server, Some(connection)) = &*current {
-            return Ok((*server, Arc::clone(connection)));
+        let server = current.server;
+        if let Some(connection) = &current.connection {
+            return Ok((server, Arc::clone(connection)));
         }
-        let server = current.0;
-        match timeout(MAX_CONNECT, C::open(self.address(server), QUEUE)).await {
+        match timeout(CONNECT_TIMEOUT, C::open(self.address(server), QUEUE)).await {
             Ok(Ok(connection)) => {
                 let connection = Arc::new(connection);
-                current.1 = Some(Arc::clone(&connection));
+                current.connection = Some(Arc::clone(&connection));
                 Ok((server, connection))
             }
             failed => {
-                current.0 += 1;
-                Err(failed.map_or_else(|_| "no connection in time".to_owned(), describe))
+                current.server += 1;
+                Err(failed.map_or_else(|_| "no connection in time".to_owned(), error_text))
             }
         }
     }
 }
 
-fn describe<T>(result: Result<T, String>) -> String {
+fn error_text<T>(result: Result<T, String>) -> String {
     result.err().unwrap_or_default()
 }
 
 impl<C: PeerConnection> QueueClient for PeerClient<C> {
     async fn send(&self, bodies: Vec<Bytes>) -> Result<Vec<u64>, String> {
         let (server, connection) = self.connection().await?;
-        match timeout(self.max_reply, connection.send(bodies)).await {
+        match timeout(self.reply_timeout, connection.send(bodies)).await {
             Ok(Ok(())) => Ok(Vec::new()),
             failed => {
                 let mut current = self.current.lock().await;
                 // Concurrent sends fail together; only the first one changes the server.
-                if current.0 == server {
-                    *current = (server + 1, None);
+                if current.server == server {
+                    *current = CurrentServer { server: server + 1, connection: None };
                 }
-                Err(failed.map_or_else(|_| "no confirmation in time".to_owned(), describe))
+                Err(failed.map_or_else(|_| "no confirmation in time".to_owned(), error_text))
             }
         }
     }
 
     async fn consume(&self, deliveries: DeliveryRecorder) -> Result<(), String> {
-        C::consume(self.address(self.first), QUEUE, &deliveries).await
+        C::consume(self.address(self.first_server), QUEUE, &deliveries).await
     }
 }

@@ -6,8 +6,9 @@
 //!                                                                 └──> JSON lines, then medians
 //! ```
 //!
-//! The systems alternate, because other programs may use the machine: what is compared was measured
-//! within minutes.
+//! A point is one test case: a load or a fault. The systems take turns at each point, so that
+//! results that are compared were measured within minutes of each other. This limits the effect of
+//! other programs on the machine.
 
 mod connection;
 mod nats;
@@ -58,7 +59,7 @@ struct Args {
     /// Systems to measure [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     systems: Vec<System>,
-    /// Points to measure [default: all].
+    /// Points (test cases) to measure [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     points: Vec<Point>,
     /// Duration of each phase. Units: seconds.
@@ -76,7 +77,7 @@ struct Args {
 }
 
 /// A result with its system and point.
-struct Measured {
+struct Measurement {
     system: System,
     point: Point,
     result: PhaseResult,
@@ -100,7 +101,7 @@ async fn run(arguments: &Args) -> Result<(), Error> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let path = dir.join(format!("results-{now}.jsonl"));
     let mut file = File::create_new(&path).map_err(Error::on(&path))?;
-    let mut measured = Vec::new();
+    let mut measurements = Vec::new();
     let systems = all_if_empty(&arguments.systems, &System::ALL);
     let points = all_if_empty(&arguments.points, &Point::ALL);
     for repeat in 1..=arguments.repeats {
@@ -115,9 +116,10 @@ async fn run(arguments: &Args) -> Result<(), Error> {
                         ("point", json!(point.name())),
                         ("repeat", json!(repeat)),
                     ];
-                    // The file was just created; a full disk also ends the servers.
+                    // A write error is ignored. Its likely cause is a full disk, which also stops
+                    // the servers.
                     let _ = writeln!(file, "{}", result.json(&labels));
-                    measured.push(Measured { system: *system, point: *point, result });
+                    measurements.push(Measurement { system: *system, point: *point, result });
                 };
                 let result = tokio::select! {
                     result = Box::pin(points::measure(*point, &mut servers, arguments, &mut report)) => result,
@@ -133,7 +135,7 @@ async fn run(arguments: &Args) -> Result<(), Error> {
             }
         }
     }
-    let text = medians(systems, &measured);
+    let text = medians(systems, &measurements);
     std::io::stdout().write_all(text.as_bytes()).map_err(Error::on(&path))?;
     eprintln!("results: {}", path.display());
     Ok(())

@@ -1,5 +1,5 @@
-//! NATS JetStream: a work-queue stream on files with three replicas, a durable pull consumer,
-//! confirmed acknowledgements, atomic batches.
+//! NATS JetStream as the queue under test. It uses a work-queue stream on files with three
+//! replicas, a durable pull consumer, confirmed acknowledgements and atomic batches.
 
 use std::fs;
 use std::path::Path;
@@ -20,15 +20,15 @@ use tercet_bench::queue::DeliveryRecorder;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{IDLE_CHECK, PeerConnection};
+use crate::connection::{PeerConnection, STOP_CHECK_INTERVAL};
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
-use crate::servers::{QUEUE, SERVERS, log};
+use crate::servers::{QUEUE, SERVERS, log_path};
 
 /// A request without a reply has failed after this time.
-const MAX_REPLY: Duration = Duration::from_secs(30);
-/// As long as the leases of the other systems.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a delivered message may stay unacknowledged before it is delivered again.
 const ACK_WAIT: Duration = Duration::from_secs(60);
-/// More than any point has in flight.
+/// The limit of unacknowledged messages. It is higher than any test case needs.
 const MAX_ACKS_PENDING: i64 = 100_000;
 const PULL_EXPIRES: Duration = Duration::from_secs(30);
 const PULL_HEARTBEAT: Duration = Duration::from_secs(5);
@@ -41,14 +41,14 @@ const CONSUMER: &str = "c";
 pub(crate) struct NatsServers<'a> {
     pub(crate) program: &'a Path,
     pub(crate) folder: &'a Path,
-    /// The first of six ports.
+    /// The first of six consecutive ports: three for clients, then three for the routes.
     pub(crate) port: u16,
-    /// Whether they sync before each reply.
+    /// Whether the servers fsync before each reply.
     pub(crate) is_synced: bool,
 }
 
 impl NatsServers<'_> {
-    /// Returns their process ids and addresses.
+    /// Starts the servers. Returns their process ids and addresses.
     pub(crate) async fn start(
         &self,
         processes: &mut Processes,
@@ -58,11 +58,13 @@ impl NatsServers<'_> {
             let path = self.folder.join(format!("{}.conf", server + 1));
             fs::write(&path, self.config(server, port)).map_err(Error::on(&path))?;
             let mut command = Command::new(self.program);
-            pids.push(processes.spawn(command.arg("-c").arg(&path), &log(self.folder, server))?);
+            pids.push(
+                processes.spawn(command.arg("-c").arg(&path), &log_path(self.folder, server))?,
+            );
             addresses.push(format!("nats://127.0.0.1:{port}"));
         }
         for (server, port) in (0..SERVERS).zip(self.port..) {
-            wait_for_port(port, &log(self.folder, server)).await?;
+            wait_for_port(port, &log_path(self.folder, server)).await?;
         }
         Ok((pids, addresses))
     }
@@ -92,22 +94,23 @@ async fn connect(address: &str) -> Result<Client, String> {
 }
 
 async fn jetstream(address: &str) -> Result<Context, String> {
-    let builder = ContextBuilder::new().timeout(MAX_REPLY).max_ack_inflight(UNLIMITED);
+    let builder = ContextBuilder::new().timeout(REPLY_TIMEOUT).max_ack_inflight(UNLIMITED);
     Ok(builder.build(connect(address).await?))
 }
 
-/// Creates the stream. A cluster that has just started refuses for a while.
+/// Creates the stream. Retries, because a cluster that has just started refuses requests for a
+/// while.
 pub(crate) async fn create_queue(address: &str, has_batches: bool) -> Result<(), String> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        match try_create(address, has_batches).await {
+        match try_create_queue(address, has_batches).await {
             Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL * 10).await,
             result => return result,
         }
     }
 }
 
-async fn try_create(address: &str, has_batches: bool) -> Result<(), String> {
+async fn try_create_queue(address: &str, has_batches: bool) -> Result<(), String> {
     let config = Config {
         name: QUEUE.to_owned(),
         subjects: vec![QUEUE.to_owned()],
@@ -149,7 +152,7 @@ pub(crate) async fn leader(addresses: &[String]) -> Option<usize> {
 pub(crate) struct NatsConnection {
     jetstream: Context,
     queue: String,
-    /// Batches of this connection have names of their own.
+    /// A random number. Together with the count in `batches` it makes the id of each batch unique.
     id: u64,
     batches: AtomicU64,
 }
@@ -184,7 +187,7 @@ impl PeerConnection for NatsConnection {
         let mut messages = pull.messages().await.map_err(|error| error.to_string())?;
         let unacknowledged = Arc::new(Semaphore::new(deliveries.prefetch));
         while !deliveries.is_stopped() {
-            let Ok(next) = timeout(IDLE_CHECK, messages.next()).await else { continue };
+            let Ok(next) = timeout(STOP_CHECK_INTERVAL, messages.next()).await else { continue };
             let message =
                 next.ok_or("the server ended the pull")?.map_err(|error| error.to_string())?;
             let number = deliveries.deliver(&message.payload, 0);
@@ -203,23 +206,24 @@ impl NatsConnection {
     /// Sends an atomic batch: the server replies to its last message only.
     async fn send_batch(&self, mut bodies: Vec<Bytes>) -> Result<(), String> {
         let count = bodies.len();
-        let batch = format!("{:x}-{}", self.id, self.batches.fetch_add(1, Ordering::Relaxed));
+        let batch_id = format!("{:x}-{}", self.id, self.batches.fetch_add(1, Ordering::Relaxed));
         let headers = |sequence: usize| {
             let mut headers = HeaderMap::new();
-            headers.insert("Nats-Batch-Id", batch.as_str());
+            headers.insert("Nats-Batch-Id", batch_id.as_str());
             headers.insert("Nats-Batch-Sequence", sequence.to_string().as_str());
             headers
         };
-        let last = bodies.pop().unwrap_or_default();
+        let last_body = bodies.pop().unwrap_or_default();
         let client = self.jetstream.client();
-        for (place, body) in bodies.into_iter().enumerate() {
+        for (index, body) in bodies.into_iter().enumerate() {
             let published =
-                client.publish_with_headers(self.queue.clone(), headers(place + 1), body);
+                client.publish_with_headers(self.queue.clone(), headers(index + 1), body);
             published.await.map_err(|error| error.to_string())?;
         }
         let mut commit = headers(count);
         commit.insert("Nats-Batch-Commit", "1");
-        let request = Request::new().headers(commit).payload(last).timeout(Some(MAX_REPLY));
+        let request =
+            Request::new().headers(commit).payload(last_body).timeout(Some(REPLY_TIMEOUT));
         let reply = client.send_request(self.queue.clone(), request).await;
         let reply = reply.map_err(|error| error.to_string())?;
         let reply: Value = serde_json::from_slice(&reply.payload).unwrap_or_default();
@@ -228,7 +232,7 @@ impl NatsConnection {
     }
 }
 
-/// Acknowledges a message. The server replies when it has stored that.
+/// Acknowledges a message, and waits until the server confirms the acknowledgement.
 async fn acknowledge(
     client: &Client,
     message: Message,
@@ -238,7 +242,7 @@ async fn acknowledge(
     let Some(subject) = message.reply.clone() else {
         return deliveries.fail(&"a message without a reply subject");
     };
-    let request = Request::new().payload("+ACK".into()).timeout(Some(MAX_REPLY));
+    let request = Request::new().payload("+ACK".into()).timeout(Some(REPLY_TIMEOUT));
     match client.send_request(subject, request).await {
         Ok(_) => deliveries.acknowledge(&[number], true),
         Err(error) => {

@@ -16,7 +16,7 @@ use crate::nats::NatsConnection;
 use crate::rabbit::RabbitConnection;
 use crate::servers::{Placement, Servers, System};
 
-/// A load, or a fault.
+/// A test case: a load, or a fault under load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Point {
     /// No client.
@@ -24,13 +24,13 @@ pub(crate) enum Point {
     Idle,
     /// One message in flight.
     #[value(name = "1")]
-    One,
+    InFlight1,
     /// 64 messages in flight.
     #[value(name = "64")]
-    Few,
+    InFlight64,
     /// 1,024 messages in flight.
     #[value(name = "1024")]
-    Many,
+    InFlight1024,
     /// Calls with 128 messages each.
     #[value(name = "batch128")]
     Batch,
@@ -51,7 +51,7 @@ pub(crate) enum Point {
 /// Time before and after a fault. The slowest system elects a leader within nine seconds.
 const BEFORE_FAULT: Duration = Duration::from_secs(4);
 const AFTER_FAULT: Duration = Duration::from_secs(15);
-/// Servers have finished their start after this time.
+/// The wait before idle servers are measured, so that their startup work is not counted.
 const BEFORE_IDLE: Duration = Duration::from_secs(5);
 /// The kernel counts processor time in steps of 10 ms, so an idle server is watched for longer.
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -62,9 +62,9 @@ impl Point {
     /// All points, in the order of a run.
     pub(crate) const ALL: [Self; 9] = [
         Self::Idle,
-        Self::One,
-        Self::Few,
-        Self::Many,
+        Self::InFlight1,
+        Self::InFlight64,
+        Self::InFlight1024,
         Self::Batch,
         Self::OpenLoop,
         Self::Backlog,
@@ -76,9 +76,9 @@ impl Point {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Idle => "idle",
-            Self::One => "1",
-            Self::Few => "64",
-            Self::Many => "1024",
+            Self::InFlight1 => "1",
+            Self::InFlight64 => "64",
+            Self::InFlight1024 => "1024",
             Self::Batch => "batch128",
             Self::OpenLoop => "open1000",
             Self::Backlog => "backlog",
@@ -93,9 +93,9 @@ impl Point {
 
     fn shape(self, size: u32) -> QueueLoadShape {
         let (clients, window, batch, rate) = match self {
-            Self::Idle | Self::One => (1, 1, 1, 0),
-            Self::Few => (4, 16, 1, 0),
-            Self::Many | Self::Backlog => (4, 256, 1, 0),
+            Self::Idle | Self::InFlight1 => (1, 1, 1, 0),
+            Self::InFlight64 => (4, 16, 1, 0),
+            Self::InFlight1024 | Self::Backlog => (4, 256, 1, 0),
             Self::Batch => (4, 2, 128, 0),
             Self::OpenLoop => (2, 256, 1, 1000),
             Self::Kill | Self::Hang => (6, 10, 1, 0),
@@ -133,6 +133,8 @@ pub(crate) async fn measure(
     }
 }
 
+/// Runs the phases of a point with the clients that `connect` creates, and passes each result to
+/// `report`.
 async fn measure_with<C: QueueClient>(
     point: Point,
     servers: &mut Servers,
@@ -142,10 +144,12 @@ async fn measure_with<C: QueueClient>(
 ) -> Result<(), Error> {
     let shape = point.shape(arguments.size);
     let leader = servers.create_queue(shape.batch > 1).await?;
-    let place = if point.is_fault() { Placement::Spread } else { Placement::At(leader) };
-    let connect = |servers: &Servers, place| connect(servers, shape.producers.clients, place);
-    let mut load = QueueLoad::new(connect(servers, place)?, shape, servers.pids().to_vec());
-    // Starts when it is first polled, after the warm-up.
+    let placement = if point.is_fault() { Placement::Spread } else { Placement::At(leader) };
+    let connect =
+        |servers: &Servers, placement| connect(servers, shape.producers.clients, placement);
+    let mut load = QueueLoad::new(connect(servers, placement)?, shape, servers.pids().to_vec());
+    // The `async` block delays the start of the timer until it is first polled, which is after the
+    // warm-up.
     let timer = || async { sleep(Duration::from_secs(arguments.secs)).await };
     match point {
         Point::Idle => {
@@ -155,7 +159,7 @@ async fn measure_with<C: QueueClient>(
             report(PhaseResult { costs: costs.finish(0), ..PhaseResult::event("idle") });
         }
         Point::OpenLoop => report(load.end_to_end(timer(), MAX_IDLE).await.0),
-        Point::One | Point::Few | Point::Many | Point::Batch => {
+        Point::InFlight1 | Point::InFlight64 | Point::InFlight1024 | Point::Batch => {
             report(load.send("send", timer()).await);
             report(load.drain("receive").await);
             report(load.end_to_end(timer(), MAX_IDLE).await.0);
@@ -167,7 +171,7 @@ async fn measure_with<C: QueueClient>(
             servers.stop().await;
             let start = Instant::now();
             servers.start().await?;
-            load.reconnect(connect(servers, place)?, servers.pids().to_vec());
+            load.reconnect(connect(servers, placement)?, servers.pids().to_vec());
             load.wait_until_available().await;
             let secs = start.elapsed().as_secs_f64();
             report(PhaseResult { secs, ..PhaseResult::event("restart with backlog") });
@@ -176,19 +180,19 @@ async fn measure_with<C: QueueClient>(
             report(load.drain("receive backlog").await);
         }
         Point::Kill | Point::Hang => {
-            let (mut gap, signal) =
+            let (mut longest_gap, signal) =
                 (Duration::ZERO, if point == Point::Kill { Signal::KILL } else { Signal::STOP });
             let fault = async {
                 sleep(BEFORE_FAULT).await;
                 load.messages().lock().restart_gap(Instant::now());
                 servers.signal(leader, signal);
                 sleep(AFTER_FAULT).await;
-                gap = load.messages().lock().longest_gap();
+                longest_gap = load.messages().lock().longest_gap();
                 servers.signal(leader, Signal::CONT);
             };
             report(load.send("send during the fault", fault).await);
             let event = PhaseResult::event("longest time without a confirmed send");
-            report(PhaseResult { secs: gap.as_secs_f64(), ..event });
+            report(PhaseResult { secs: longest_gap.as_secs_f64(), ..event });
             let survivor = (leader + 1) % servers.pids().len();
             load.reconnect(connect(servers, Placement::At(survivor))?, Vec::new());
             report(load.drain("receive after the fault").await);

@@ -13,11 +13,11 @@ use tokio::time::sleep;
 
 /// Servers are ready within this time.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(90);
-/// Servers end within this time, or are killed.
-const MAX_END: Duration = Duration::from_secs(15);
+/// Servers that have not exited this long after SIGTERM are killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Free ports are looked for in this range. It is below the ports of outgoing connections.
+/// The range in which free ports are chosen. It is below the kernel's ephemeral ports.
 const PORTS: std::ops::Range<u16> = 21_000..32_000;
 
 /// Child processes. They are killed when this is dropped.
@@ -43,19 +43,19 @@ impl Processes {
         }
     }
 
-    /// Whether a process of a group still exists.
+    /// Whether any process of the children's process groups still exists.
     fn is_running(&mut self) -> bool {
-        // A child that has ended exists until its status is read.
+        // Reap the children that have exited. A zombie would still count as a member of its group.
         self.0.iter_mut().for_each(|child| _ = child.try_wait());
-        let groups = self.0.iter().filter_map(|child| to_pid(child.id()));
-        groups.into_iter().any(|group| test_kill_process_group(group).is_ok())
+        let mut groups = self.0.iter().filter_map(|child| to_pid(child.id()));
+        groups.any(|group| test_kill_process_group(group).is_ok())
     }
 
-    /// Stops all processes, also those that hang.
-    pub(crate) async fn end(&mut self) {
+    /// Stops all processes, including those that SIGSTOP has suspended.
+    pub(crate) async fn stop(&mut self) {
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
-        let deadline = Instant::now() + MAX_END;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         while self.is_running() {
             if Instant::now() > deadline {
                 self.signal(Signal::KILL);
@@ -103,13 +103,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn processes_end_with_their_children_also_if_they_hang() {
+    async fn stop_ends_suspended_processes_and_their_children() {
         let mut processes = Processes::default();
         let mut shell = Command::new("sh");
         let pid = processes.spawn(shell.args(["-c", "sleep 60 & wait"]), Path::new("/dev/null"));
-        let group = to_pid(pid.expect("a shell starts")).expect("it has an id");
-        kill_process_group(group, Signal::STOP).expect("it runs");
-        processes.end().await;
+        let group = to_pid(pid.expect("a shell starts")).expect("the shell has a process id");
+        kill_process_group(group, Signal::STOP).expect("the shell is running");
+        processes.stop().await;
         assert!(test_kill_process_group(group).is_err());
     }
 }

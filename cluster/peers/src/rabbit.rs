@@ -1,6 +1,7 @@
 //! RabbitMQ over AMQP 0-9-1: a durable quorum queue, persistent messages, publisher confirms.
 //!
-//! AMQP has no reply to an acknowledgement, so one counts when it was sent.
+//! AMQP has no reply to an acknowledgement, so a message counts as acknowledged as soon as the
+//! acknowledgement is sent.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,26 +18,27 @@ use tercet::error::Error;
 use tercet_bench::queue::DeliveryRecorder;
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{IDLE_CHECK, PeerConnection};
+use crate::connection::{PeerConnection, STOP_CHECK_INTERVAL};
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
-use crate::servers::{QUEUE, SERVERS, log};
+use crate::servers::{QUEUE, SERVERS, log_path};
 
 /// AMQP's delivery mode of a message that survives a restart.
 const PERSISTENT: u8 = 2;
 /// AMQP's code of a normal close.
 const REPLY_SUCCESS: u16 = 200;
-/// An acknowledgement that covers several messages is sent at the latest after this.
-const ACK_PAUSE: Duration = Duration::from_millis(2);
+/// A consumer acknowledges an incomplete batch if no further message arrives within this time.
+const ACK_DELAY: Duration = Duration::from_millis(2);
 
 /// Three brokers, independent of any RabbitMQ service on this machine.
 pub(crate) struct RabbitServers<'a> {
     pub(crate) scripts: &'a Path,
     pub(crate) folder: &'a Path,
-    /// The first of eight ports: clients (3), between brokers (3), epmd, tools.
+    /// The first of eight consecutive ports: three for clients, three for traffic between the
+    /// brokers, one for epmd (Erlang's port mapper), and one for the command line tools.
     pub(crate) port: u16,
 }
 
-fn name(server: usize) -> String {
+fn node_name(server: usize) -> String {
     format!("n{}@localhost", server + 1)
 }
 
@@ -45,8 +47,8 @@ impl RabbitServers<'_> {
         self.folder.join(format!("n{}", server + 1))
     }
 
-    /// Starts epmd and the brokers together: a new broker waits for the others. Returns their
-    /// process ids and addresses.
+    /// Starts epmd, and then all brokers at once, because a new broker waits for the others.
+    /// Returns the process ids and addresses of the brokers. `is_new` is `false` for a restart.
     pub(crate) async fn start(
         &self,
         processes: &mut Processes,
@@ -63,12 +65,12 @@ impl RabbitServers<'_> {
         for (server, port) in (0..SERVERS).zip(self.port..) {
             // The pid file of an earlier start names another process.
             let _ = fs::remove_file(self.home(server).join("pid"));
-            processes.spawn(&mut self.broker(server, port), &log(self.folder, server))?;
+            processes.spawn(&mut self.broker(server, port), &log_path(self.folder, server))?;
         }
         let (mut pids, mut addresses) = (Vec::new(), Vec::new());
         for (server, port) in (0..SERVERS).zip(self.port..) {
             pids.push(self.pid(server).await?);
-            wait_for_port(port, &log(self.folder, server)).await?;
+            wait_for_port(port, &log_path(self.folder, server)).await?;
             addresses.push(format!("amqp://guest:guest@127.0.0.1:{port}/%2f"));
         }
         if is_new {
@@ -115,7 +117,7 @@ impl RabbitServers<'_> {
     fn broker(&self, server: usize, port: u16) -> Command {
         let (home, mut command) = (self.home(server), self.script("rabbitmq-server"));
         command
-            .env("RABBITMQ_NODENAME", name(server))
+            .env("RABBITMQ_NODENAME", node_name(server))
             .env("RABBITMQ_NODE_PORT", port.to_string())
             .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
             .env("RABBITMQ_DIST_PORT", (port + 3).to_string())
@@ -141,15 +143,19 @@ impl RabbitServers<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let log = log(self.folder, server);
-        Err(Error::Other(format!("{} does not start; see {}", name(server), log.display())))
+        let log_path = log_path(self.folder, server);
+        Err(Error::Other(format!(
+            "{} does not start; see {}",
+            node_name(server),
+            log_path.display()
+        )))
     }
 
     /// Waits until all brokers are members: a queue that is declared earlier has fewer replicas.
     async fn wait_for_cluster(&self) -> Result<(), Error> {
         let mut wait = self.script("rabbitmqctl");
         let (servers, secs) = (SERVERS.to_string(), READY_TIMEOUT.as_secs().to_string());
-        wait.args(["-n", &name(0), "await_online_nodes", &servers, "-t", &secs]);
+        wait.args(["-n", &node_name(0), "await_online_nodes", &servers, "-t", &secs]);
         wait.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let status = tokio::process::Command::from(wait).status().await;
         if status.map_err(Error::on(&self.scripts.join("rabbitmqctl")))?.success() {
@@ -161,7 +167,7 @@ impl RabbitServers<'_> {
 
 fn config(port: u16) -> String {
     let members = (0..SERVERS).map(|server| {
-        format!("cluster_formation.classic_config.nodes.{} = {}\n", server + 1, name(server))
+        format!("cluster_formation.classic_config.nodes.{} = {}\n", server + 1, node_name(server))
     });
     format!(
         "listeners.tcp.1 = 127.0.0.1:{port}\nnum_acceptors.tcp = 4\n\
@@ -252,17 +258,18 @@ impl PeerConnection for RabbitConnection {
     }
 }
 
-/// Receives messages. One acknowledgement covers as many as a call sends.
+/// Receives messages, and acknowledges them in batches of the size that the producers send.
 async fn receive(
     channel: &Channel,
     mut messages: Consumer,
     deliveries: &DeliveryRecorder,
 ) -> lapin::Result<()> {
-    // No more than half of the prefetch, or the broker would pause between acknowledgements.
-    let most = deliveries.batch.min(deliveries.prefetch / 2);
-    let (mut numbers, mut last) = (Vec::new(), 0);
+    // A batch is at most half of the prefetch count. Otherwise the broker would stop delivering
+    // while it waits for the acknowledgement.
+    let ack_batch = deliveries.batch.min(deliveries.prefetch / 2);
+    let (mut numbers, mut last_tag) = (Vec::new(), 0);
     while !deliveries.is_stopped() {
-        let pause = if numbers.is_empty() { IDLE_CHECK } else { ACK_PAUSE };
+        let pause = if numbers.is_empty() { STOP_CHECK_INTERVAL } else { ACK_DELAY };
         let next: Option<Delivery> = match timeout(pause, messages.next()).await {
             Ok(Some(message)) => Some(message?),
             // The broker ended the consumer.
@@ -272,10 +279,10 @@ async fn receive(
         let is_idle = next.is_none();
         if let Some(message) = next {
             numbers.push(deliveries.deliver(&message.data, 0));
-            last = message.delivery_tag;
+            last_tag = message.delivery_tag;
         }
-        if numbers.len() >= most || (is_idle && !numbers.is_empty()) {
-            channel.basic_ack(last, BasicAckOptions { multiple: true }).await?;
+        if numbers.len() >= ack_batch || (is_idle && !numbers.is_empty()) {
+            channel.basic_ack(last_tag, BasicAckOptions { multiple: true }).await?;
             deliveries.acknowledge(&numbers, true);
             numbers.clear();
         }

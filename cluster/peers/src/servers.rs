@@ -20,8 +20,11 @@ use crate::{Args, nats, rabbit};
 pub(crate) const QUEUE: &str = "bench";
 /// Servers of each system; each has a copy of every message.
 pub(crate) const SERVERS: usize = 3;
-/// The replicas of a new queue find each other within this time.
-const SETTLE: Duration = Duration::from_secs(1);
+/// The wait after a queue is created, in which its replicas find each other.
+const QUEUE_STARTUP_WAIT: Duration = Duration::from_secs(1);
+
+/// Enough consecutive ports for the servers of any system.
+const RESERVED_PORTS: u16 = 10;
 
 /// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -40,9 +43,9 @@ pub(crate) enum System {
 /// The server that clients use first.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Placement {
-    /// All use one server.
+    /// All clients use the server with this index.
     At(usize),
-    /// Each uses another one.
+    /// The clients are distributed over the servers round-robin.
     Spread,
 }
 
@@ -52,7 +55,7 @@ pub(crate) struct Servers {
     nats: PathBuf,
     rabbit: PathBuf,
     folder: PathBuf,
-    /// The first of the servers' ports, once they were started.
+    /// The first of the servers' consecutive ports. It is `None` until their first start.
     port: Option<u16>,
     processes: Processes,
     pids: Vec<u32>,
@@ -103,13 +106,14 @@ impl Servers {
         &self.addresses
     }
 
-    /// Starts the servers, on their data if they were started before. Returns when they are ready.
+    /// Starts the servers, and returns when they are ready. After a stop, they restart with their
+    /// data.
     pub(crate) async fn start(&mut self) -> Result<(), Error> {
         fs::create_dir_all(&self.folder).map_err(Error::on(&self.folder))?;
         let (folder, is_new) = (self.folder.as_path(), self.port.is_none());
         let port = match self.port {
             Some(port) => port,
-            None => crate::processes::free_ports(10)?,
+            None => crate::processes::free_ports(RESERVED_PORTS)?,
         };
         (self.pids, self.addresses) = match self.system {
             System::Rabbit => {
@@ -138,7 +142,7 @@ impl Servers {
             // They may have been stopped already.
             let _ = local::stop_all(&directory).await;
         }
-        self.processes.end().await;
+        self.processes.stop().await;
     }
 
     pub(crate) fn remove_data(&self) -> Result<(), Error> {
@@ -165,7 +169,7 @@ impl Servers {
             }
         }
         .map_err(Error::call("create queue"))?;
-        sleep(SETTLE).await;
+        sleep(QUEUE_STARTUP_WAIT).await;
         self.leader().await
     }
 
@@ -212,7 +216,7 @@ impl Servers {
     }
 }
 
-/// The log of a server.
-pub(crate) fn log(folder: &Path, server: usize) -> PathBuf {
+/// The path of a server's log file.
+pub(crate) fn log_path(folder: &Path, server: usize) -> PathBuf {
     folder.join(format!("{}.log", server + 1))
 }

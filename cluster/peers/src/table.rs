@@ -1,18 +1,22 @@
-//! A table of medians: one disturbed run does not change the median of three repeats.
+//! Prints the results as a table of medians over the repeats, so that one disturbed run out of
+//! three does not distort a result.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::Measured;
+use crate::Measurement;
 use crate::points::Point;
 use crate::servers::System;
 
-/// For each phase: operations per second and the median latency, its duration, or the idle load.
-pub(crate) fn medians(systems: &[System], measured: &[Measured]) -> String {
-    let mut rows: BTreeMap<(Point, &str), BTreeMap<System, Vec<&Measured>>> = BTreeMap::new();
-    for one in measured {
-        let row = rows.entry((one.point, &one.result.phase)).or_default();
-        row.entry(one.system).or_default().push(one);
+/// A table with a row for each phase of each point (test case), and a column for each system.
+///
+/// A cell shows operations per second and the median latency. For a phase without operations it
+/// shows the duration, and for the idle point the processor load.
+pub(crate) fn medians(systems: &[System], measurements: &[Measurement]) -> String {
+    let mut rows: BTreeMap<(Point, &str), BTreeMap<System, Vec<&Measurement>>> = BTreeMap::new();
+    for measurement in measurements {
+        let row = rows.entry((measurement.point, &measurement.result.phase)).or_default();
+        row.entry(measurement.system).or_default().push(measurement);
     }
     let mut text = format!("{:<10}{:<38}", "point", "phase");
     // Writing to a string cannot fail.
@@ -21,19 +25,20 @@ pub(crate) fn medians(systems: &[System], measured: &[Measured]) -> String {
         let _ = write!(text, "\n{:<10}{phase:<38}", point.name());
         for system in systems {
             let cell = row.get(system).map(|repeats| {
-                let median = |figure: fn(&Measured) -> f64| {
-                    median(repeats.iter().map(|one| figure(one)).collect())
+                let median = |figure: fn(&Measurement) -> f64| {
+                    median(repeats.iter().map(|measurement| figure(measurement)).collect())
                 };
                 if *point == Point::Idle {
-                    let load =
-                        |one: &Measured| one.result.costs.server_cpu_percent.unwrap_or(f64::NAN);
-                    return format!("{:.2} % of a core", median(load));
+                    let cpu_percent = |measurement: &Measurement| {
+                        measurement.result.costs.server_cpu_percent.unwrap_or(f64::NAN)
+                    };
+                    return format!("{:.2} % of a core", median(cpu_percent));
                 }
-                let per_s = median(|one| one.result.per_s);
+                let per_s = median(|measurement| measurement.result.per_s);
                 if per_s == 0.0 {
-                    return format!("{:.2} s", median(|one| one.result.secs));
+                    return format!("{:.2} s", median(|measurement| measurement.result.secs));
                 }
-                let p50_ms = median(|one| one.result.p50_us as f64 / 1000.0);
+                let p50_ms = median(|measurement| measurement.result.p50_us as f64 / 1000.0);
                 format!("{per_s:.0}/s, {p50_ms:.2} ms")
             });
             let _ = write!(text, "{:>26}", cell.unwrap_or_default());
@@ -56,11 +61,11 @@ mod tests {
 
     #[test]
     fn a_cell_has_the_medians_of_all_repeats() {
-        let measured = [(100.0, 4000), (900.0, 1000), (200.0, 2000)].map(|(per_s, p50_us)| {
+        let measurements = [(100.0, 4000), (900.0, 1000), (200.0, 2000)].map(|(per_s, p50_us)| {
             let result = PhaseResult { per_s, p50_us, ..PhaseResult::event("send") };
-            Measured { system: System::Tercet, point: Point::Many, result }
+            Measurement { system: System::Tercet, point: Point::InFlight1024, result }
         });
-        let text = medians(&[System::Rabbit, System::Tercet], &measured);
+        let text = medians(&[System::Rabbit, System::Tercet], &measurements);
         let row = text.lines().nth(1).expect("there is one row");
         assert!(row.starts_with("1024      send ") && row.ends_with(" 200/s, 2.00 ms"), "{text}");
     }

@@ -1,4 +1,5 @@
-//! An HTTP request: its query or form, its signature, and all parameter accessors.
+//! Fuzzes the decoding of a CMQ request over HTTP: the query or form, the signature, and the
+//! accessors of parameters.
 
 #[path = "../../../queue-server/src/api/cmq_http/form.rs"]
 mod form;
@@ -13,7 +14,7 @@ use queue_core::Secret;
 use params::Params;
 use signature::Signed;
 
-/// A zero byte separates query and body.
+/// The first zero byte of the input separates the query from the body.
 pub(crate) fn fuzz(bytes: Bytes) {
     let separator = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     let (query, body) = bytes.split_at(separator);
@@ -23,7 +24,7 @@ pub(crate) fn fuzz(bytes: Bytes) {
         let signed = Signed { method, host: "127.0.0.1:80", path: "/", pairs: &pairs };
         assert!(
             signed.verify([&secret].into_iter()).is_none(),
-            "a signature is valid without the secret"
+            "a signature that was made without the secret is invalid"
         );
     }
     let params = Params::new(&pairs);
@@ -36,7 +37,7 @@ pub(crate) fn fuzz(bytes: Bytes) {
         );
         let _ = (params.flag(name), params.required(name).is_ok());
         let list = name.split('.').next().unwrap_or_default();
-        let listed = params.list(list).map_or(0, |list| list.len());
-        assert!(listed <= crate::api::cmq::MAX_BATCH);
+        let list_length = params.list(list).map_or(0, |list| list.len());
+        assert!(list_length <= crate::api::cmq::MAX_BATCH);
     }
 }

@@ -1,4 +1,5 @@
-//! A TCP frame: the length limits of its header, and a round trip of its envelope.
+//! Fuzzes the frames of CMQ over TCP: checks the length limits of the header, and that a decoded
+//! envelope survives a round trip.
 
 #[path = "../../../queue-server/src/api/cmq_tcp/frame.rs"]
 mod frame;
