@@ -178,9 +178,9 @@ fn describe(counts: &MessageSummary) -> String {
     let MessageSummary { sent, acknowledged, unknown, consumed, redelivered, .. } = counts;
     let MessageSummary { lost, doubled, returned, longest_gap_ms, is_drained, .. } = counts;
     let summary = if counts.is_correct() { "every message is accounted for" } else { "ERROR" };
-    let not_empty_note = if *is_drained { "" } else { "; the queue is not empty" };
+    let note = if *is_drained { "" } else { "; the queue is not empty" };
     format!(
-        "{summary}{not_empty_note}\n  sent {sent}, acknowledged {acknowledged}, no reply {unknown}\n  \
+        "{summary}{note}\n  sent {sent}, acknowledged {acknowledged}, no reply {unknown}\n  \
          consumed {consumed}, redelivered {redelivered}\n  \
          lost {lost}, doubled {doubled}, returned {returned}\n  \
          longest time without an acknowledgement: {longest_gap_ms} ms"

@@ -1,10 +1,8 @@
-//! Invalid requests: each is refused with its number, and has no effect.
+//! Invalid requests to each API: every request is refused with the expected error code, and moves
+//! no money.
 
-use proto::admin::v1::AuditRequest;
-use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{CloseAccountRequest, GetAccountRequest, TransferRequest};
-use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{
     BalanceRequest, CreateChatRequest, GrabRequest, JoinChatRequest, OpenRequest, OrderRequest,
@@ -18,23 +16,26 @@ use proto::pay::v1::{
 };
 use serde_json::{Value, json};
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Request};
 
-use crate::http_api;
-use crate::node::{Node, id, start};
+use crate::codes::{ACCOUNT_UNKNOWN, AMOUNT_NOT_POSITIVE, AMOUNT_TOO_LARGE, BAD_FIELD, BAD_FORM, BAD_ID, BAD_KIND, BAD_TOKEN, BODY_TOO_LARGE, CODE_RESERVED, DEBIT_CLOSED, DEBIT_UNKNOWN, GREETING_TOO_LONG, ID_REUSED, INSUFFICIENT_FUNDS, MERCHANT_DIFFERS, NOT_RECIPIENT, ORDER_CLOSED, ORDER_UNKNOWN, ORDER_UNPAID, PACKET_EXPIRED, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, PAY_PASSWORD_COMMON, PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger};
+use crate::grpc_helpers::{assert_audit_passes, assert_refused, with_token};
+use crate::http_api::hex_id;
+use crate::node::{id, start};
 
 const CHAT: u128 = 9;
 const SENDER: u128 = 1;
 const RECIPIENT: u128 = 2;
 const STRANGER: u128 = 3;
 /// A user with a closed account.
-const CLOSED: u128 = 4;
-/// Packets: half opened, expired, for another user, and with a password.
-const HALF: u128 = 0x500;
+const CLOSED_USER: u128 = 4;
+/// The packets of the fixture. The recipient has opened one of the two shares of `HALF_OPENED`.
+/// `FOR_STRANGER` is a direct packet to the stranger, and `WITH_PASSWORD` needs a password.
+const HALF_OPENED: u128 = 0x500;
 const EXPIRED: u128 = 0x600;
-const FOREIGN: u128 = 0x700;
-const PROTECTED: u128 = 0x800;
-/// The sum of these packets.
+const FOR_STRANGER: u128 = 0x700;
+const WITH_PASSWORD: u128 = 0x800;
+/// The total amount of the four packets.
 const SENT_FEN: i64 = 400;
 
 fn packet(order: u128) -> SendPacketRequest {
@@ -49,18 +50,19 @@ fn packet(order: u128) -> SendPacketRequest {
     }
 }
 
-/// Creates users and these packets. Returns the sender's token and the recipient's share in fen.
+/// Creates the users, a chat and the four packets. Returns the sender's token, and the amount of
+/// the share that the recipient has opened.
 async fn fixture(channel: &Channel) -> (String, i64) {
     let mut phone = RedPacketClient::new(channel.clone());
     let mut token = String::new();
-    for (user, fund_fen) in [(CLOSED, 0), (STRANGER, 0), (RECIPIENT, 0), (SENDER, 10_000)] {
+    for (user, fund_fen) in [(CLOSED_USER, 0), (STRANGER, 0), (RECIPIENT, 0), (SENDER, 10_000)] {
         let request =
             RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen };
         token = phone.register_user(request).await.expect("registered").into_inner().token;
     }
     let chat = CreateChatRequest { chat: id(CHAT), name: "chat".to_owned(), owner: id(SENDER) };
-    phone.create_chat(chat).await.expect("made");
-    for user in [RECIPIENT, CLOSED] {
+    phone.create_chat(chat).await.expect("created");
+    for user in [RECIPIENT, CLOSED_USER] {
         phone.join_chat(JoinChatRequest { chat: id(CHAT), user: id(user) }).await.expect("joined");
     }
     let foreign = SendPacketRequest {
@@ -68,173 +70,168 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         chat: bytes::Bytes::new(),
         recipients: vec![id(STRANGER)],
         shares: 1,
-        ..packet(FOREIGN)
+        ..packet(FOR_STRANGER)
     };
-    let secret = SendPacketRequest { password: "year".to_owned(), ..packet(PROTECTED) };
+    let secret = SendPacketRequest { password: "year".to_owned(), ..packet(WITH_PASSWORD) };
     for sent in
-        [packet(HALF), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
+        [packet(HALF_OPENED), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
     {
         phone.send_packet(sent).await.expect("sent");
     }
-    let open = OpenRequest { user: id(RECIPIENT), packet: id(HALF), password: String::new() };
-    let taken = phone.open(open).await.expect("opened").into_inner().claim.expect("a share").fen;
-    let close = CloseAccountRequest { account: id(CLOSED) };
+    let open = OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
+    let share_fen = phone.open(open).await.expect("opened").into_inner().claim.expect("a share").fen;
+    let close = CloseAccountRequest { account: id(CLOSED_USER) };
     LedgerClient::new(channel.clone()).close_account(close).await.expect("closed");
-    (token, taken)
+    (token, share_fen)
 }
 
 /// Checks all balances. Only the expired packet may have been refunded.
-async fn assert_unchanged(channel: &Channel, taken: i64) {
+async fn assert_unchanged(channel: &Channel, share_fen: i64) {
     let mut phone = RedPacketClient::new(channel.clone());
-    for (user, least, most) in [
+    for (user, min_fen, max_fen) in [
         (SENDER, 10_000 - SENT_FEN, 10_100 - SENT_FEN),
-        (RECIPIENT, taken, taken),
+        (RECIPIENT, share_fen, share_fen),
         (STRANGER, 0, 0),
     ] {
-        let seen = phone
+        let balance_fen = phone
             .balance(BalanceRequest { user: id(user) })
             .await
             .expect("a wallet")
             .into_inner()
             .balance_fen;
-        assert!((least..=most).contains(&seen), "user {user} has {seen}");
+        assert!((min_fen..=max_fen).contains(&balance_fen), "user {user} has {balance_fen}");
     }
-    let audit = AdminClient::new(channel.clone())
-        .audit(AuditRequest {})
-        .await
-        .expect("audited")
-        .into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
-    assert_eq!(audit.packets, 4, "no packet came into being");
+    let audit = assert_audit_passes(channel.clone()).await;
+    assert_eq!(audit.packets, 4, "no further packet was created");
 }
 
-fn refused<T>(answer: Result<T, Status>, number: u16, what: &str) {
-    let Err(status) = answer else { panic!("{what} is done") };
-    assert_eq!(outcome_of(&status), Outcome::Refused { number }, "{what}: {status}");
-}
+
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_http_requests_are_refused_without_effect() {
     let (node, channel) = start(&["--open-registration"]).await;
-    let (token, taken) = fixture(&channel).await;
-    let user = http_api::id;
-    let command = |user_number: u128, packet: u128, password: &str| json!({ "user": user(user_number), "packet": user(packet), "password": password });
-    let send = |order: u128, change: Value| {
-        let mut body = json!({ "user": user(SENDER), "order": user(order), "kind": "lucky", "chat": user(CHAT), "total_fen": 100, "shares": 2 });
+    let (token, share_fen) = fixture(&channel).await;
+    let open_body = |user: u128, packet: u128, password: &str| {
+json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password })
+};
+    let send_body = |order: u128, change: Value| {
+        let mut body = json!({
+            "user": hex_id(SENDER), "order": hex_id(order), "kind": "lucky", "chat": hex_id(CHAT),
+            "total_fen": 100, "shares": 2,
+        });
         for (name, value) in change.as_object().into_iter().flatten() {
             body[name] = value.clone();
         }
         body
     };
-    let giant = json!({ "user": user(RECIPIENT), "greeting": "long".repeat(50_000) });
-    let table: [(&str, &str, Value, u16, u64); 14] = [
-        ("a foreign packet", "/api/grab", command(RECIPIENT, FOREIGN, ""), 403, 18),
-        ("a foreign packet", "/api/open", command(RECIPIENT, FOREIGN, ""), 403, 18),
-        ("a packet that is over", "/api/open", command(RECIPIENT, EXPIRED, ""), 409, 21),
-        ("a wrong password", "/api/open", command(RECIPIENT, PROTECTED, "guess"), 403, 19),
-        ("no password", "/api/open", command(RECIPIENT, PROTECTED, ""), 403, 19),
-        ("no packet", "/api/open", command(RECIPIENT, 0xabc00, ""), 404, 1),
+    let oversized = json!({ "user": hex_id(RECIPIENT), "greeting": "long".repeat(50_000) });
+    // Each row has a name, the path, the body, and the expected HTTP status and error code.
+    let table: [(&str, &str, Value, u16, u16); 14] = [
+        ("a packet for another user", "/api/grab", open_body(RECIPIENT, FOR_STRANGER, ""), 403, NOT_RECIPIENT),
+        ("a packet for another user", "/api/open", open_body(RECIPIENT, FOR_STRANGER, ""), 403, NOT_RECIPIENT),
+        ("an expired packet", "/api/open", open_body(RECIPIENT, EXPIRED, ""), 409, PACKET_EXPIRED),
+        ("a wrong password", "/api/open", open_body(RECIPIENT, WITH_PASSWORD, "guess"), 403, PACKET_PASSWORD_WRONG),
+        ("no password", "/api/open", open_body(RECIPIENT, WITH_PASSWORD, ""), 403, PACKET_PASSWORD_WRONG),
+        ("an unknown packet", "/api/open", open_body(RECIPIENT, 0xabc00, ""), 404, PACKET_UNKNOWN),
         (
             "a closed account",
             "/api/send",
-            send(0x900, json!({ "user": user(CLOSED) })),
+            send_body(0x900, json!({ "user": hex_id(CLOSED_USER) })),
             409,
-            21_024,
+            from_ledger(DEBIT_CLOSED),
         ),
-        ("a replayed order", "/api/send", send(HALF, json!({ "total_fen": 101 })), 409, 21_004),
-        ("a share of no fen", "/api/send", send(0x900, json!({ "total_fen": 1 })), 400, 9),
-        ("a share of too much", "/api/send", send(0x900, json!({ "total_fen": 40_001 })), 400, 10),
-        ("too many shares", "/api/send", send(0x900, json!({ "shares": 101 })), 400, 8),
-        ("no kind of packet", "/api/send", send(0x900, json!({ "kind": "loud" })), 400, 20_003),
-        ("another form", "/api/open", json!([1]), 400, 20_020),
-        ("a giant", "/api/send", giant, 413, 20_021),
+        ("an order id with another amount", "/api/send", send_body(HALF_OPENED, json!({ "total_fen": 101 })), 409, from_ledger(ID_REUSED)),
+        ("a share below one fen", "/api/send", send_body(0x900, json!({ "total_fen": 1 })), 400, SHARE_BELOW_ONE_FEN),
+        ("a share above the limit", "/api/send", send_body(0x900, json!({ "total_fen": 40_001 })), 400, SHARE_ABOVE_LIMIT),
+        ("too many shares", "/api/send", send_body(0x900, json!({ "shares": 101 })), 400, TOO_MANY_SHARES),
+        ("an unknown kind of packet", "/api/send", send_body(0x900, json!({ "kind": "loud" })), 400, BAD_KIND),
+        ("a body that is not an object", "/api/open", json!([1]), 400, BAD_FORM),
+        ("an oversized body", "/api/send", oversized, 413, BODY_TOO_LARGE),
     ];
-    for (what, path, body, status, refusal) in table {
+    for (what, path, body, status, code) in table {
         let answer = node.post(path, &body, None);
-        assert_eq!(answer.refusal(), (status, refusal), "{what}: {answer:?}");
+        assert_eq!(answer.status_and_code(), (status, code), "{what}: {answer:?}");
         assert_eq!(answer.body["outcome"], "refused", "{what}");
     }
     assert_eq!(
-        node.ask("POST", "/api/send", "{\"user\":", &[]).refusal(),
-        (400, 20_020),
+        node.request("POST", "/api/send", "{\"user\":", &[]).status_and_code(),
+        (400, BAD_FORM),
         "broken JSON"
     );
     for forged in ["forged", &token[1..], token.as_str()] {
-        let answer = node.post("/api/open", &command(RECIPIENT, HALF, ""), Some(forged));
-        assert_eq!(answer.refusal(), (401, 20_004), "a forged token, or another user's");
+        let answer = node.post("/api/open", &open_body(RECIPIENT, HALF_OPENED, ""), Some(forged));
+        assert_eq!(answer.status_and_code(), (401, BAD_TOKEN), "a forged token, or another user's");
     }
-    let again = node.post("/api/open", &command(RECIPIENT, HALF, ""), None);
+    let repeated = node.post("/api/open", &open_body(RECIPIENT, HALF_OPENED, ""), None);
     assert_eq!(
-        again.body["claim"]["fen"].as_i64(),
-        Some(taken),
-        "a second grab gets the share of the first"
+        repeated.body["claim"]["fen"].as_i64(),
+        Some(share_fen),
+        "a repeated open returns the same share"
     );
-    assert_unchanged(&channel, taken).await;
+    assert_unchanged(&channel, share_fen).await;
 }
 
 #[tokio::test]
 async fn invalid_packet_requests_are_refused_without_effect() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let (token, taken) = fixture(&channel).await;
+    let (token, share_fen) = fixture(&channel).await;
     let mut phone = RedPacketClient::new(channel.clone());
     let table = [
-        ("a foreign packet", RECIPIENT, FOREIGN, "", 18),
-        ("a packet that is over", RECIPIENT, EXPIRED, "", 21),
-        ("a wrong password", RECIPIENT, PROTECTED, "guess", 19),
-        ("a chat of others", STRANGER, HALF, "", 18),
-        ("nobody", 77, HALF, "", 14),
-        ("no packet", RECIPIENT, 0xabc00, "", 1),
+        ("a packet for another user", RECIPIENT, FOR_STRANGER, "", NOT_RECIPIENT),
+        ("an expired packet", RECIPIENT, EXPIRED, "", PACKET_EXPIRED),
+        ("a wrong password", RECIPIENT, WITH_PASSWORD, "guess", PACKET_PASSWORD_WRONG),
+        ("a user outside the chat", STRANGER, HALF_OPENED, "", NOT_RECIPIENT),
+        ("an unknown user", 77, HALF_OPENED, "", USER_UNKNOWN),
+        ("an unknown packet", RECIPIENT, 0xabc00, "", PACKET_UNKNOWN),
     ];
-    for (what, user, packet, password, number) in table {
+    for (what, user, packet, password, code) in table {
         let open =
             OpenRequest { user: id(user), packet: id(packet), password: password.to_owned() };
-        refused(phone.open(open).await, number, what);
+        assert_refused(phone.open(open).await, code, what);
     }
-    let new = packet(0x900);
+    let valid = packet(0x900);
     let table = [
-        ("a closed account", SendPacketRequest { sender: id(CLOSED), ..new.clone() }, 21_024),
-        ("a replayed order", SendPacketRequest { total_fen: 101, ..packet(HALF) }, 21_004),
-        ("a giant", SendPacketRequest { greeting: "g".repeat(1 << 15), ..new.clone() }, 5),
-        ("half an id", SendPacketRequest { order: id(1).slice(..8), ..new.clone() }, 20_001),
+        ("a closed account", SendPacketRequest { sender: id(CLOSED_USER), ..valid.clone() }, from_ledger(DEBIT_CLOSED)),
+        ("an order id with another amount", SendPacketRequest { total_fen: 101, ..packet(HALF_OPENED) }, from_ledger(ID_REUSED)),
+        ("an oversized greeting", SendPacketRequest { greeting: "g".repeat(1 << 15), ..valid.clone() }, GREETING_TOO_LONG),
+        ("an id of eight bytes", SendPacketRequest { order: id(1).slice(..8), ..valid.clone() }, BAD_ID),
         (
-            "more shares than there are",
-            SendPacketRequest { shares: u32::MAX, ..new.clone() },
-            20_002,
+            "a number of shares that is out of range",
+            SendPacketRequest { shares: u32::MAX, ..valid.clone() },
+            BAD_FIELD,
         ),
         (
-            "a direct packet for many",
-            SendPacketRequest { kind: PacketKind::Direct.into(), ..new },
-            20_003,
+            "a direct packet without a recipient",
+            SendPacketRequest { kind: PacketKind::Direct.into(), ..valid },
+            BAD_KIND,
         ),
     ];
-    for (what, send, number) in table {
-        refused(phone.send_packet(send).await, number, what);
+    for (what, send, code) in table {
+        assert_refused(phone.send_packet(send).await, code, what);
     }
     for forged in [token.as_str(), "forged"] {
-        let mut request = Request::new(GrabRequest { user: id(RECIPIENT), packet: id(HALF) });
-        let bearer = format!("Bearer {forged}").parse().expect("ASCII");
-        request.metadata_mut().insert("authorization", bearer);
-        refused(phone.grab(request).await, 20_004, "a forged token, or another user's");
+        let request = with_token(forged, GrabRequest { user: id(RECIPIENT), packet: id(HALF_OPENED) });
+        assert_refused(phone.grab(request).await, BAD_TOKEN, "a forged token, or another user's");
     }
-    let open = OpenRequest { user: id(RECIPIENT), packet: id(HALF), password: String::new() };
-    let again = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
-    assert_eq!(again.fen, taken, "a second grab gets the share of the first");
+    let open = OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
+    let repeated = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
+    assert_eq!(repeated.fen, share_fen, "a repeated open returns the same share");
     let mut state = async |sender: u128| {
-        let reply = phone.order(OrderRequest { order: id(HALF), sender: id(sender) }).await;
+        let reply = phone.order(OrderRequest { order: id(HALF_OPENED), sender: id(sender) }).await;
         reply.expect("reply").into_inner().state()
     };
     assert_eq!(state(SENDER).await, OrderState::Sent);
-    // Enough users that some are in the sender's shard.
-    for other in RECIPIENT..=20 {
-        assert_eq!(state(other).await, OrderState::Absent, "a payment is shown to its payer alone");
+    // Try enough users that some of them are in the sender's ledger shard.
+    for other_user in RECIPIENT..=20 {
+        assert_eq!(state(other_user).await, OrderState::Absent, "only the payer sees a payment");
     }
-    assert_unchanged(&channel, taken).await;
+    assert_unchanged(&channel, share_fen).await;
 }
 
 #[tokio::test]
 async fn invalid_ledger_requests_are_refused_without_effect() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let (_, taken) = fixture(&channel).await;
+    let (_, share_fen) = fixture(&channel).await;
     let mut ledger_client = LedgerClient::new(channel.clone());
     let pay = |number: u128, debit: u128, credit: u128, amount_fen: i64| TransferRequest {
         id: id(number),
@@ -245,39 +242,38 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
     };
     let table = [
         (
-            "half an id",
+            "an id of eight bytes",
             TransferRequest { id: id(1).slice(..8), ..pay(1, SENDER, RECIPIENT, 5) },
-            20_001,
+            BAD_ID,
         ),
-        ("nothing", pay(1, SENDER, RECIPIENT, 0), 7),
-        ("less than nothing", pay(1, SENDER, RECIPIENT, -5), 7),
-        ("everything", pay(1, SENDER, RECIPIENT, i64::MAX), 8),
-        ("to itself", pay(1, SENDER, SENDER, 5), 13),
-        ("from nobody", pay(1, 77, RECIPIENT, 5), 21),
-        ("from a closed account", pay(1, CLOSED, RECIPIENT, 5), 24),
-        ("more than there is", pay(1, SENDER, RECIPIENT, 1_000_000), 34),
+        ("an amount of zero", pay(1, SENDER, RECIPIENT, 0), AMOUNT_NOT_POSITIVE),
+        ("a negative amount", pay(1, SENDER, RECIPIENT, -5), AMOUNT_NOT_POSITIVE),
+        ("an amount above the maximum", pay(1, SENDER, RECIPIENT, i64::MAX), AMOUNT_TOO_LARGE),
+        ("to itself", pay(1, SENDER, SENDER, 5), SAME_ACCOUNT),
+        ("from an unknown account", pay(1, 77, RECIPIENT, 5), DEBIT_UNKNOWN),
+        ("from a closed account", pay(1, CLOSED_USER, RECIPIENT, 5), DEBIT_CLOSED),
+        ("more than the balance", pay(1, SENDER, RECIPIENT, 1_000_000), INSUFFICIENT_FUNDS),
         (
-            "a word of the ledger's own",
-            TransferRequest { code: 0xff01, ..pay(2, SENDER, RECIPIENT, 5) },
-            52,
+            "a code that is reserved for the ledger",
+            TransferRequest { code: 0xff01, ..pay(2, SENDER, RECIPIENT, 5) }, CODE_RESERVED,
         ),
     ];
     for (what, transfer, number) in table {
-        refused(ledger_client.transfer(transfer).await, number, what);
+        assert_refused(ledger_client.transfer(transfer).await, number, what);
     }
     let unknown = GetAccountRequest { account: id(77), max_stale_ms: 0 };
-    refused(ledger_client.get_account(unknown).await, 20, "nobody");
-    let ancient = GetAccountRequest { account: id(SENDER), max_stale_ms: u64::MAX };
-    refused(ledger_client.get_account(ancient).await, 20_002, "any age");
-    assert_unchanged(&channel, taken).await;
+    assert_refused(ledger_client.get_account(unknown).await, ACCOUNT_UNKNOWN, "an unknown account");
+    let too_stale = GetAccountRequest { account: id(SENDER), max_stale_ms: u64::MAX };
+    assert_refused(ledger_client.get_account(too_stale).await, BAD_FIELD, "a staleness above the maximum");
+    assert_unchanged(&channel, share_fen).await;
 }
 
 const PASSWORD: &str = "135790";
 
 #[tokio::test]
 async fn invalid_payment_requests_are_refused_without_effect() {
-    let (_node, channel): (Node, Channel) = start(&["--open-registration"]).await;
-    let (_, taken) = fixture(&channel).await;
+    let (_node, channel) = start(&["--open-registration"]).await;
+    let (_, share_fen) = fixture(&channel).await;
     let (mut merchants, mut wallet) =
         (MerchantsClient::new(channel.clone()), WalletClient::new(channel.clone()));
     let mut keys = Vec::new();
@@ -292,22 +288,22 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         subject: "tea".to_owned(),
         lifetime_ms: 0,
     };
-    let placed = merchants.place_order(keyed(&keys[0], place(300))).await.expect("placed");
+    let placed = merchants.place_order(with_token(&keys[0], place(300))).await.expect("placed");
     let order = placed.into_inner().order;
-    refused(
-        merchants.place_order(keyed(&keys[1], place(300))).await,
-        20_004,
+    assert_refused(
+        merchants.place_order(with_token(&keys[1], place(300))).await,
+        BAD_TOKEN,
         "another merchant's key",
     );
-    refused(merchants.place_order(Request::new(place(300))).await, 20_004, "no key");
-    refused(merchants.place_order(keyed(&keys[0], place(301))).await, 21_004, "a replayed number");
-    let long = PlaceOrderRequest { number: "9".repeat(33), ..place(300) };
-    refused(merchants.place_order(keyed(&keys[0], long)).await, 20_002, "a number too long");
+    assert_refused(merchants.place_order(Request::new(place(300))).await, BAD_TOKEN, "no key");
+    assert_refused(merchants.place_order(with_token(&keys[0], place(301))).await, from_ledger(ID_REUSED), "an order number with another amount");
+    let long_number = PlaceOrderRequest { number: "9".repeat(33), ..place(300) };
+    assert_refused(merchants.place_order(with_token(&keys[0], long_number)).await, BAD_FIELD, "a number too long");
     let foreign =
         CloseOrderRequest { merchant: id(0x52), order: order.clone(), number: String::new() };
-    refused(
-        merchants.close_order(keyed(&keys[1], foreign)).await,
-        21_045,
+    assert_refused(
+        merchants.close_order(with_token(&keys[1], foreign)).await,
+        from_ledger(MERCHANT_DIFFERS),
         "another merchant's order",
     );
     let refund = RefundOrderRequest {
@@ -317,9 +313,9 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         amount_fen: 1,
         ..RefundOrderRequest::default()
     };
-    refused(
-        merchants.refund_order(keyed(&keys[0], refund)).await,
-        21_049,
+    assert_refused(
+        merchants.refund_order(with_token(&keys[0], refund)).await,
+        from_ledger(ORDER_UNPAID),
         "a refund of what was not paid",
     );
 
@@ -328,24 +324,24 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         order: order.clone(),
         password: password.to_owned(),
     };
-    refused(
+    assert_refused(
         wallet.pay_order(pay(SENDER, &order, PASSWORD)).await,
-        20_024,
+        PAY_PASSWORD_MISSING,
         "no payment password yet",
     );
     for (password, number) in [
-        ("12345", 20_026),
-        ("abcdef", 20_026),
-        ("", 20_026),
-        ("123456", 20_034),
-        ("900131", 20_034),
+        ("12345", PAY_PASSWORD_WEAK),
+        ("abcdef", PAY_PASSWORD_WEAK),
+        ("", PAY_PASSWORD_WEAK),
+        ("123456", PAY_PASSWORD_COMMON),
+        ("900131", PAY_PASSWORD_COMMON),
     ] {
         let set = SetPayPasswordRequest {
             user: id(SENDER),
             current_password: String::new(),
             password: password.to_owned(),
         };
-        refused(wallet.set_pay_password(set).await, number, "a weak password");
+        assert_refused(wallet.set_pay_password(set).await, number, "a weak password");
     }
     for user in [SENDER, RECIPIENT] {
         let set = SetPayPasswordRequest {
@@ -355,29 +351,25 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         };
         wallet.set_pay_password(set).await.expect("set");
     }
-    refused(
+    assert_refused(
         wallet.pay_order(pay(SENDER, &order, "000000")).await,
-        20_025,
+        PAY_PASSWORD_WRONG,
         "a wrong payment password",
     );
-    refused(wallet.pay_order(pay(SENDER, &id(77), PASSWORD)).await, 21_044, "no order");
-    refused(wallet.pay_order(pay(RECIPIENT, &order, PASSWORD)).await, 21_034, "more than there is");
-    let out = WithdrawRequest {
+    assert_refused(wallet.pay_order(pay(SENDER, &id(77), PASSWORD)).await, from_ledger(ORDER_UNKNOWN), "an unknown order");
+    assert_refused(wallet.pay_order(pay(RECIPIENT, &order, PASSWORD)).await, from_ledger(INSUFFICIENT_FUNDS), "more than the balance");
+    let withdrawal = WithdrawRequest {
         user: id(RECIPIENT),
         id: id(5),
         amount_fen: 10_000,
         password: PASSWORD.to_owned(),
     };
-    refused(wallet.withdraw(out).await, 21_034, "more than there is");
+    assert_refused(wallet.withdraw(withdrawal).await, from_ledger(INSUFFICIENT_FUNDS), "more than the balance");
     let close =
         CloseOrderRequest { merchant: id(0x51), order: order.clone(), number: String::new() };
-    merchants.close_order(keyed(&keys[0], close)).await.expect("closed");
-    refused(wallet.pay_order(pay(SENDER, &order, PASSWORD)).await, 21_048, "a closed order");
-    assert_unchanged(&channel, taken).await;
+    merchants.close_order(with_token(&keys[0], close)).await.expect("closed");
+    assert_refused(wallet.pay_order(pay(SENDER, &order, PASSWORD)).await, from_ledger(ORDER_CLOSED), "a closed order");
+    assert_unchanged(&channel, share_fen).await;
 }
 
-fn keyed<T>(key: &str, body: T) -> Request<T> {
-    let mut request = Request::new(body);
-    request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().expect("ASCII"));
-    request
-}
+

@@ -1,4 +1,7 @@
-//! The gRPC API of one node: packets and the ledger.
+//! The gRPC API of one node: red packets and the ledger.
+//!
+//! The ledger has two shards, each a Raft group, and an account's id determines its shard. A hold
+//! reserves money for a transfer; it is later posted (carried out) or voided.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +23,9 @@ use proto::packet::v1::{
 };
 use tonic::transport::Channel;
 
-use crate::node::{START_DEADLINE, id, start};
+use crate::codes::{BAD_ID, BAD_KIND, BALANCE_NOT_ZERO, CHAT_UNKNOWN, CREDIT_UNKNOWN, CURRENCY_MISMATCH, DAY_LIMIT, HOLD_ENDED, HOLD_UNKNOWN, ID_REUSED, INSUFFICIENT_FUNDS, MAX_BALANCE_EXCEEDED, PAYMENT_LIMIT, SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger};
+use crate::grpc_helpers::{assert_audit_passes, shard_of};
+use crate::node::{WAIT_TIMEOUT, id, start};
 
 fn new_packet(order: u128, sender: u128) -> SendPacketRequest {
     SendPacketRequest {
@@ -47,7 +52,7 @@ async fn packets_are_sent_opened_and_audited() {
     phone
         .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
         .await
-        .expect("made");
+        .expect("created");
     for user in 2..=3 {
         let joined =
             phone.join_chat(JoinChatRequest { chat: id(9), user: id(user) }).await.expect("joined");
@@ -55,7 +60,7 @@ async fn packets_are_sent_opened_and_audited() {
     }
     let sent = phone.send_packet(new_packet(0x500, 1)).await.expect("sent").into_inner();
     assert_eq!(sent.state(), OrderState::Sent);
-    assert_eq!(phone.send_packet(new_packet(0x500, 1)).await.expect("the same").into_inner(), sent);
+    assert_eq!(phone.send_packet(new_packet(0x500, 1)).await.expect("a repeat succeeds").into_inner(), sent);
 
     let mut shares = [0; 3];
     for (user, share) in (1..).zip(&mut shares) {
@@ -69,9 +74,9 @@ async fn packets_are_sent_opened_and_audited() {
         let claim =
             phone.open(open.clone()).await.expect("opened").into_inner().claim.expect("a share");
         assert_eq!(claim.credit(), CreditState::Arrived);
-        let again = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
+        let repeated = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
         assert_eq!(
-            (again.share, again.fen),
+            (repeated.share, repeated.fen),
             (claim.share, claim.fen),
             "a repeat gets the same share"
         );
@@ -93,18 +98,19 @@ async fn packets_are_sent_opened_and_audited() {
         .await
         .expect("shown")
         .into_inner();
-    let most = shares.iter().max().copied().expect("three shares");
+    let largest_fen = shares.iter().max().copied().expect("three shares");
     let luckiest = shown
         .claims
         .iter()
         .find(|claim| claim.share == shown.luckiest_share)
         .expect("the luckiest");
-    assert_eq!(luckiest.fen, most);
+    assert_eq!(luckiest.fen, largest_fen);
 
-    // The status of a credit is logged with the group's next entry.
-    let (mut admin, until) = (AdminClient::new(channel), Instant::now() + START_DEADLINE);
+    // A packet group records that a share was credited only with its next log entry, so the audit
+    // may have to be repeated.
+    let (mut admin, deadline) = (AdminClient::new(channel), Instant::now() + WAIT_TIMEOUT);
     let mut audit = admin.audit(AuditRequest {}).await.expect("audited").into_inner();
-    while audit.credits_now < 3 && Instant::now() < until {
+    while audit.credits_now < 3 && Instant::now() < deadline {
         audit = admin.audit(AuditRequest {}).await.expect("audited").into_inner();
     }
     assert!(audit.ok, "{:?}", audit.items);
@@ -113,7 +119,6 @@ async fn packets_are_sent_opened_and_audited() {
 
 #[tokio::test]
 async fn refused_requests_have_no_effect() {
-    // Shares outside the permitted average are refused.
     let (_node, channel) =
         start(&["--open-registration", "--max-share-fen", "399", "--max-shares", "4"]).await;
     let mut phone = RedPacketClient::new(channel);
@@ -122,21 +127,22 @@ async fn refused_requests_have_no_effect() {
     phone
         .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
         .await
-        .expect("made");
+        .expect("created");
     let change = |change: fn(&mut SendPacketRequest)| {
         let mut request = new_packet(0x500, 1);
         change(&mut request);
         request
     };
     let table = [
-        (change(|request| request.order = bytes::Bytes::new()), 20_001),
-        (change(|request| request.kind = 0), 20_003),
-        (change(|request| request.shares = 5), 8),
-        (change(|request| request.total_fen = 2), 9),
-        (change(|request| request.total_fen = 1200), 10),
-        (change(|request| request.sender = id(2)), 14),
-        (change(|request| request.chat = id(8)), 15),
-        (change(|_| {}), 21_034),
+        (change(|request| request.order = bytes::Bytes::new()), BAD_ID),
+        (change(|request| request.kind = 0), BAD_KIND),
+        (change(|request| request.shares = 5), TOO_MANY_SHARES),
+        (change(|request| request.total_fen = 2), SHARE_BELOW_ONE_FEN),
+        (change(|request| request.total_fen = 1200), SHARE_ABOVE_LIMIT),
+        (change(|request| request.sender = id(2)), USER_UNKNOWN),
+        (change(|request| request.chat = id(8)), CHAT_UNKNOWN),
+        // The unchanged packet costs more than the sender's balance.
+        (change(|_| {}), from_ledger(INSUFFICIENT_FUNDS)),
     ];
     for (request, number) in table {
         let status = phone.send_packet(request.clone()).await.expect_err("it is refused");
@@ -179,56 +185,56 @@ async fn balance(ledger_client: &mut LedgerApi, account: u128) -> i64 {
 }
 
 /// Waits until an account has `fen`: transfers between shards take a moment.
-async fn wait_for(ledger_client: &mut LedgerApi, account: u128, fen: i64) {
-    let until = Instant::now() + START_DEADLINE;
+async fn wait_for_balance(ledger_client: &mut LedgerApi, account: u128, fen: i64) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while balance(ledger_client, account).await != fen {
-        assert!(Instant::now() < until, "the money arrives in time");
+        assert!(Instant::now() < deadline, "the money arrives in time");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Two accounts of one group, and one of the other.
+/// Opens accounts. Returns two that are in one shard, and a third that is in the other shard.
 async fn three_accounts(ledger_client: &mut LedgerApi) -> (u128, u128, u128) {
-    let mut homes = [Vec::new(), Vec::new()];
+    let mut by_group = [Vec::new(), Vec::new()];
     for account in 1..=32 {
         let group = open_account(ledger_client, account).await;
-        homes[usize::try_from(group - 1).expect("two groups")].push(account);
+        by_group[usize::try_from(group - 1).expect("two groups")].push(account);
     }
-    match homes {
+    match by_group {
         [one, other] if one.len() > 1 && !other.is_empty() => (one[0], one[1], other[0]),
-        homes => panic!("accounts spread over the groups: {homes:?}"),
+        by_group => panic!("accounts spread over the groups: {by_group:?}"),
     }
 }
 
 #[tokio::test]
-async fn transfers_within_and_between_shards() {
+async fn transfers_are_booked_within_and_between_shards() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let mut ledger_client = LedgerClient::new(channel.clone());
-    let (ann, ben, far) = three_accounts(&mut ledger_client).await;
+    let (ann, ben, remote) = three_accounts(&mut ledger_client).await;
     let booked = ledger_client.transfer(pay(1, ann, ben, 100)).await.expect("booked").into_inner();
     assert_eq!(
         ledger_client.transfer(pay(1, ann, ben, 100)).await.expect("a repeat").into_inner(),
         booked
     );
     assert!(booked.booked_ms > 0 && !booked.in_transit);
-    let sent = ledger_client.transfer(pay(2, ann, far, 50)).await.expect("sent").into_inner();
+    let sent = ledger_client.transfer(pay(2, ann, remote, 50)).await.expect("sent").into_inner();
     assert!(sent.in_transit);
-    wait_for(&mut ledger_client, far, 1_050).await;
+    wait_for_balance(&mut ledger_client, remote, 1_050).await;
 
-    // To an unknown account of the other group: the transfer is returned, with the reason.
-    let nobody = (1_000_u128..)
-        .find(|account| ledger::shard_for(ledger::AccountId(*account), &GROUPS) != shard_of(ann));
-    ledger_client.transfer(pay(3, ann, nobody.expect("endless"), 70)).await.expect("sent");
-    wait_for(&mut ledger_client, ann, 850).await;
-    let reply = GetTransferRequest { id: id(3), account: id(ann) };
-    let until = Instant::now() + START_DEADLINE;
-    let back = loop {
-        let back = ledger_client.get_transfer(reply.clone()).await.expect("known").into_inner();
-        if back.state() != TransferState::Sent || Instant::now() > until {
-            break back;
+    // A transfer to an unknown account of the other shard is returned, with the reason.
+    let unknown_account = (1_000_u128..)
+        .find(|account| shard_of(*account) != shard_of(ann));
+    ledger_client.transfer(pay(3, ann, unknown_account.expect("such an id exists"), 70)).await.expect("sent");
+    wait_for_balance(&mut ledger_client, ann, 850).await;
+    let get_transfer = GetTransferRequest { id: id(3), account: id(ann) };
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let transfer = loop {
+        let transfer = ledger_client.get_transfer(get_transfer.clone()).await.expect("known").into_inner();
+        if transfer.state() != TransferState::Sent || Instant::now() > deadline {
+            break transfer;
         }
     };
-    assert_eq!((back.state(), back.refusal), (TransferState::Returned, 22));
+    assert_eq!((transfer.state(), transfer.refusal), (TransferState::Returned, u32::from(CREDIT_UNKNOWN)));
 
     let hold = HoldRequest { transfer: Some(pay(4, ann, ben, 40)), timeout_ms: 60_000 };
     ledger_client.hold(hold).await.expect("held");
@@ -242,7 +248,7 @@ async fn transfers_within_and_between_shards() {
         .expect("known");
     assert_eq!(posted.into_inner().state(), TransferState::Posted);
 
-    let hold = HoldRequest { transfer: Some(pay(7, ann, far, 20)), timeout_ms: 60_000 };
+    let hold = HoldRequest { transfer: Some(pay(7, ann, remote, 20)), timeout_ms: 60_000 };
     ledger_client.hold(hold).await.expect("held for an account of the other group");
     let post = PostRequest { id: id(8), hold: id(7), amount_fen: 15 };
     let sent = ledger_client.post(post.clone()).await.expect("sent").into_inner();
@@ -261,16 +267,18 @@ async fn transfers_within_and_between_shards() {
         let account = ledger_client.get_account(request).await.expect("it exists").into_inner();
         assert_eq!((account.ceiling_fen, account.frozen), expected);
     }
-    let status = ledger_client.transfer(pay(6, ann, ben, 1)).await.expect_err("it is full");
-    assert_eq!(outcome_of(&status), Outcome::Refused { number: 35 });
+    let status = ledger_client.transfer(pay(6, ann, ben, 1)).await.expect_err("the maximum balance is reached");
+    assert_eq!(outcome_of(&status), Outcome::Refused { number: MAX_BALANCE_EXCEEDED });
     let status = ledger_client
         .close_account(CloseAccountRequest { account: id(ben) })
         .await
         .expect_err("it holds money");
-    assert_eq!(outcome_of(&status), Outcome::Refused { number: 40 });
+    assert_eq!(outcome_of(&status), Outcome::Refused { number: BALANCE_NOT_ZERO });
 
+    // A packed transfer is id, debit, credit and memo (16 bytes each), the amount, and 8 more bytes
+    // that are zero here.
     let mut packed = Vec::new();
-    for (number, credit) in [(10_u128, far), (11, ben), (12, ann)] {
+    for (number, credit) in [(10_u128, remote), (11, ben), (12, ann)] {
         for part in [number, ann, credit, 0] {
             packed.extend_from_slice(&part.to_be_bytes());
         }
@@ -279,13 +287,13 @@ async fn transfers_within_and_between_shards() {
     }
     let batch = BatchRequest { packed: packed.into(), ..BatchRequest::default() };
     let results = ledger_client.batch(batch).await.expect("answered").into_inner().packed;
-    let refusals: Vec<u8> = results.chunks(16).map(|result| result[9]).collect();
-    assert_eq!((refusals, results[11]), (vec![0, 35, 13], 1), "under way, too full, to itself");
-    wait_for(&mut ledger_client, far, 1_070).await;
+    // A packed result has 16 bytes. Byte 9 is the low byte of the error code, and byte 11 is 1 if
+    // the transfer is in transit.
+    let refusals: Vec<u16> = results.chunks(16).map(|result| result[9].into()).collect();
+    assert_eq!((refusals, results[11]), (vec![0, MAX_BALANCE_EXCEEDED, SAME_ACCOUNT], 1));
+    wait_for_balance(&mut ledger_client, remote, 1_070).await;
 
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }
 
 #[tokio::test]
@@ -298,39 +306,39 @@ async fn void_ends_only_its_own_hold() {
         ledger_client.hold(hold).await.expect("held");
     }
     let void = |number: u128, hold: u128| VoidRequest { id: id(number), hold: id(hold) };
-    for time in ["first", "again"] {
-        ledger_client.void(void(10, 1)).await.expect(time);
+    for attempt in ["first", "again"] {
+        ledger_client.void(void(10, 1)).await.expect(attempt);
     }
     let post = PostRequest { id: id(11), hold: id(3), amount_fen: 0 };
     let posted = ledger_client.post(post.clone()).await.expect("posted").into_inner();
     assert_eq!(ledger_client.post(post).await.expect("a repeat").into_inner(), posted);
     let table = [
-        ("an id that voided another hold", 10, 2, 4),
-        ("the same, and a hold that was posted", 10, 3, 20_009),
-        ("a hold that was voided", 12, 1, 20_009),
-        ("no hold at all", 10, 99, 20_008),
+        ("an id that voided another hold", 10, 2, ID_REUSED),
+        ("a used id, and a hold that was posted", 10, 3, HOLD_ENDED),
+        ("a hold that was voided", 12, 1, HOLD_ENDED),
+        ("an unknown hold", 10, 99, HOLD_UNKNOWN),
     ];
     for (what, number, hold, refusal) in table {
         let status = ledger_client.void(void(number, hold)).await.expect_err(what);
         assert_eq!(outcome_of(&status), Outcome::Refused { number: refusal }, "{what}");
     }
-    let held = GetAccountRequest { account: id(ann), max_stale_ms: 0 };
+    let get_account = GetAccountRequest { account: id(ann), max_stale_ms: 0 };
     assert_eq!(
-        ledger_client.get_account(held.clone()).await.expect("shown").into_inner().held_fen,
+        ledger_client.get_account(get_account.clone()).await.expect("shown").into_inner().held_fen,
         200,
-        "the second stays held"
+        "the second hold remains"
     );
-    ledger_client.void(void(12, 2)).await.expect("free again");
-    assert_eq!(ledger_client.get_account(held).await.expect("shown").into_inner().held_fen, 0);
+    ledger_client.void(void(12, 2)).await.expect("the second hold is voided");
+    assert_eq!(ledger_client.get_account(get_account).await.expect("shown").into_inner().held_fen, 0);
 }
 
 #[tokio::test]
 async fn transfer_uses_the_requested_currency() {
     const DOLLARS: u32 = 840;
-    const DIFFERS: Outcome = Outcome::Refused { number: 29 };
+    const WRONG_CURRENCY: Outcome = Outcome::Refused { number: CURRENCY_MISMATCH };
     let (_node, channel) = start(&["--open-registration"]).await;
     let mut ledger_client = LedgerClient::new(channel.clone());
-    let (ann, ben) = (1, (2..).find(|account| shard_of(*account) == shard_of(1)).expect("endless"));
+    let (ann, ben) = (1, (2..).find(|account| shard_of(*account) == shard_of(1)).expect("such an id exists"));
     let fund = |account: u128, currency: u32| FundRequest {
         id: id(account << 64),
         account: id(account),
@@ -345,30 +353,28 @@ async fn transfer_uses_the_requested_currency() {
         };
         ledger_client.open_account(open).await.expect("opened");
         let status = ledger_client.fund(fund(account, 0)).await.expect_err("it holds no yuan");
-        assert_eq!(outcome_of(&status), DIFFERS);
+        assert_eq!(outcome_of(&status), WRONG_CURRENCY);
         ledger_client.fund(fund(account, DOLLARS)).await.expect("funded");
     }
     let status =
         ledger_client.transfer(pay(1, ann, ben, 100)).await.expect_err("they hold no yuan");
-    assert_eq!(outcome_of(&status), DIFFERS);
+    assert_eq!(outcome_of(&status), WRONG_CURRENCY);
     ledger_client
         .transfer(TransferRequest { currency: DOLLARS, ..pay(1, ann, ben, 100) })
         .await
         .expect("booked");
-    let known = ledger_client
+    let reply = ledger_client
         .get_transfer(GetTransferRequest { id: id(1), account: id(ann) })
         .await
         .expect("known");
-    assert_eq!(known.into_inner().transfer.map(|transfer| transfer.currency), Some(DOLLARS));
-    let out = WithdrawRequest { id: id(2), account: id(ben), amount_fen: 1_100, currency: DOLLARS };
-    ledger_client.withdraw(out).await.expect("withdrawn");
+    assert_eq!(reply.into_inner().transfer.map(|transfer| transfer.currency), Some(DOLLARS));
+    let withdrawal = WithdrawRequest { id: id(2), account: id(ben), amount_fen: 1_100, currency: DOLLARS };
+    ledger_client.withdraw(withdrawal).await.expect("withdrawn");
     assert_eq!(
         (balance(&mut ledger_client, ann).await, balance(&mut ledger_client, ben).await),
         (900, 0)
     );
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }
 
 #[tokio::test]
@@ -382,14 +388,14 @@ async fn daily_limit_applies_to_packets() {
     phone
         .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
         .await
-        .expect("made");
+        .expect("created");
     let send =
         |order: u128, total_fen: i64| SendPacketRequest { total_fen, ..new_packet(order, 1) };
     let status = phone
         .send_packet(send(0x4f00, 1_001))
         .await
         .expect_err("a new wallet has the limits of the flags");
-    assert_eq!(outcome_of(&status), Outcome::Refused { number: 21_041 });
+    assert_eq!(outcome_of(&status), Outcome::Refused { number: from_ledger(PAYMENT_LIMIT) });
     for (max_payment_fen, max_day_fen) in [(Some(1_500), None), (None, Some(1_800))] {
         let limit = LimitPaymentsRequest { account: id(1), max_payment_fen, max_day_fen };
         ledger_client.limit_payments(limit).await.expect("limited");
@@ -399,15 +405,15 @@ async fn daily_limit_applies_to_packets() {
         .await
         .expect("registered again, with the limits that a program has set");
     for (order, fen, refusal) in [
-        (0x5000, 1_501, Some(21_041)),
+        (0x5000, 1_501, Some(from_ledger(PAYMENT_LIMIT))),
         (0x5100, 1_000, None),
-        (0x5200, 801, Some(21_042)),
+        (0x5200, 801, Some(from_ledger(DAY_LIMIT))),
         (0x5200, 800, None),
     ] {
         let answer = phone.send_packet(send(order, fen)).await;
-        let found = answer.err().map(|status| outcome_of(&status));
+        let outcome = answer.err().map(|status| outcome_of(&status));
         assert_eq!(
-            found,
+            outcome,
             refusal.map(|number| Outcome::Refused { number }),
             "{order:x}: {fen} fen"
         );
@@ -423,29 +429,25 @@ async fn daily_limit_applies_to_packets() {
     );
 }
 
-const GROUPS: [machine::GroupId; 2] = [machine::GroupId(1), machine::GroupId(2)];
 
-fn shard_of(account: u128) -> machine::GroupId {
-    ledger::shard_for(ledger::AccountId(account), &GROUPS)
-}
 
 #[tokio::test]
 async fn statements_and_journals_are_filtered_and_streamed() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let mut ledger_client = LedgerClient::new(channel);
     let (ann, ben, _) = three_accounts(&mut ledger_client).await;
-    let watched = WatchAccountRequest { account: id(ben), after: 0 };
-    let mut pushed = ledger_client.watch_account(watched).await.expect("a stream").into_inner();
+    let watch = WatchAccountRequest { account: id(ben), after: 0 };
+    let mut updates = ledger_client.watch_account(watch).await.expect("a stream").into_inner();
     let first = ledger_client.transfer(pay(1, ann, ben, 10)).await.expect("booked").into_inner();
     for number in 2..=40 {
         ledger_client.transfer(pay(number, ann, ben, 10)).await.expect("booked");
     }
-    let mut seen = Vec::new();
-    while seen.len() < 40 {
-        let more = pushed.message().await.expect("it goes on").expect("it does not end");
-        seen.extend(more.lines.into_iter().map(|line| (line.amount_fen, line.balance_fen)));
+    let mut lines_received = Vec::new();
+    while lines_received.len() < 40 {
+        let update = updates.message().await.expect("the stream works").expect("the stream is open");
+        lines_received.extend(update.lines.into_iter().map(|line| (line.amount_fen, line.balance_fen)));
     }
-    assert_eq!(seen, (1..=40).map(|number| (10, 1_000 + 10 * number)).collect::<Vec<_>>());
+    assert_eq!(lines_received, (1..=40).map(|number| (10, 1_000 + 10 * number)).collect::<Vec<_>>());
 
     let statement =
         StatementRequest { account: id(ann), limit: 100, ..StatementRequest::default() };
@@ -460,14 +462,14 @@ async fn statements_and_journals_are_filtered_and_streamed() {
         ..statement
     };
     assert_eq!(ledger_client.statement(early).await.expect("shown").into_inner().lines, funded);
-    let at = BalanceAtRequest { account: id(ann), before_ms: first.booked_ms };
-    assert_eq!(ledger_client.balance_at(at).await.expect("shown").into_inner().balance_fen, 1_000);
+    let balance_at = BalanceAtRequest { account: id(ann), before_ms: first.booked_ms };
+    assert_eq!(ledger_client.balance_at(balance_at).await.expect("shown").into_inner().balance_fen, 1_000);
 
     let follow = FollowJournalRequest { group: shard_of(ann).0, from: first.journal };
     let mut journal = ledger_client.follow_journal(follow).await.expect("a stream").into_inner();
     let mut numbers = Vec::new();
     while numbers.len() < 41 {
-        let page = journal.message().await.expect("it goes on").expect("it does not end");
+        let page = journal.message().await.expect("the stream works").expect("the stream is open");
         numbers.extend(page.postings.iter().map(|posting| posting.number));
         if numbers.len() == 40 {
             ledger_client.transfer(pay(41, ann, ben, 10)).await.expect("booked");

@@ -1,14 +1,16 @@
-//! Tests with one node as a separate process, over its public addresses. Its queue is not
-//! available: features that need it are tested with whole clusters.
+//! Tests of the payment server through its gRPC and HTTP APIs. Each test starts a single node as a
+//! separate process. No queue server runs, so the features that need one are tested with whole
+//! clusters, in the `tests` crate.
 
 mod accounts;
 mod bad_inputs;
 mod closed_registration;
+mod codes;
 mod grpc_api;
+mod grpc_helpers;
 mod http_api;
 mod merchant_api;
 mod merchants;
-mod metrics;
 mod node;
 mod orphaned_payments;
 mod overload;

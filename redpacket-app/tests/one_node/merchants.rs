@@ -1,4 +1,4 @@
-//! Merchants' keys, and the visibility of their orders.
+//! The API keys of merchants, and which users can see a merchant's order.
 
 use bytes::Bytes;
 use proto::outcome::{Outcome, outcome_of};
@@ -11,22 +11,17 @@ use proto::pay::v1::{
     RegisterMerchantReply, RegisterMerchantRequest, SetPayPasswordRequest, ShowOrderRequest,
 };
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
-use crate::node::{PROGRAM, id, start};
+use crate::codes::{BAD_TOKEN, ORDER_UNKNOWN, from_ledger};
+use crate::grpc_helpers::{with_token};
+use crate::node::{PROGRAM_CREDENTIAL, id, start};
 
 const PASSWORD: &str = "135790";
-const BAD_TOKEN: u16 = 20_004;
-const ORDER_UNKNOWN: u16 = 21_044;
 
-fn with<T>(token: &str, body: T) -> Request<T> {
-    let mut request = Request::new(body);
-    let bearer = format!("Bearer {token}").parse().expect("ASCII");
-    request.metadata_mut().insert("authorization", bearer);
-    request
-}
 
-fn refusal<T>(answer: Result<Response<T>, Status>) -> Option<u16> {
+/// The error code of a refusal, or `None` if the call succeeded.
+fn error_code<T>(answer: Result<Response<T>, Status>) -> Option<u16> {
     match outcome_of(&answer.err()?) {
         Outcome::Refused { number } => Some(number),
         other => panic!("no refusal: {other:?}"),
@@ -40,7 +35,7 @@ async fn register(
 ) -> RegisterMerchantReply {
     let request =
         RegisterMerchantRequest { merchant: id(merchant), webhook_url: String::new(), renew_keys };
-    merchants.register_merchant(with(PROGRAM, request)).await.expect("registered").into_inner()
+    merchants.register_merchant(with_token(PROGRAM_CREDENTIAL, request)).await.expect("registered").into_inner()
 }
 
 fn place(merchant: u128, number: &str) -> PlaceOrderRequest {
@@ -57,26 +52,26 @@ fn place(merchant: u128, number: &str) -> PlaceOrderRequest {
 async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
     let (_node, channel) = start(&["--proxy", "127.0.0.0/8", "--address-rate", "1"]).await;
     let mut merchants = MerchantsClient::new(channel);
-    let (one, two) =
+    let (first_keys, other_keys) =
         (register(&mut merchants, 0x51, false).await, register(&mut merchants, 0x52, false).await);
-    assert_eq!(register(&mut merchants, 0x51, false).await, one, "a repeat returns the same keys");
+    assert_eq!(register(&mut merchants, 0x51, false).await, first_keys, "a repeat returns the same keys");
     let renewed = register(&mut merchants, 0x51, true).await;
-    assert!(renewed.key != one.key && renewed.webhook_secret != one.webhook_secret);
+    assert!(renewed.key != first_keys.key && renewed.webhook_secret != first_keys.webhook_secret);
     assert_eq!(register(&mut merchants, 0x51, false).await, renewed);
-    for (what, merchant, key, refused) in [
-        ("the former key", 0x51, &one.key, Some(BAD_TOKEN)),
+    for (what, merchant, key, expected_code) in [
+        ("the previous key", 0x51, &first_keys.key, Some(BAD_TOKEN)),
         ("the new key", 0x51, &renewed.key, None),
-        ("another merchant's", 0x52, &two.key, None),
+        ("the other merchant's own key", 0x52, &other_keys.key, None),
         ("the new key for another merchant", 0x52, &renewed.key, Some(BAD_TOKEN)),
-        ("a program's credential", 0x51, &PROGRAM.to_owned(), Some(BAD_TOKEN)),
+        ("a program's credential", 0x51, &PROGRAM_CREDENTIAL.to_owned(), Some(BAD_TOKEN)),
     ] {
-        let placed = merchants.place_order(with(key, place(merchant, "A-1"))).await;
-        assert_eq!(refusal(placed), refused, "{what}");
+        let placed = merchants.place_order(with_token(key, place(merchant, "A-1"))).await;
+        assert_eq!(error_code(placed), expected_code, "{what}");
     }
 
     // The rate limit of an address applies to merchants too.
     let calls = (0..20).map(|_| {
-        let (mut merchants, mut request) = (merchants.clone(), with(&two.key, place(0x52, "A-1")));
+        let (mut merchants, mut request) = (merchants.clone(), with_token(&other_keys.key, place(0x52, "A-1")));
         request.metadata_mut().insert("x-forwarded-for", "192.0.2.1".parse().expect("ASCII"));
         async move { merchants.place_order(request).await.map_err(|status| outcome_of(&status)) }
     });
@@ -84,15 +79,15 @@ async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
     assert!(replies.iter().any(|reply| matches!(reply, Err(Outcome::NotApplied(_)))));
 }
 
-/// The state of an order as `user` sees it. Errors: number of the refusal.
-async fn show(
+/// The state of an order as `user` sees it, or the error code of the refusal.
+async fn order_state(
     wallet: &mut WalletClient<Channel>,
     user: u128,
     order: &Bytes,
 ) -> Result<OrderState, Option<u16>> {
     let shown = wallet.show_order(ShowOrderRequest { user: id(user), order: order.clone() }).await;
     let state = shown.map(|reply| reply.into_inner().order.expect("an order").state());
-    state.map_err(|status| refusal::<()>(Err(status)))
+    state.map_err(|status| error_code::<()>(Err(status)))
 }
 
 #[tokio::test]
@@ -115,27 +110,28 @@ async fn paid_order_is_visible_only_to_its_payer() {
     let key = register(&mut merchants, 0x51, false).await.key;
     let mut orders = Vec::new();
     for number in ["1000", "1001"] {
-        let order = merchants.place_order(with(&key, place(0x51, number))).await.expect("placed");
+        let order = merchants.place_order(with_token(&key, place(0x51, number))).await.expect("placed");
         orders.push(order.into_inner().order);
     }
     for user in [1, 2] {
-        assert_eq!(show(&mut wallet, user, &orders[0]).await, Ok(OrderState::Open), "user {user}");
+        assert_eq!(order_state(&mut wallet, user, &orders[0]).await, Ok(OrderState::Open), "user {user}");
     }
     let pay =
         PayOrderRequest { user: id(1), order: orders[0].clone(), password: PASSWORD.to_owned() };
+    // Repeat the payment until the money has arrived in the merchant's account.
     while wallet.pay_order(pay.clone()).await.expect("paid").into_inner().state()
         != MoneyState::Arrived
     {}
     let close =
         CloseOrderRequest { merchant: id(0x51), number: "1001".to_owned(), ..Default::default() };
-    merchants.close_order(with(&key, close)).await.expect("closed");
-    let unknown = Err(Some(ORDER_UNKNOWN));
+    merchants.close_order(with_token(&key, close)).await.expect("closed");
+    let unknown = Err(Some(from_ledger(ORDER_UNKNOWN)));
     for (user, order, expected) in [
         (1, &orders[0], Ok(OrderState::Paid)),
         (2, &orders[0], unknown),
         (1, &orders[1], unknown),
         (2, &id(77), unknown),
     ] {
-        assert_eq!(show(&mut wallet, user, order).await, expected, "user {user}");
+        assert_eq!(order_state(&mut wallet, user, order).await, expected, "user {user}");
     }
 }

@@ -12,15 +12,15 @@ use proto::packet::v1::red_packet_client::RedPacketClient;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// Longest wait for the first reply.
-pub(crate) const START_DEADLINE: Duration = Duration::from_secs(30);
+/// How long a test waits for the node to start, or for any other condition.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The session key. Registration is closed unless a test opens it.
+/// The secret from which the node derives the keys that sign its tokens.
 const SESSION_KEY: &str = "0123456789abcdef0123456789abcdef";
-/// The credential of a program.
-pub(crate) const PROGRAM: &str = "tests.fedcba9876543210fedcba9876543210";
+/// The credential of a program, which is a trusted back-end service: its name, a dot and a secret.
+pub(crate) const PROGRAM_CREDENTIAL: &str = "tests.fedcba9876543210fedcba9876543210";
 
-/// A node as a process.
+/// A running node. Its process is killed when this is dropped.
 pub(crate) struct Node {
     process: Child,
     pub(crate) grpc: String,
@@ -36,51 +36,52 @@ impl Drop for Node {
     }
 }
 
-/// A free port below the range that Linux uses for outgoing connections. Those could take it before
-/// the node listens.
-fn port() -> u16 {
+/// A free port below Linux's ephemeral range. An outgoing connection could take an ephemeral port
+/// before the node listens on it.
+fn free_port() -> u16 {
     let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
     (rand::random_range(10_000..32_000)..u16::MAX).find(is_free).expect("loopback has a free port")
 }
 
 impl Node {
-    /// Starts a cluster of one node with additional flags. Its queue does not exist.
-    pub(crate) fn spawn(more: &[&str]) -> Self {
+    /// Starts a cluster of one node with additional flags, and does not wait for it. Nothing
+    /// listens at the address of its queue.
+    pub(crate) fn spawn(flags: &[&str]) -> Self {
         let data = tempfile::tempdir().expect("a folder can be made");
-        let (grpc, http) = (format!("127.0.0.1:{}", port()), format!("127.0.0.1:{}", port()));
-        let process = run(data.path(), (&grpc, &http), more);
+        let (grpc, http) = (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
+        let process = spawn_process(data.path(), &grpc, &http, flags);
         Self { process, grpc, http, data }
     }
 
     /// Kills the node and starts it again with its data.
-    pub(crate) fn restart(&mut self, more: &[&str]) {
-        self.process.kill().expect("it runs");
-        self.process.wait().expect("it ends");
-        self.process = run(self.data.path(), (&self.grpc, &self.http), more);
+    pub(crate) fn restart(&mut self, flags: &[&str]) {
+        self.process.kill().expect("the node is running");
+        self.process.wait().expect("the node exits");
+        self.process = spawn_process(self.data.path(), &self.grpc, &self.http, flags);
     }
 }
 
-fn run(data: &Path, (grpc, http): (&str, &str), more: &[&str]) -> Child {
+fn spawn_process(data: &Path, grpc: &str, http: &str, flags: &[&str]) -> Child {
     let credential = data.join("program.key");
-    std::fs::write(&credential, PROGRAM).expect("the credential is written");
+    std::fs::write(&credential, PROGRAM_CREDENTIAL).expect("the credential is written");
     std::fs::set_permissions(&credential, Permissions::from_mode(0o600)).expect("its mode is set");
     Command::new(env!("CARGO_BIN_EXE_redpacket-app"))
         .env("TERCET_SESSION_KEY", SESSION_KEY)
         .arg("--program-key")
         .arg(credential)
         .args(["--node", "1", "--grpc", grpc, "--http", http, "--member", &format!("1={grpc}")])
-        .args(["--queue", &format!("127.0.0.1:{}", port()), "--data"])
+        .args(["--queue", &format!("127.0.0.1:{}", free_port()), "--data"])
         .arg(data)
-        .args(more)
+        .args(flags)
         .stderr(Stdio::null())
         .spawn()
         .expect("the node starts")
 }
 
 /// Starts a node and waits until it replies. Also returns a gRPC channel.
-pub(crate) async fn start(more: &[&str]) -> (Node, Channel) {
-    let node = Node::spawn(more);
-    let until = Instant::now() + START_DEADLINE;
+pub(crate) async fn start(flags: &[&str]) -> (Node, Channel) {
+    let node = Node::spawn(flags);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
     loop {
         if let Ok(channel) = endpoint.connect().await {
@@ -92,12 +93,12 @@ pub(crate) async fn start(more: &[&str]) -> (Node, Channel) {
                 return (node, channel);
             }
         }
-        assert!(Instant::now() < until, "the node answers in time");
+        assert!(Instant::now() < deadline, "the node answers in time");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// An encoded id.
+/// An id as the gRPC API takes it: 16 bytes.
 pub(crate) fn id(number: u128) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&number.to_be_bytes())
 }

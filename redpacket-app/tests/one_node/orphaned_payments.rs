@@ -1,24 +1,24 @@
-//! Orphaned payments: the outbox record is lost, so the packet is never created.
+//! A payment is orphaned if the ledger has debited the sender, but the packet is never created
+//! because the record that announces the payment is lost. Such a payment must be refunded.
 
-use proto::admin::v1::AuditRequest;
-use proto::admin::v1::admin_client::AdminClient;
 use serde_json::json;
 use tonic::transport::Endpoint;
 
-use crate::http_api::id;
-use crate::metrics;
+use crate::codes::{ALREADY_EXISTS};
+use crate::grpc_helpers::{assert_audit_passes};
+use crate::http_api::hex_id;
 use crate::node::Node;
 
 /// Payments without a packet are refunded after a second.
 const FLAGS: [&str; 3] = ["--open-registration", "--orphaned-after-ms", "1000"];
 const PACKET_GROUPS: [u32; 2] = [101, 102];
-/// The lowest byte of an order's id does not belong to its packet's id.
+/// The packet's id is the order's id without its lowest byte. That byte is not 0 here, so the two
+/// ids differ.
 const ORDER: u128 = 0x507;
-/// Refusal of a packet group: the id is used with other contents.
-const TAKEN: u64 = 3;
+
 
 fn balance(node: &Node) -> Option<i64> {
-    node.get(&format!("/api/balance?user={}", id(1)), None).body["balance_fen"].as_i64()
+    node.get(&format!("/api/balance?user={}", hex_id(1)), None).body["balance_fen"].as_i64()
 }
 
 #[tokio::test]
@@ -26,45 +26,45 @@ async fn payment_without_a_packet_is_refunded_once() {
     let mut node = Node::start(&FLAGS);
     node.register(1, 1_000);
     node.register(2, 0);
-    // The packet groups are read-only, as after a recovery, and no queue delivers the record.
-    let marks = PACKET_GROUPS.map(|group| node.data.path().join(format!("READONLY-{group}")));
-    marks.iter().for_each(|mark| std::fs::write(mark, "").expect("the mark is set"));
+    // Make the creation of the packet fail: marker files make the packet groups read-only, as after
+    // a recovery, and there is no queue that could deliver the record later.
+    let marker_files = PACKET_GROUPS.map(|group| node.data.path().join(format!("READONLY-{group}")));
+    marker_files.iter().for_each(|file| std::fs::write(file, "").expect("the file is written"));
     node.restart(&FLAGS);
-    node.until_ready();
+    node.wait_until_ready();
     let packet = json!({
-        "user": id(1), "order": id(ORDER), "kind": "direct", "recipients": [id(2)], "total_fen": 300, "shares": 1,
+        "user": hex_id(1), "order": hex_id(ORDER), "kind": "direct", "recipients": [hex_id(2)],
+        "total_fen": 300, "shares": 1,
     });
     let sent = node.post("/api/send", &packet, None);
     assert_eq!((sent.status, sent.body["is_sent"].as_bool()), (200, Some(false)), "{sent:?}");
     assert_eq!(balance(&node), Some(700));
-    node.until("the failed refund is reported", || {
-        let page = metrics::page(&node);
+    node.wait_until("the failed refund is reported", || {
+        let page = node.get("/metrics", None).text;
         page.lines().any(|line| {
             line.starts_with("tercet_app_ledger_orphaned_payments{") && line.ends_with(" 1")
         })
     });
 
-    marks.iter().for_each(|mark| std::fs::remove_file(mark).expect("the mark is taken away"));
+    marker_files.iter().for_each(|file| std::fs::remove_file(file).expect("the file is removed"));
     node.restart(&FLAGS);
-    node.until_ready();
-    node.until("the money is back", || balance(&node) == Some(1_000));
-    let order = node.get(&format!("/api/order?user={}&order={}", id(1), id(ORDER)), None);
+    node.wait_until_ready();
+    node.wait_until("the money is back", || balance(&node) == Some(1_000));
+    let order = node.get(&format!("/api/order?user={}&order={}", hex_id(1), hex_id(ORDER)), None);
     assert_eq!(
         (&order.body["state"], &order.body["refunded_fen"]),
         (&json!("refunded"), &json!(300)),
         "{order:?}"
     );
-    let listed = node.get(&format!("/api/sent?user={}", id(1)), None).body["packets"].clone();
+    let listed = node.get(&format!("/api/sent?user={}", hex_id(1)), None).body["packets"].clone();
     assert_eq!(
         (&listed[0]["order"], &listed[0]["left_fen"]),
-        (&json!(id(ORDER)), &json!(0)),
+        (&json!(hex_id(ORDER)), &json!(0)),
         "{listed}"
     );
-    assert_eq!(node.post("/api/send", &packet, None).refusal().1, TAKEN, "it is not made any more");
+    assert_eq!(node.post("/api/send", &packet, None).status_and_code().1, ALREADY_EXISTS, "a refunded packet cannot be created");
     assert_eq!(balance(&node), Some(1_000));
     let channel =
         Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address").connect().await;
-    let audit = AdminClient::new(channel.expect("the node answers")).audit(AuditRequest {}).await;
-    let audit = audit.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel.expect("the node answers")).await;
 }

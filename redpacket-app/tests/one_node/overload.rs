@@ -1,9 +1,8 @@
-//! Malicious and broken clients: slow ones are disconnected, idle connections and incomplete
-//! requests use limited resources.
+//! Malicious and broken clients. The node disconnects slow clients, and limits the resources that
+//! idle connections and incomplete requests can use.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,21 +13,23 @@ use proto::packet::v1::RegisterUserRequest;
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::client::GrpcService;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
-use crate::http_api::id;
+use crate::codes::{BAD_FORM, BAD_TOKEN, BODY_TOO_LARGE};
+use crate::http_api::hex_id;
 use crate::node::{self, Node, start};
 
-/// Longest wait for the end of a connection, also on a busy machine.
-const MAX_RESPONSE: Duration = Duration::from_secs(120);
+/// The longest wait for a response, or for the end of a connection. It allows for a busy machine.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between the bytes of a slow client.
-const DRIP_EVERY: Duration = Duration::from_secs(1);
-/// Incomplete requests of the largest size, more than the node has memory for.
+const DRIP_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of incomplete requests of the maximum size. Together they exceed the node's memory
+/// budget for requests.
 const INCOMPLETE_CALLS: usize = 20;
 /// Connections that send nothing.
 const IDLE_CONNECTIONS: usize = 2_000;
@@ -44,43 +45,44 @@ enum ClientBehavior {
     NeverReads(&'static [u8]),
 }
 
+/// The first bytes of an HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const INCOMPLETE_BODY: &[u8] =
     b"POST /api/grab HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 99\r\n\r\n{";
 
 /// What the node sends until it closes the connection.
-async fn response(address: String, behavior: ClientBehavior) -> String {
+async fn read_until_closed(address: String, behavior: ClientBehavior) -> String {
     let mut stream = TcpStream::connect(&address).await.expect("the node listens");
-    let mut back = Vec::new();
-    let ended = timeout(MAX_RESPONSE, async {
+    let mut received = Vec::new();
+    let ended = timeout(RESPONSE_TIMEOUT, async {
         match behavior {
-            ClientBehavior::Stops(said) => {
+            ClientBehavior::Stops(bytes) => {
                 // The node may close the connection earlier.
-                let _ = stream.write_all(said).await;
-                let _ = stream.read_to_end(&mut back).await;
+                let _ = stream.write_all(bytes).await;
+                let _ = stream.read_to_end(&mut received).await;
             }
-            ClientBehavior::Drips(said) => {
+            ClientBehavior::Drips(bytes) => {
                 let (mut reader, mut writer) = stream.split();
                 let drip = async {
-                    let _ = writer.write_all(said).await;
+                    let _ = writer.write_all(bytes).await;
                     loop {
-                        tokio::time::sleep(DRIP_EVERY).await;
+                        tokio::time::sleep(DRIP_INTERVAL).await;
                         let _ = writer.write_all(b"x").await;
                     }
                 };
                 tokio::select! {
-                    _ = reader.read_to_end(&mut back) => {}
+                    _ = reader.read_to_end(&mut received) => {}
                     () = drip => {}
                 }
             }
-            ClientBehavior::NeverReads(question) => {
-                let questions = question.repeat(1_000);
-                while stream.write_all(&questions).await.is_ok() {}
+            ClientBehavior::NeverReads(request) => {
+                let requests = request.repeat(1_000);
+                while stream.write_all(&requests).await.is_ok() {}
             }
         }
     });
     assert!(ended.await.is_ok(), "stuck at {address}: {behavior:?}");
-    String::from_utf8_lossy(&back).into_owned()
+    String::from_utf8_lossy(&received).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,31 +109,31 @@ async fn slow_clients_are_disconnected() {
     for (address, behavior, expected) in table {
         let address = address.clone();
         responses.spawn(async move {
-            let said = response(address, behavior).await;
-            assert!(said.starts_with(expected), "{behavior:?}: {said}");
+            let response_text = read_until_closed(address, behavior).await;
+            assert!(response_text.starts_with(expected), "{behavior:?}: {response_text}");
             if expected.contains("503") {
-                assert!(said.contains("\"outcome\":\"not-applied\""), "{said}");
+                assert!(response_text.contains("\"outcome\":\"not-applied\""), "{response_text}");
             }
         });
     }
-    while let Some(fate) = responses.join_next().await {
-        fate.expect("it is closed in time, with the right words");
+    while let Some(result) = responses.join_next().await {
+        result.expect("the connection is closed in time, after the expected response");
     }
     tokio::task::spawn_blocking(move || node.register(1, 0)).await.expect("the node serves");
 }
 
 /// A request of [`MAX_WIRE_BYTES`] bytes without its last byte.
-fn incomplete_call(node: &str, method: &str) -> http::Request<tonic::body::Body> {
-    let bytes = u32::try_from(MAX_WIRE_BYTES).expect("a message's length has 32 bits");
-    let head = Bytes::from([&[0][..], &bytes.to_be_bytes()].concat());
-    let piece = Bytes::from_static(&[0; 64 * 1024]);
-    let pieces = std::iter::repeat_n(piece.clone(), MAX_WIRE_BYTES / piece.len() - 1);
-    let last = piece.slice(1..);
-    let said = futures::stream::iter(
-        std::iter::once(head).chain(pieces).chain([last]).map(Ok::<_, Infallible>),
+fn incomplete_call(address: &str, method: &str) -> http::Request<tonic::body::Body> {
+    let length = u32::try_from(MAX_WIRE_BYTES).expect("a message's length has 32 bits");
+    let prefix = Bytes::from([&[0][..], &length.to_be_bytes()].concat());
+    let chunk = Bytes::from_static(&[0; 64 * 1024]);
+    let full_chunks = std::iter::repeat_n(chunk.clone(), MAX_WIRE_BYTES / chunk.len() - 1);
+    let last_chunk = chunk.slice(1..);
+    let chunks = futures::stream::iter(
+        std::iter::once(prefix).chain(full_chunks).chain([last_chunk]).map(Ok::<_, Infallible>),
     );
-    let body = axum::body::Body::from_stream(said.chain(futures::stream::pending()));
-    let call = http::Request::post(format!("http://{node}/{method}"));
+    let body = axum::body::Body::from_stream(chunks.chain(futures::stream::pending()));
+    let call = http::Request::post(format!("http://{address}/{method}"));
     let call = call.header("content-type", "application/grpc").header("te", "trailers");
     call.body(tonic::body::Body::new(body)).expect("a request")
 }
@@ -140,7 +142,8 @@ fn incomplete_call(node: &str, method: &str) -> http::Request<tonic::body::Body>
 async fn incomplete_requests_use_limited_memory() {
     let (node, channel) = start(&["--open-registration"]).await;
     let mut calls = JoinSet::new();
-    // An operator's call has no timeout, but its request has one.
+    // An operator's call such as `Backup` may run without a time limit, but its request must still
+    // arrive in time.
     for method in ["tercet.ledger.v1.Ledger/Transfer", "tercet.admin.v1.Backups/Backup"]
         .repeat(INCOMPLETE_CALLS / 2)
     {
@@ -148,37 +151,37 @@ async fn incomplete_requests_use_limited_memory() {
         calls.spawn(async move {
             poll_fn(|context| GrpcService::poll_ready(&mut channel, context))
                 .await
-                .expect("the connection holds");
-            GrpcService::call(&mut channel, call).await.expect("the connection holds")
+                .expect("the connection stays open");
+            GrpcService::call(&mut channel, call).await.expect("the connection stays open")
         });
     }
-    let answered =
-        timeout(MAX_RESPONSE, calls.join_next()).await.expect("in time").expect("there are some");
-    let answered = answered.expect("it is answered");
-    let said = Status::from_header_map(answered.headers()).expect("a status");
-    let outcome = outcome_of(&said);
-    assert!(matches!(outcome, Outcome::NotApplied(Hint { retry_after: Some(_), .. })), "{said:?}");
-    assert!(!calls.is_empty(), "those that found room wait for their last byte");
+    let first_response =
+        timeout(RESPONSE_TIMEOUT, calls.join_next()).await.expect("in time").expect("calls are pending");
+    let first_response = first_response.expect("it is answered");
+    let grpc_status = Status::from_header_map(first_response.headers()).expect("a status");
+    let outcome = outcome_of(&grpc_status);
+    assert!(matches!(outcome, Outcome::NotApplied(Hint { retry_after: Some(_), .. })), "{grpc_status:?}");
+    assert!(!calls.is_empty(), "the admitted calls wait for their last byte");
     let mut phone = RedPacketClient::new(channel);
     let register = RegisterUserRequest { user: node::id(1), name: "one".to_owned(), fund_fen: 0 };
-    let until = Instant::now() + MAX_RESPONSE;
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
     while let Err(status) = phone.register_user(register.clone()).await {
         assert!(
-            matches!(outcome_of(&status), Outcome::NotApplied(_)) && Instant::now() < until,
+            matches!(outcome_of(&status), Outcome::NotApplied(_)) && Instant::now() < deadline,
             "{status:?}"
         );
     }
-    while let Some(given_up) =
-        timeout(MAX_RESPONSE, calls.join_next()).await.expect("no call is waited for without end")
+    while let Some(timed_out) =
+        timeout(RESPONSE_TIMEOUT, calls.join_next()).await.expect("every incomplete call times out")
     {
-        let said = Status::from_header_map(given_up.expect("it is answered").headers());
-        assert!(said.is_some_and(|said| said.code() != Code::Ok), "half a call comes to nothing");
+        let grpc_status = Status::from_header_map(timed_out.expect("it is answered").headers());
+        assert!(grpc_status.is_some_and(|grpc_status| grpc_status.code() != Code::Ok), "an incomplete call fails");
     }
 }
 
 /// A node that waited for these bodies would answer "not applied" after its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused_before_their_body_is_read() {
+async fn unauthenticated_requests_are_refused_before_their_body_is_read() {
     let (node, mut channel) = start(&[]).await;
     for method in [
         "tercet.packet.v1.RedPacket/RegisterUser",
@@ -193,10 +196,10 @@ async fn strangers_are_refused_before_their_body_is_read() {
         let call = incomplete_call(&node.grpc, method).map(|_| tonic::body::Body::new(body));
         poll_fn(|context| GrpcService::poll_ready(&mut channel, context))
             .await
-            .expect("the connection holds");
-        let reply = GrpcService::call(&mut channel, call).await.expect("the connection holds");
+            .expect("the connection stays open");
+        let reply = GrpcService::call(&mut channel, call).await.expect("the connection stays open");
         let status = Status::from_header_map(reply.headers()).expect("a status");
-        assert_eq!(outcome_of(&status), Outcome::Refused { number: 20_004 }, "{method}");
+        assert_eq!(outcome_of(&status), Outcome::Refused { number: BAD_TOKEN }, "{method}");
     }
     for path in ["grab", "register", "account/password", "merchant/orders", "merchant/register"] {
         let mut stream = TcpStream::connect(&node.http).await.expect("the node listens");
@@ -214,33 +217,33 @@ async fn strangers_are_refused_before_their_body_is_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_block_others() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let most = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
-        .expect("what is granted may be used");
-    let most = most.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX);
+    let max_files = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: max_files, maximum: max_files })
+        .expect("the soft limit can be raised to the hard limit");
+    let max_files = max_files.and_then(|max_files| usize::try_from(max_files).ok()).unwrap_or(usize::MAX);
     let node = tokio::task::spawn_blocking(|| Node::start(&["--open-registration"]))
         .await
         .expect("it starts");
     let mut connections = Vec::new();
-    for number in 0..IDLE_CONNECTIONS.min(most / 4) {
+    for number in 0..IDLE_CONNECTIONS.min(max_files / 4) {
         let address = if number % 8 == 0 { &node.grpc } else { &node.http };
         connections.push(TcpStream::connect(address).await.expect("the node listens"));
     }
     // Another local address has a budget of its own.
     let socket = TcpSocket::new_v4().expect("a socket can be made");
-    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).expect("the address is this machine's");
+    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).expect("the address is local");
     let mut other =
         socket.connect(node.http.parse().expect("an address")).await.expect("the node listens");
     other
         .write_all(b"GET /readyz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         .await
         .expect("it is sent");
-    let mut said = String::new();
-    timeout(MAX_RESPONSE, other.read_to_string(&mut said))
+    let mut response_text = String::new();
+    timeout(RESPONSE_TIMEOUT, other.read_to_string(&mut response_text))
         .await
         .expect("in time")
         .expect("readable");
-    assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
+    assert!(response_text.starts_with("HTTP/1.1 200 "), "{response_text}");
     let node = tokio::task::spawn_blocking(move || {
         node.register(1, 0);
         node
@@ -255,23 +258,23 @@ fn broken_and_oversized_requests_are_refused() {
     let deep = "[".repeat(60_000);
     let long = json!({ "user": "0".repeat(1 << 20) }).to_string();
     let table = [
-        ("no JSON", "{\"user\": ", 400, 20_020),
-        ("too deep", deep.as_str(), 400, 20_020),
-        ("not an object", "17", 400, 20_020),
-        ("a number beyond all", "{\"user\": 1e999}", 400, 20_020),
-        ("giant", long.as_str(), 413, 20_021),
+        ("no JSON", "{\"user\": ", 400, BAD_FORM),
+        ("too deep", deep.as_str(), 400, BAD_FORM),
+        ("not an object", "17", 400, BAD_FORM),
+        ("a number out of range", "{\"user\": 1e999}", 400, BAD_FORM),
+        ("oversized", long.as_str(), 413, BODY_TOO_LARGE),
     ];
     for (what, body, status, refusal) in table {
-        let answer = node.ask("POST", "/api/grab", body, &[]);
-        assert_eq!(answer.refusal(), (status, refusal), "{what}: {answer:?}");
+        let answer = node.request("POST", "/api/grab", body, &[]);
+        assert_eq!(answer.status_and_code(), (status, refusal), "{what}: {answer:?}");
     }
     let chunk = format!("10000\r\n{}\r\n", "x".repeat(0x1_0000));
-    let giant =
-        node.ask("POST", "/api/grab", &chunk.repeat(3), &[("transfer-encoding", "chunked")]);
-    assert!([400, 413].contains(&giant.status), "a length and chunks at a time: {giant:?}");
+    let oversized =
+        node.request("POST", "/api/grab", &chunk.repeat(3), &[("transfer-encoding", "chunked")]);
+    assert!([400, 413].contains(&oversized.status), "a content length together with chunks: {oversized:?}");
     let headers = "x".repeat(64 * 1024);
-    let giant = node.ask("GET", "/", "", &[("long", headers.as_str())]);
-    assert_eq!(giant.status, 431, "{giant:?}");
-    let named = json!({ "user": id(2), "name": "one", "fund_fen": 0 });
-    assert_eq!(node.post("/api/register", &named, None).status, 200);
+    let oversized = node.request("GET", "/", "", &[("long", headers.as_str())]);
+    assert_eq!(oversized.status, 431, "{oversized:?}");
+    let registration = json!({ "user": hex_id(2), "name": "one", "fund_fen": 0 });
+    assert_eq!(node.post("/api/register", &registration, None).status, 200);
 }

@@ -1,9 +1,9 @@
-//! Payment passwords, concurrent payments with one order, and payments after a return.
+//! Payments by users: the payment password, two payers that use the same order id, and paying again
+//! after a payment was returned. A payment is returned if the payee is in another ledger shard and
+//! that shard refuses it.
 
 use std::time::Instant;
 
-use proto::admin::v1::AuditRequest;
-use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{RestrictAccountRequest, RetrySuspenseItemRequest};
 use proto::outcome::{Outcome, outcome_of};
@@ -16,96 +16,94 @@ use proto::pay::v1::{
     SetPayPasswordRequest,
 };
 use serde_json::json;
-use tonic::Request;
 use tonic::transport::Channel;
 
-use crate::http_api;
-use crate::node::{Node, START_DEADLINE, id, start};
+use crate::codes::{ALREADY_EXISTS, LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED, PAY_PASSWORD_WRONG, SHARE_ABOVE_LIMIT, from_ledger};
+use crate::grpc_helpers::{assert_audit_passes, shard_of, with_token};
+use crate::http_api::hex_id;
+use crate::node::{Node, WAIT_TIMEOUT, id, start};
 use crate::pending_credits::wait_for_suspense_item;
 
 const PASSWORD: &str = "135790";
-/// Wrong passwords until a user must wait.
-const GUESSES: usize = 5;
+/// After this many wrong passwords, a user is locked out for a while.
+const MAX_GUESSES: usize = 5;
 
 #[test]
 fn packet_needs_the_payment_password_if_there_is_one() {
     let node = Node::start(&["--open-registration"]);
-    let user = http_api::id;
     node.register(1, 1_000);
     node.register(2, 1_000);
-    let chat = json!({ "user": user(1), "chat": user(9), "name": "chat" });
+    let chat = json!({ "user": hex_id(1), "chat": hex_id(9), "name": "chat" });
     assert_eq!(node.post("/api/chats", &chat, None).status, 200);
     assert_eq!(
-        node.post("/api/join", &json!({ "user": user(2), "chat": user(9) }), None).status,
+        node.post("/api/join", &json!({ "user": hex_id(2), "chat": hex_id(9) }), None).status,
         200
     );
-    let send = |user_number: u128, order: u128, password: &str| {
+    let send = |user: u128, order: u128, password: &str| {
         let packet = json!({
-            "user": user(user_number), "order": user(order), "kind": "lucky", "chat": user(9), "total_fen": 100, "shares": 1,
-            "pay_password": password,
+            "user": hex_id(user), "order": hex_id(order), "kind": "lucky", "chat": hex_id(9),
+            "total_fen": 100, "shares": 1, "pay_password": password,
         });
         node.post("/api/send", &packet, None)
     };
     let balance =
-        || node.get(&format!("/api/balance?user={}", user(1)), None).body["balance_fen"].as_i64();
+        || node.get(&format!("/api/balance?user={}", hex_id(1)), None).body["balance_fen"].as_i64();
     assert_eq!(send(1, 0x500, "").status, 200, "no password is set");
     assert_eq!(send(1, 0x600, "anything").status, 200, "a password in the request is ignored");
-    let set = json!({ "user": user(1), "password": PASSWORD });
+    let set = json!({ "user": hex_id(1), "password": PASSWORD });
     assert_eq!(node.post("/api/pay-password", &set, None).status, 200);
-    assert_eq!(send(1, 0x700, "").refusal(), (403, 20_029), "the password is required");
-    assert_eq!(send(1, 0x700, "000000").refusal(), (403, 20_025));
+    assert_eq!(send(1, 0x700, "").status_and_code(), (403, PAY_PASSWORD_NEEDED), "the password is required");
+    assert_eq!(send(1, 0x700, "000000").status_and_code(), (403, PAY_PASSWORD_WRONG));
     assert_eq!(balance(), Some(800), "nothing was paid");
     let sent = send(1, 0x700, PASSWORD);
     assert_eq!((sent.status, balance()), (200, Some(700)));
     assert_eq!(send(1, 0x700, PASSWORD).body, sent.body, "a repeat is the same payment");
     assert_eq!(
-        send(1, 0x700, "").refusal(),
-        (403, 20_029),
-        "and needs the password like the first"
+        send(1, 0x700, "").status_and_code(),
+        (403, PAY_PASSWORD_NEEDED),
+        "a repeat needs the password too"
     );
     assert_eq!(send(2, 0x800, "").status, 200, "another user needs no password");
-    let large = json!({ "user": user(1), "order": user(0x900), "kind": "lucky", "chat": user(9), "total_fen": 30_000, "shares": 1 });
+    let large = json!({
+        "user": hex_id(1), "order": hex_id(0x900), "kind": "lucky", "chat": hex_id(9),
+        "total_fen": 30_000, "shares": 1,
+    });
     assert_eq!(
-        node.post("/api/send", &large, None).refusal(),
-        (400, 10),
+        node.post("/api/send", &large, None).status_and_code(),
+        (400, SHARE_ABOVE_LIMIT),
         "invalid terms do not count as a password attempt"
     );
-    for _ in 0..GUESSES {
-        assert_eq!(send(1, 0x900, "111111").refusal(), (403, 20_025));
+    for _ in 0..MAX_GUESSES {
+        assert_eq!(send(1, 0x900, "111111").status_and_code(), (403, PAY_PASSWORD_WRONG));
     }
-    assert_eq!(send(1, 0x900, PASSWORD).refusal(), (403, 20_023), "locked out");
+    assert_eq!(send(1, 0x900, PASSWORD).status_and_code(), (403, LOCKED_OUT), "locked out");
     assert_eq!(balance(), Some(700));
 }
 
 #[test]
 fn changing_the_payment_password_counts_as_an_attempt() {
-    const NEXT: &str = "246802";
+    const NEW_PASSWORD: &str = "246802";
     let node = Node::start(&["--open-registration"]);
     node.register(1, 0);
     let set = |current: &str, password: &str| {
         let change =
-            json!({ "user": http_api::id(1), "current_password": current, "password": password });
+            json!({ "user": hex_id(1), "current_password": current, "password": password });
         node.post("/api/pay-password", &change, None)
     };
     assert_eq!(set("", PASSWORD).status, 200);
-    for _ in 1..GUESSES {
-        assert_eq!(set("000000", NEXT).refusal(), (403, 20_025));
+    for _ in 1..MAX_GUESSES {
+        assert_eq!(set("000000", NEW_PASSWORD).status_and_code(), (403, PAY_PASSWORD_WRONG));
     }
-    assert_eq!(set(PASSWORD, NEXT).status, 200, "one guess was left");
-    assert_eq!(set("", PASSWORD).refusal(), (403, 20_029), "the current one is needed");
-    assert_eq!(set(PASSWORD, NEXT).refusal(), (403, 20_025), "the previous password is now wrong");
-    for _ in 1..GUESSES {
-        assert_eq!(set("000000", PASSWORD).refusal(), (403, 20_025));
+    assert_eq!(set(PASSWORD, NEW_PASSWORD).status, 200, "one guess was left");
+    assert_eq!(set("", PASSWORD).status_and_code(), (403, PAY_PASSWORD_NEEDED), "the current one is needed");
+    assert_eq!(set(PASSWORD, NEW_PASSWORD).status_and_code(), (403, PAY_PASSWORD_WRONG), "the previous password is now wrong");
+    for _ in 1..MAX_GUESSES {
+        assert_eq!(set("000000", PASSWORD).status_and_code(), (403, PAY_PASSWORD_WRONG));
     }
-    assert_eq!(set(NEXT, PASSWORD).refusal(), (403, 20_023), "locked out");
+    assert_eq!(set(NEW_PASSWORD, PASSWORD).status_and_code(), (403, LOCKED_OUT), "locked out");
 }
 
-const GROUPS: [machine::GroupId; 2] = [machine::GroupId(1), machine::GroupId(2)];
 const PAYER: u128 = 1;
-
-fn shard_of(account: u128) -> machine::GroupId {
-    ledger::shard_for(ledger::AccountId(account), &GROUPS)
-}
 
 struct Fixture {
     ledger_client: LedgerClient<Channel>,
@@ -115,9 +113,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Pays until the result is final. Errors: number of the refusal.
+    /// Repeats the payment until its result is final. Returns the error code if it is refused.
     async fn pay(&mut self) -> Result<(), u16> {
-        let until = Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let pay = PayOrderRequest {
             user: id(PAYER),
             order: self.order.clone(),
@@ -128,14 +126,15 @@ impl Fixture {
                 Ok(reply) if reply.get_ref().state() == MoneyState::Arrived => return Ok(()),
                 Err(status) => match outcome_of(&status) {
                     Outcome::Refused { number } => return Err(number),
-                    other => assert!(Instant::now() < until, "an answer in time: {other:?}"),
+                    other => assert!(Instant::now() < deadline, "an answer in time: {other:?}"),
                 },
-                Ok(_) => assert!(Instant::now() < until, "it arrives, or comes back, in time"),
+                Ok(_) => assert!(Instant::now() < deadline, "the payment arrives or is returned in time"),
             }
         }
     }
 
-    async fn restrict(&mut self, account: u128, ceiling_fen: i64) {
+    /// A `ceiling_fen` of 0 removes the limit.
+async fn set_max_balance(&mut self, account: u128, ceiling_fen: i64) {
         let (account, ceiling_fen) = (id(account), Some(ceiling_fen));
         let restrict = RestrictAccountRequest { account, ceiling_fen, frozen: None };
         self.ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
@@ -155,7 +154,7 @@ impl Fixture {
 async fn order_can_be_paid_again_after_the_payment_was_returned() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let merchant =
-        (0x51_u128..).find(|account| shard_of(*account) != shard_of(PAYER)).expect("endless");
+        (0x51_u128..).find(|account| shard_of(*account) != shard_of(PAYER)).expect("such an id exists");
     let (mut phone, mut wallet) =
         (RedPacketClient::new(channel.clone()), WalletClient::new(channel.clone()));
     let register =
@@ -177,66 +176,60 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
         subject: "tea".to_owned(),
         lifetime_ms: 0,
     };
-    let mut place = Request::new(place);
-    place.metadata_mut().insert("authorization", format!("Bearer {key}").parse().expect("ASCII"));
-    let order = merchants.place_order(place).await.expect("placed").into_inner().order;
+    let order = merchants.place_order(with_token(&key, place)).await.expect("placed").into_inner().order;
     let mut fixture =
         Fixture { ledger_client: LedgerClient::new(channel.clone()), wallet, phone, order };
 
-    fixture.restrict(merchant, 10).await;
+    fixture.set_max_balance(merchant, 10).await;
     for attempt in 1..=2 {
         assert_eq!(
             fixture.pay().await,
-            Err(21_035),
+            Err(from_ledger(MAX_BALANCE_EXCEEDED)),
             "attempt {attempt}: the merchant's account is full"
         );
         assert_eq!(fixture.balance().await, 1_000, "attempt {attempt}: the money came back");
     }
-    fixture.restrict(merchant, 0).await;
+    fixture.set_max_balance(merchant, 0).await;
     assert_eq!(fixture.pay().await, Ok(()), "the same payer pays the same order");
     assert_eq!(fixture.balance().await, 700);
     assert_eq!(fixture.pay().await, Ok(()), "a repeat has the first result");
-    assert_eq!(fixture.balance().await, 700, "and pays nothing");
+    assert_eq!(fixture.balance().await, 700, "a repeat pays nothing");
 
-    // A refund that the payer's account cannot take is suspended until an operator books it.
+    // A refund that would exceed the payer's maximum balance becomes a suspense item: the ledger
+    // keeps the money until an operator retries the refund.
     let mut refund_state = async || {
-        let mut refund = Request::new(RefundOrderRequest {
+        let refund = RefundOrderRequest {
             merchant: id(merchant),
             number: "A-1".to_owned(),
             refund: "R-1".to_owned(),
             amount_fen: 100,
             ..RefundOrderRequest::default()
-        });
-        let bearer = format!("Bearer {key}").parse().expect("ASCII");
-        refund.metadata_mut().insert("authorization", bearer);
-        merchants.refund_order(refund).await.expect("refunded").into_inner().state()
+        };
+merchants.refund_order(with_token(&key, refund)).await.expect("refunded").into_inner().state()
     };
-    fixture.restrict(PAYER, 700).await;
+    fixture.set_max_balance(PAYER, 700).await;
     assert_ne!(refund_state().await, MoneyState::Arrived);
     let (group, number) = wait_for_suspense_item(&mut fixture.ledger_client, PAYER).await;
     assert_eq!(refund_state().await, MoneyState::Suspended);
-    fixture.restrict(PAYER, 0).await;
+    fixture.set_max_balance(PAYER, 0).await;
     let retry = RetrySuspenseItemRequest { id: id(7), group, number, account: bytes::Bytes::new() };
     fixture.ledger_client.retry_suspense_item(retry).await.expect("the refund is booked");
     assert_eq!(fixture.balance().await, 800);
     assert_eq!(refund_state().await, MoneyState::Arrived);
 
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }
 
-/// Orders that two payers use at the same time.
+/// The number of order ids for which two payers race.
 const RACES: u128 = 8;
-/// Refusal of a packet group: the id is used with other contents.
-const TAKEN: u16 = 3;
+
 
 #[tokio::test]
 async fn only_one_of_two_payers_with_the_same_order_is_debited() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let other = (2_u128..).find(|user| shard_of(*user) != shard_of(PAYER)).expect("endless");
+    let other_payer = (2_u128..).find(|user| shard_of(*user) != shard_of(PAYER)).expect("such an id exists");
     let mut phone = RedPacketClient::new(channel.clone());
-    for user in [PAYER, other] {
+    for user in [PAYER, other_payer] {
         let register =
             RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen: 1_000 };
         phone.register_user(register).await.expect("registered");
@@ -254,25 +247,23 @@ async fn only_one_of_two_payers_with_the_same_order_is_debited() {
         let mut phone = phone.clone();
         async move { phone.send_packet(packet).await }
     };
-    let mut left = [1_000_i64; 2];
+    let mut expected_fen = [1_000_i64; 2];
     for order in (1..=RACES).map(|number| number << 8) {
-        let (one, two) = tokio::join!(send(order, PAYER, other), send(order, other, PAYER));
-        let sent = [one, two].map(|answer| match answer {
+        let (first, second) = tokio::join!(send(order, PAYER, other_payer), send(order, other_payer, PAYER));
+        let is_sent = [first, second].map(|answer| match answer {
             Ok(_) => true,
             Err(status) => {
-                assert_eq!(outcome_of(&status), Outcome::Refused { number: TAKEN }, "{status}");
+                assert_eq!(outcome_of(&status), Outcome::Refused { number: ALREADY_EXISTS }, "{status}");
                 false
             }
         });
-        assert_ne!(sent[0], sent[1], "exactly one payer gets order {order:x}");
-        left = [0, 1].map(|place| left[place] - 10 * i64::from(sent[place]));
+        assert_ne!(is_sent[0], is_sent[1], "exactly one payer gets order {order:x}");
+        expected_fen = [0, 1].map(|index| expected_fen[index] - 10 * i64::from(is_sent[index]));
     }
-    for (user, left) in [PAYER, other].into_iter().zip(left) {
+    for (user, expected_fen) in [PAYER, other_payer].into_iter().zip(expected_fen) {
         let balance =
             phone.balance(BalanceRequest { user: id(user) }).await.expect("a wallet").into_inner();
-        assert_eq!(balance.balance_fen, left, "user {user}");
+        assert_eq!(balance.balance_fen, expected_fen, "user {user}");
     }
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }

@@ -1,10 +1,11 @@
-//! Pending credits: a user can spend a share before the queue's workers have booked it. The queue
-//! of this node is not available, so only payments and repeated opens book credits.
+//! A pending credit is a share of a red packet that a user has opened, but that is not booked to
+//! the user's account yet. The user can already spend it: the payment books it first.
+//!
+//! Normally workers book such credits from the queue. This node has no queue, so only payments and
+//! repeated opens book them.
 
 use std::time::{Duration, Instant};
 
-use proto::admin::v1::AuditRequest;
-use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{
     AccountKind, BatchRequest, BatchTransfer, HoldRequest, ListSuspenseItemsRequest,
@@ -19,19 +20,16 @@ use proto::packet::v1::{
 };
 use tonic::transport::Channel;
 
-use crate::node::{id, start};
+use crate::codes::{INSUFFICIENT_FUNDS};
+use crate::grpc_helpers::{assert_audit_passes, shard_of};
+use crate::node::{WAIT_TIMEOUT, id, start};
 
 const SENDER: u128 = 1;
 const CHAT: u128 = 9;
 /// Each packet has one share of this amount.
 const SHARE_FEN: i64 = 250;
-/// The first balance of every user.
+/// The opening balance of every user.
 const FUND_FEN: i64 = 100_000;
-/// Refusal of the ledger: insufficient funds.
-const INSUFFICIENT_FUNDS: u16 = 34;
-/// Longest wait for a condition.
-const DEADLINE: Duration = Duration::from_secs(30);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(80);
 
 type Phone = RedPacketClient<Channel>;
@@ -41,7 +39,7 @@ async fn balance(phone: &mut Phone, user: u128) -> BalanceReply {
 }
 
 /// Sends a packet with one share, and opens it as `user`.
-async fn open(phone: &mut Phone, order: u128, user: u128) -> CreditState {
+async fn send_and_open(phone: &mut Phone, order: u128, user: u128) -> CreditState {
     let packet = SendPacketRequest {
         order: id(order),
         sender: id(SENDER),
@@ -77,7 +75,7 @@ async fn fixture(phone: &mut Phone, users: &[u128]) {
         phone.register_user(request).await.expect("registered");
     }
     let chat = CreateChatRequest { chat: id(CHAT), name: "chat".to_owned(), owner: id(SENDER) };
-    phone.create_chat(chat).await.expect("made");
+    phone.create_chat(chat).await.expect("created");
     for user in users {
         phone.join_chat(JoinChatRequest { chat: id(CHAT), user: id(*user) }).await.expect("joined");
     }
@@ -95,21 +93,22 @@ async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128
         }
         account_group.get_or_insert(group);
     }
-    unreachable!("there are many accounts")
+    unreachable!("some id maps to the same shard")
 }
 
 /// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
 async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // The packet's id is that of its order, without the lowest byte.
-    let (mut orders, until) = ((5_u128..).map(|number| number << 8), Instant::now() + DEADLINE);
+    let (mut orders, deadline) = ((5_u128..).map(|number| number << 8), Instant::now() + WAIT_TIMEOUT);
     for user in users {
-        // The degradation file is read every second; earlier credits arrive immediately.
+        // The node reads the degradation file only once a second. Until it has done so, credits
+        // arrive immediately.
         let credit = loop {
-            let credit = open(phone, orders.next().expect("endless"), *user).await;
+            let credit = send_and_open(phone, orders.next().expect("such an id exists"), *user).await;
             if credit != CreditState::Arrived {
                 break credit;
             }
-            assert!(Instant::now() < until, "the node reads the degradation file in time");
+            assert!(Instant::now() < deadline, "the node reads the degradation file in time");
             // Each attempt costs the sender a share, and there is money for 400.
             tokio::time::sleep(POLL_INTERVAL).await;
         };
@@ -118,14 +117,14 @@ async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // Pending credits are indexed asynchronously.
     let mut spendable = Vec::new();
     for user in users {
-        let waiting = SHARE_FEN * users.iter().map(|other| i64::from(other == user)).sum::<i64>();
+        let expected_pending_fen = SHARE_FEN * users.iter().map(|other| i64::from(other == user)).sum::<i64>();
         let mut actual = balance(phone, *user).await;
-        while actual.pending_fen != waiting {
-            assert!(Instant::now() < until, "user {user}: {actual:?}, expected {waiting} pending");
+        while actual.pending_fen != expected_pending_fen {
+            assert!(Instant::now() < deadline, "user {user}: {actual:?}, expected {expected_pending_fen} pending");
             tokio::time::sleep(POLL_INTERVAL).await;
             actual = balance(phone, *user).await;
         }
-        spendable.push(actual.balance_fen + waiting);
+        spendable.push(actual.balance_fen + expected_pending_fen);
     }
     spendable
 }
@@ -165,8 +164,8 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
         .await
         .expect("both shares are booked first");
     let credit = id(account_in_same_shard(&mut ledger, holder).await);
-    let held = TransferRequest { credit, ..transfer(0x702, holder, spendable[1]) };
-    let hold = HoldRequest { transfer: Some(held), timeout_ms: 60_000 };
+    let held_transfer = TransferRequest { credit, ..transfer(0x702, holder, spendable[1]) };
+    let hold = HoldRequest { transfer: Some(held_transfer), timeout_ms: 60_000 };
     ledger.hold(hold).await.expect("the share is booked first");
     let packet = SendPacketRequest {
         order: id(0x90_0000),
@@ -178,20 +177,21 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
         ..SendPacketRequest::default()
     };
     phone.send_packet(packet).await.expect("the share is booked first");
-    let out = WithdrawRequest {
+    let withdrawal = WithdrawRequest {
         id: id(0x703),
         account: id(withdrawer),
         amount_fen: spendable[3],
         currency: 0,
     };
-    ledger.withdraw(out).await.expect("the share is booked first");
-    // The second transfer needs the pending share, and the last one needs everything.
-    let many = [(0x704, buyer, 200), (0x705, buyer, spendable[4] - 200), (0x706, payer, 1)];
-    let many = many.map(|(id, debit, fen)| BatchTransfer {
+    ledger.withdraw(withdrawal).await.expect("the share is booked first");
+    // The buyer's second transfer needs the pending share. The last transfer fails, because the
+    // payer has already spent everything.
+    let transfers = [(0x704, buyer, 200), (0x705, buyer, spendable[4] - 200), (0x706, payer, 1)];
+    let transfers = transfers.map(|(id, debit, fen)| BatchTransfer {
         transfer: Some(transfer(id, debit, fen)),
         linked: false,
     });
-    let batch = BatchRequest { transfers: many.to_vec(), ..BatchRequest::default() };
+    let batch = BatchRequest { transfers: transfers.to_vec(), ..BatchRequest::default() };
     let results = ledger.batch(batch).await.expect("answered").into_inner().results;
     let refusals: Vec<u32> = results.iter().map(|result| result.refusal).collect();
     assert_eq!(
@@ -199,31 +199,27 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
         [0, 0, u32::from(INSUFFICIENT_FUNDS)],
         "the share is booked, and the transfer is repeated"
     );
-    for (user, left) in
+    for (user, expected_fen) in
         [(payer, 0), (holder, spendable[1]), (sender, 0), (withdrawer, 0), (buyer, 0)]
     {
         let actual = balance(&mut phone, user).await;
-        assert_eq!((actual.balance_fen, actual.pending_fen), (left, 0), "user {user}");
+        assert_eq!((actual.balance_fen, actual.pending_fen), (expected_fen, 0), "user {user}");
     }
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }
 
-const GROUPS: [machine::GroupId; 2] = [machine::GroupId(1), machine::GroupId(2)];
-
-/// Whether `user` is in the sender's shard.
 fn is_in_sender_shard(user: u128) -> bool {
-    let shard_of = |account| ledger::shard_for(ledger::AccountId(account), &GROUPS);
     shard_of(user) == shard_of(SENDER)
 }
 
-/// Waits for the suspense item of `account`. Returns its group and number.
+/// Waits until a credit for `account` has become a suspense item: money that the account cannot
+/// accept, which the ledger keeps until an operator retries it. Returns the item's group and
+/// number.
 pub(crate) async fn wait_for_suspense_item(
     ledger_client: &mut LedgerClient<Channel>,
     account: u128,
 ) -> (u32, u64) {
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         for group in [1, 2] {
             let listed = ledger_client
@@ -234,7 +230,7 @@ pub(crate) async fn wait_for_suspense_item(
                 return (group, credit.number);
             }
         }
-        assert!(Instant::now() < until, "the credit is suspended in time");
+        assert!(Instant::now() < deadline, "the credit is suspended in time");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -245,7 +241,7 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
     let (mut phone, mut ledger_client) =
         (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
     let recipients = [true, false]
-        .map(|same| (2..).find(|user| is_in_sender_shard(*user) == same).expect("endless"));
+        .map(|is_same_shard| (2..).find(|user| is_in_sender_shard(*user) == is_same_shard).expect("such an id exists"));
     fixture(&mut phone, &recipients).await;
     for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
         let max_balance = |ceiling_fen| {
@@ -257,7 +253,7 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
             .await
             .expect("the maximum balance is set");
         assert_ne!(
-            open(&mut phone, order, recipient).await,
+            send_and_open(&mut phone, order, recipient).await,
             CreditState::Arrived,
             "user {recipient}"
         );
@@ -276,19 +272,17 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
         assert_eq!(repeat.expect("a repeat succeeds").into_inner(), first);
         // The retry itself updates the claim: nothing opens the packet again, and there is no
         // queue.
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !is_last_share_arrived(&mut phone, recipient).await {
-            assert!(Instant::now() < until, "user {recipient} has the share in time");
+            assert!(Instant::now() < deadline, "user {recipient} has the share in time");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         assert_eq!(
-            open(&mut phone, order, recipient).await,
+            send_and_open(&mut phone, order, recipient).await,
             CreditState::Arrived,
             "user {recipient}"
         );
         assert_eq!(balance(&mut phone, recipient).await.balance_fen, FUND_FEN + SHARE_FEN);
     }
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }

@@ -1,4 +1,5 @@
-//! A node cannot create all of its queues, because some of their groups have no leader.
+//! At its start, a node creates the queues that it needs. If one of them cannot be created because
+//! its group has no leader, the node must still try to create the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::node::{Node, START_DEADLINE};
+use crate::node::{Node, WAIT_TIMEOUT};
 
-/// A queue node without leaders except for the directory. It records the queues that it should
-/// create.
+/// A fake queue server that opens sessions and answers every other call with "no leader". It
+/// records the names of the queues that it is requested to create.
 struct LeaderlessQueue {
     requested: watch::Sender<BTreeSet<String>>,
 }
@@ -29,9 +30,9 @@ fn no_leader() -> Status {
     )
 }
 
-/// Implements all other calls: they are not applied.
+/// Implements `Queue`. Each listed call, given as `method request reply;`, fails with "no leader".
 macro_rules! leaderless {
-    ($($call:ident $requested:ident $reply:ident;)*) => {
+    ($($call:ident $request:ident $reply:ident;)*) => {
         #[tonic::async_trait]
         impl Queue for LeaderlessQueue {
             type ConsumeStream = BoxStream<'static, Result<ConsumeReply, Status>>;
@@ -69,7 +70,7 @@ macro_rules! leaderless {
                 Err(no_leader())
             }
 
-            $(async fn $call(&self, _: Request<$requested>) -> Result<Response<$reply>, Status> {
+            $(async fn $call(&self, _: Request<$request>) -> Result<Response<$reply>, Status> {
                 Err(no_leader())
             })*
         }
@@ -97,7 +98,7 @@ leaderless! {
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_that_cannot_be_created_does_not_block_others() {
     let (requested, mut queues) = watch::channel(BTreeSet::new());
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port can be had");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let address = listener.local_addr().expect("it has an address").to_string();
     let server = Server::builder().add_service(QueueServer::new(LeaderlessQueue { requested }));
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
@@ -107,6 +108,6 @@ async fn queue_that_cannot_be_created_does_not_block_others() {
             .iter()
             .all(|queue| queues.contains(*queue))
     };
-    let is_created = matches!(timeout(START_DEADLINE, queues.wait_for(has_all)).await, Ok(Ok(_)));
-    assert!(is_created, "only these were created: {:?}", *queues.borrow());
+    let has_requested_all = matches!(timeout(WAIT_TIMEOUT, queues.wait_for(has_all)).await, Ok(Ok(_)));
+    assert!(has_requested_all, "only these were requested: {:?}", *queues.borrow());
 }

@@ -1,11 +1,10 @@
-//! The external risk check (`--risk`).
+//! The risk check (`--risk`): an external service that the node consults before each payment. If
+//! the service is unavailable, only small payments go through.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use proto::admin::v1::AuditRequest;
-use proto::admin::v1::admin_client::AdminClient;
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{PacketKind, RegisterUserRequest, SendPacketRequest, StatementRequest};
@@ -23,14 +22,14 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::node::{START_DEADLINE, id, start};
+use crate::codes::{TOO_RISKY};
+use crate::grpc_helpers::{assert_audit_passes, with_token};
+use crate::node::{WAIT_TIMEOUT, id, start};
 
 const PAYER: u128 = 1;
 const MERCHANT: u128 = 0x51;
 const PASSWORD: &str = "135790";
-/// Refusal of the risk check.
-const TOO_RISKY: u16 = 20_027;
-/// Largest payment that needs no answer of the risk system.
+/// The largest payment that is allowed if the risk service does not answer.
 const UNCHECKED_FEN: i64 = 20_000;
 
 /// Refuses payments of one amount, and records all requests.
@@ -54,19 +53,19 @@ impl Risk for FakeRiskService {
 }
 
 impl FakeRiskService {
-    /// Serves until the returned sender is dropped. Also returns the address.
+    /// Starts the service. Returns its address, a sender that stops it when dropped, and its task.
     async fn serve(&self) -> (String, oneshot::Sender<()>, JoinHandle<()>) {
-        let (end, stopped) = oneshot::channel::<()>();
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port can be had");
+        let (stop, stopped) = oneshot::channel::<()>();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
         let address = listener.local_addr().expect("it has an address").to_string();
         let server = Server::builder().add_service(RiskServer::new(self.clone()));
-        let served = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let stopped = async { drop(stopped.await) };
             let served =
                 server.serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped).await;
             served.expect("the risk system listens");
         });
-        (address, end, served)
+        (address, stop, task)
     }
 }
 
@@ -78,7 +77,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn settle(channel: Channel) -> Self {
+    async fn new(channel: Channel) -> Self {
         let (mut merchants, mut wallet) =
             (MerchantsClient::new(channel.clone()), WalletClient::new(channel.clone()));
         let mut phone = RedPacketClient::new(channel);
@@ -100,7 +99,7 @@ impl Fixture {
     }
 
     /// Places an order for this amount.
-    async fn order(&mut self, fen: i64) -> bytes::Bytes {
+    async fn place_order(&mut self, fen: i64) -> bytes::Bytes {
         let place = PlaceOrderRequest {
             merchant: id(MERCHANT),
             number: fen.to_string(),
@@ -108,10 +107,7 @@ impl Fixture {
             subject: "tea".to_owned(),
             lifetime_ms: 0,
         };
-        let mut place = Request::new(place);
-        place
-            .metadata_mut()
-            .insert("authorization", format!("Bearer {}", self.key).parse().expect("ASCII"));
+        let place = with_token(&self.key, place);
         self.merchants.place_order(place).await.expect("placed").into_inner().order
     }
 
@@ -125,15 +121,15 @@ impl Fixture {
         answer.map(|reply| reply.get_ref().state()).map_err(|status| outcome_of(&status))
     }
 
-    /// Pays until the result is final: the risk system may be slow on a busy machine. Errors:
-    /// number of the refusal.
+    /// Repeats the payment until its result is final, because the risk service may be slow on a
+    /// busy machine. Returns the error code if the payment is refused.
     async fn pay(&mut self, order: &bytes::Bytes) -> Result<(), u16> {
-        let until = Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match self.try_to_pay(order).await {
                 Ok(MoneyState::Arrived) => return Ok(()),
                 Err(Outcome::Refused { number }) => return Err(number),
-                other => assert!(Instant::now() < until, "an end in time: {other:?}"),
+                other => assert!(Instant::now() < deadline, "the result is final in time: {other:?}"),
             }
         }
     }
@@ -150,16 +146,16 @@ impl Fixture {
 #[tokio::test]
 async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     let risk = FakeRiskService { refused_fen: 3 * UNCHECKED_FEN, requests: Arc::default() };
-    let (address, end, served) = risk.serve().await;
+    let (address, stop, task) = risk.serve().await;
     let (_node, channel) = start(&["--open-registration", "--risk", &address]).await;
-    let mut fixture = Fixture::settle(channel.clone()).await;
+    let mut fixture = Fixture::new(channel.clone()).await;
 
-    let risky = fixture.order(3 * UNCHECKED_FEN).await;
+    let risky = fixture.place_order(3 * UNCHECKED_FEN).await;
     assert_eq!(fixture.pay(&risky).await, Err(TOO_RISKY));
     assert_eq!(
         fixture.statement().await,
         (1, 10 * UNCHECKED_FEN),
-        "nothing was booked but the first money"
+        "only the opening balance is booked"
     );
     let shown =
         fixture.wallet.show_order(ShowOrderRequest { user: id(PAYER), order: risky.clone() }).await;
@@ -173,33 +169,31 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     };
     assert_eq!(risk.requests.lock().last(), Some(&expected));
 
-    let harmless = fixture.order(2 * UNCHECKED_FEN).await;
+    let harmless = fixture.place_order(2 * UNCHECKED_FEN).await;
     assert_eq!(fixture.pay(&harmless).await, Ok(()));
     let count = risk.requests.lock().len();
     assert_eq!(fixture.pay(&harmless).await, Ok(()), "a repeat has the first result");
-    assert_eq!(risk.requests.lock().len(), count, "and is not assessed again");
+    assert_eq!(risk.requests.lock().len(), count, "a repeat is not assessed again");
 
-    drop(end);
-    served.await.expect("the risk system is gone");
-    let large = fixture.order(UNCHECKED_FEN + 1).await;
+    drop(stop);
+    task.await.expect("the risk service stops");
+    let large = fixture.place_order(UNCHECKED_FEN + 1).await;
     assert!(
         matches!(fixture.try_to_pay(&large).await, Err(Outcome::NotApplied(_))),
-        "a large payment waits"
+        "a large payment is not applied"
     );
-    let small = fixture.order(UNCHECKED_FEN).await;
-    assert_eq!(fixture.pay(&small).await, Ok(()), "a small one goes on");
+    let small = fixture.place_order(UNCHECKED_FEN).await;
+    assert_eq!(fixture.pay(&small).await, Ok(()), "a small payment succeeds");
     assert_eq!(fixture.statement().await, (3, 7 * UNCHECKED_FEN));
-    let audit =
-        AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
-    assert!(audit.ok, "{:?}", audit.items);
+    assert_audit_passes(channel).await;
 }
 
 #[tokio::test]
 async fn packets_are_assessed_once_and_a_refused_one_is_not_paid() {
     let risk = FakeRiskService { refused_fen: 666, requests: Arc::default() };
-    let (address, _end, _served) = risk.serve().await;
+    let (address, _stop, _task) = risk.serve().await;
     let (_node, channel) = start(&["--open-registration", "--risk", &address]).await;
-    let mut fixture = Fixture::settle(channel).await;
+    let mut fixture = Fixture::new(channel).await;
     let recipient = RegisterUserRequest { user: id(2), name: "two".to_owned(), fund_fen: 0 };
     fixture.phone.register_user(recipient).await.expect("registered");
     let packet = |order: u128, total_fen| SendPacketRequest {

@@ -1,0 +1,40 @@
+//! Helpers that the tests of the gRPC APIs share.
+
+use machine::GroupId;
+use proto::admin::v1::admin_client::AdminClient;
+use proto::admin::v1::{AuditReply, AuditRequest};
+use proto::outcome::{Outcome, outcome_of};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+/// The shards of the ledger, one Raft group each, that a node has by default.
+const LEDGER_GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+
+/// The ledger shard that holds an account.
+pub(crate) fn shard_of(account: u128) -> GroupId {
+    ledger::shard_for(ledger::AccountId(account), &LEDGER_GROUPS)
+}
+
+/// A request with a bearer token. If `token` is empty, the request has no authorization header.
+pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if !token.is_empty() {
+        let bearer = format!("Bearer {token}").parse().expect("the token is ASCII");
+        request.metadata_mut().insert("authorization", bearer);
+    }
+    request
+}
+
+/// Asserts that a call was refused with the error `code`. `what` names the case.
+pub(crate) fn assert_refused<T>(result: Result<T, Status>, code: u16, what: &str) {
+    let Err(status) = result else { panic!("{what}: the call succeeded") };
+    assert_eq!(outcome_of(&status), Outcome::Refused { number: code }, "{what}: {status}");
+}
+
+/// Runs the node's audit of all money, asserts that it finds no error, and returns its report.
+pub(crate) async fn assert_audit_passes(channel: Channel) -> AuditReply {
+    let reply = AdminClient::new(channel).audit(AuditRequest {}).await;
+    let audit = reply.expect("the audit runs").into_inner();
+    assert!(audit.ok, "{:?}", audit.items);
+    audit
+}
