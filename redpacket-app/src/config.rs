@@ -299,8 +299,8 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
 mod tests {
     use super::*;
 
-    const LOCAL: &str = "redpacket-app --data d --grpc 127.0.0.1:1 --http 127.0.0.1:2 --queue 127.0.0.1:4 \
-                         --member 1=127.0.0.1:1 --open-registration --node 1";
+    const LOCAL_COMMAND_LINE: &str = "redpacket-app --data d --grpc 127.0.0.1:1 \
+        --http 127.0.0.1:2 --queue 127.0.0.1:4 --member 1=127.0.0.1:1 --open-registration --node 1";
 
     fn parse(line: &str) -> Config {
         Config::try_parse_from(line.split_whitespace()).expect("the flags are valid")
@@ -316,13 +316,13 @@ mod tests {
 
     #[test]
     fn contradictory_flags_are_refused_with_a_reason() {
-        let other_node = LOCAL.replace("--node 1", "--node 2");
+        let other_node = LOCAL_COMMAND_LINE.replace("--node 1", "--node 2");
         for (line, flags, reason) in [
-            (LOCAL, "", None),
+            (LOCAL_COMMAND_LINE, "", None),
             (&other_node, "", Some("names node 2 itself")),
-            (LOCAL, "--member 1=127.0.0.1:3", Some("the same number")),
-            (LOCAL, "--min-share-fen 9 --max-share-fen 9", None),
-            (LOCAL, "--min-share-fen 9 --max-share-fen 8", Some("--min-share-fen")),
+            (LOCAL_COMMAND_LINE, "--member 1=127.0.0.1:3", Some("the same number")),
+            (LOCAL_COMMAND_LINE, "--min-share-fen 9 --max-share-fen 9", None),
+            (LOCAL_COMMAND_LINE, "--min-share-fen 9 --max-share-fen 8", Some("--min-share-fen")),
         ] {
             let problem = parse(&format!("{line} {flags}")).validation_error();
             assert_eq!(problem.is_some(), reason.is_some(), "{flags}: {problem:?}");
@@ -332,14 +332,16 @@ mod tests {
 
     #[test]
     fn defaults_fit_a_local_cluster() {
-        let config = parse(&format!("{LOCAL} --member 2=127.0.0.1:3 --queue 127.0.0.1:5"));
+        let config =
+            parse(&format!("{LOCAL_COMMAND_LINE} --member 2=127.0.0.1:3 --queue 127.0.0.1:5"));
         assert_eq!(config.member_map().len(), 2);
         assert_eq!((config.queues.len(), config.ledger_groups, config.packet_groups), (2, 2, 2));
         assert_eq!((config.user_rate(), config.address_rate), (0, 2000));
         assert_eq!(config.initial_limits(), InitialLimits::default());
-        let negative = format!("{LOCAL} --max-day-fen=-1");
+        let negative = format!("{LOCAL_COMMAND_LINE} --max-day-fen=-1");
         assert!(Config::try_parse_from(negative.split_whitespace()).is_err());
-        let without_open_registration = parse(&LOCAL.replace(" --open-registration", ""));
+        let without_open_registration =
+            parse(&LOCAL_COMMAND_LINE.replace(" --open-registration", ""));
         assert_eq!(
             (without_open_registration.user_rate(), without_open_registration.validation_error()),
             (DEFAULT_USER_RATE, None)
@@ -386,7 +388,7 @@ mod tests {
             ("", &[102], true),
             ("", &[2, 101, 102], true),
             ("--ledger-groups 4", &[1, 2, 3, 4, 101, 102], true),
-            // The flag was forgotten.
+            // The directory has more groups than the default, and the flag for them is missing.
             ("", &[1, 2, 3, 4, 101, 102], false),
             ("", &[1, 2, 101, 102, 103], false),
             ("--ledger-groups 4", &[1, 2, 101, 102], false),
@@ -396,7 +398,7 @@ mod tests {
             ("", &[1, 2, 101], false),
         ];
         for (flags, existing, is_valid) in table {
-            let config = parse(&format!("{LOCAL} {flags}"));
+            let config = parse(&format!("{LOCAL_COMMAND_LINE} {flags}"));
             let groups: BTreeSet<GroupId> = existing.iter().copied().map(GroupId).collect();
             assert_eq!(config.group_mismatch(&groups).is_none(), is_valid, "{flags} {existing:?}");
         }

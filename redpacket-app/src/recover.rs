@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn folder_without_data_is_a_failure() {
+    async fn recovery_fails_in_a_folder_without_data() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         for yes in [false, true] {
             assert_eq!(recover(&Recover { data: folder.path().to_owned(), yes }).await, FAILED);

@@ -67,6 +67,7 @@ impl RetryBudget {
 mod tests {
     use super::*;
 
+    /// Takes all tokens that the budget has at `now`. Returns their number.
     fn withdraw_all(budget: &RetryBudget, now: Instant) -> u64 {
         std::iter::repeat_with(|| budget.withdraw(now))
             .take_while(|has_token| *has_token)
@@ -91,6 +92,7 @@ mod tests {
         let budget = RetryBudget::new(start);
         withdraw_all(&budget, start);
         let (mut waiting, mut round_trips) = (1000, 0);
+        // Each round trip answers all requests that were sent, and each answer refills the budget.
         let mut sent = 1;
         while waiting > 0 {
             (0..sent).for_each(|_| budget.deposit());

@@ -201,18 +201,26 @@ mod tests {
     #[test]
     fn registrations_are_limited_by_address_and_in_total() {
         let admission = admission("--address-new-users-per-minute 3 --new-users-per-minute 8");
-        let register = |address: &str, count: usize| {
+        let accepted_registrations = |address: &str, count: usize| {
             let address = address.parse().ok();
             (0..count).filter(|_| admission.check_new_user(address).is_ok()).count()
         };
-        assert_eq!(register("192.0.2.1", 9), 3);
+        assert_eq!(accepted_registrations("192.0.2.1", 9), 3);
         assert_eq!(
-            register("2001:db8::1", 2) + register("2001:db8::2", 2),
+            accepted_registrations("2001:db8::1", 2) + accepted_registrations("2001:db8::2", 2),
             3,
             "addresses of one /64 network share a limit"
         );
-        assert_eq!(register("192.0.2.2", 9), 2, "the node's limit of eight is reached");
-        assert_eq!(register("127.0.0.1", 9), 0, "the total includes this machine");
+        assert_eq!(
+            accepted_registrations("192.0.2.2", 9),
+            2,
+            "the node's limit of eight is reached"
+        );
+        assert_eq!(
+            accepted_registrations("127.0.0.1", 9),
+            0,
+            "loopback addresses count towards the total too"
+        );
     }
 
     #[test]
@@ -248,6 +256,7 @@ mod tests {
         // The burst size is two seconds' worth of requests.
         let proxied = (accepted("10.0.0.1", "192.0.2.1"), accepted("10.0.0.1", "192.0.2.2"));
         assert_eq!(proxied, (2, 2));
+        // A peer that is not a trusted proxy cannot get a new limit by changing the header.
         let direct = (accepted("192.0.2.3", "192.0.2.4"), accepted("192.0.2.3", "192.0.2.5"));
         assert_eq!(direct, (2, 0));
     }

@@ -141,6 +141,8 @@ mod tests {
     #[test]
     fn file_has_one_setting_per_line() {
         let table = [
+            // The expected flags are `(has_lists_off, grabs_per_s, has_queued_credits)`. An error
+            // contains the invalid line.
             ("", Ok((false, None, false))),
             ("lists off\n", Ok((true, None, false))),
             ("\n grabs 500 \nlists off", Ok((true, Some(500), false))),

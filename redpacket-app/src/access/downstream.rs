@@ -148,6 +148,7 @@ mod tests {
     use super::*;
     use crate::access::load_shedding::level;
 
+    /// The level with the highest priority in a class. Each class has 128 levels.
     const fn first_level(class: RequestClass) -> u32 {
         class as u32 * 128
     }
@@ -170,12 +171,12 @@ mod tests {
     fn caller_rejects_what_the_leader_would_reject_and_reports_the_number() {
         let (leader, now) = (overloaded_leader(), Instant::now());
         let caller = Downstream::new(now);
-        let last_open = first_level(RequestClass::Grab) - 1;
-        assert_eq!(caller.check(last_open, now), Ok(()), "no report yet");
+        let last_open_level = first_level(RequestClass::Grab) - 1;
+        assert_eq!(caller.check(last_open_level, now), Ok(()), "no report yet");
         caller.record_report(leader.load_hint(), now);
-        assert!(!leader.admit(u64::from(last_open)));
+        assert!(!leader.admit(u64::from(last_open_level)));
         assert!(matches!(
-            caller.check(last_open, now),
+            caller.check(last_open_level, now),
             Err(Failure::Busy { after_ms }) if after_ms >= 1000
         ));
         assert!(caller.check(first_level(RequestClass::List), now).is_err());
@@ -184,22 +185,23 @@ mod tests {
         }
         assert_eq!(caller.shed(), 2);
         let metadata = caller.request_metadata(130);
-        assert_eq!(metadata, 130 | (1 << 16) | (1 << 48), "one open and one list");
+        // The metadata has four 16-bit fields: the level, then the rejected opens, grabs and lists.
+        assert_eq!(metadata, 130 | (1 << 16) | (1 << 48), "one open and one list were rejected");
         assert_eq!(caller.request_metadata(130), 130, "each rejection is reported only once");
         assert_eq!(
-            caller.check(last_open, now + ADVERTISED_LIMIT_LIFETIME),
+            caller.check(last_open_level, now + ADVERTISED_LIMIT_LIFETIME),
             Ok(()),
             "an old report expires"
         );
         caller.record_report(0, now);
-        assert!(caller.check(last_open, now).is_err(), "an empty report changes nothing");
+        assert!(caller.check(last_open_level, now).is_err(), "an empty report changes nothing");
     }
 
     #[test]
     fn background_commands_are_recognized_and_never_rejected() {
         let (leader, caller) = (overloaded_leader(), Downstream::new(Instant::now()));
-        let list = first_level(RequestClass::List) + BACKGROUND_LEVEL;
-        for level in [0, BACKGROUND_LEVEL, first_level(RequestClass::Open), list] {
+        let list_level = first_level(RequestClass::List) + BACKGROUND_LEVEL;
+        for level in [0, BACKGROUND_LEVEL, first_level(RequestClass::Open), list_level] {
             let metadata = caller.request_metadata(level);
             assert_eq!(leader.is_background(metadata), level == BACKGROUND_LEVEL, "{level}");
         }
@@ -216,6 +218,7 @@ mod tests {
             (unrestricted.limit, AdvertisedLimit::decode(unrestricted.encode())),
             (512, Some(unrestricted))
         );
+        // A valid limit is between 128 (only money requests pass) and 512 (all requests pass).
         for invalid in [0, 1, 127, 513, u64::MAX] {
             assert_eq!(AdvertisedLimit::decode(invalid), None, "{invalid}");
         }

@@ -163,14 +163,14 @@ mod tests {
             hex(&root.sign(&[b"", &[1]])),
             "8da4e775a563c18f715f802a063c5a31b8a11f5c5ee1879ec3454e5f3c738d2d"
         );
-        let signed = |keys: &ClusterKeys| {
+        let signatures_of = |keys: &ClusterKeys| {
             [&keys.sessions, &keys.merchants, &keys.webhooks, &keys.orders]
                 .map(|key| key.sign(&[b"the same"]))
         };
         let ours = ClusterKeys::derived_from(b"one");
         let theirs = ClusterKeys::derived_from(b"other");
         let signatures: std::collections::BTreeSet<_> =
-            signed(&ours).into_iter().chain(signed(&theirs)).collect();
+            signatures_of(&ours).into_iter().chain(signatures_of(&theirs)).collect();
         assert_eq!(signatures.len(), 8);
         assert!(ours.orders.verifies(&[b"a", b"b"], &ours.orders.sign(&[b"ab"])));
         assert!(!ours.orders.verifies(&[b"ab"], &ours.sessions.sign(&[b"ab"])));
@@ -204,7 +204,7 @@ mod tests {
         }
         assert!(read(Some(&folder.path().join("none")), Some(valid_secret), false).is_err());
         std::fs::set_permissions(&file, Permissions::from_mode(0o644)).expect("its mode is set");
-        let error = read(Some(&file), None, false).expect_err("everybody can read it");
+        let error = read(Some(&file), None, false).expect_err("the file is readable by all users");
         assert!(error.contains("mode 644"), "{error}");
     }
 }

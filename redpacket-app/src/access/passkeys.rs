@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origin_is_a_name_with_https_or_localhost() {
+    fn origin_is_an_https_domain_or_localhost() {
         for (text, expected) in [
             ("https://Pay.example.com/", Some("https://pay.example.com")),
             ("https://pay.example.com:8443", Some("https://pay.example.com:8443")),

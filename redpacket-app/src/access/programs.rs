@@ -78,7 +78,7 @@ mod tests {
             (programs.find(&reports), programs.find(&refunds)),
             (Some("reports"), Some("refunds"))
         );
-        for wrong in [
+        for invalid in [
             "",
             "reports",
             "reports.",
@@ -86,7 +86,7 @@ mod tests {
             &format!("none.{secret}"),
             &reports[..reports.len() - 1],
         ] {
-            assert_eq!(programs.find(wrong), None, "{wrong:?}");
+            assert_eq!(programs.find(invalid), None, "{invalid:?}");
         }
         assert_eq!(ProgramCredentials::default().find(&reports), None);
         for (text, expected) in [
@@ -95,8 +95,8 @@ mod tests {
             ("reports.short", "has 5 bytes"),
             (&reports, "two credentials for the program \"reports\""),
         ] {
-            let read = ProgramCredentials::read(&[files[0].clone(), file("wrong", text)]);
-            let error = read.err().expect("it is refused");
+            let result = ProgramCredentials::read(&[files[0].clone(), file("wrong", text)]);
+            let error = result.err().expect("it is refused");
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -134,6 +134,8 @@ mod tests {
     #[test]
     fn client_cannot_forge_its_address() {
         let proxies = TrustedProxies(vec!["10.0.0.0/8".parse().expect("a network")]);
+        // Each row has the address of the peer, its `X-Forwarded-For` headers, and the expected
+        // address of the client.
         for (name, peer, headers, expected) in [
             ("no proxy", "192.0.2.1", &["198.51.100.9"][..], "192.0.2.1"),
             ("a proxy", "10.0.0.1", &["198.51.100.9"], "198.51.100.9"),
@@ -141,7 +143,7 @@ mod tests {
             ("a forged entry", "10.0.0.1", &["203.0.113.5, 198.51.100.9"], "198.51.100.9"),
             ("a forged header", "10.0.0.1", &["203.0.113.5", "198.51.100.9"], "198.51.100.9"),
             ("two proxies", "10.0.0.1", &["203.0.113.5, 198.51.100.9, 10.0.0.2"], "198.51.100.9"),
-            ("no address", "10.0.0.1", &["198.51.100.9, unknown"], "10.0.0.1"),
+            ("an entry that is not an address", "10.0.0.1", &["198.51.100.9, unknown"], "10.0.0.1"),
             ("with a port", "10.0.0.1", &["198.51.100.9:4711"], "198.51.100.9"),
             ("IPv6 with a port", "10.0.0.1", &["[2001:db8::1]:4711"], "2001:db8::1"),
             ("IPv6 in brackets", "10.0.0.1", &["[2001:db8::1]"], "2001:db8::1"),

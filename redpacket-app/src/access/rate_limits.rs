@@ -145,9 +145,9 @@ mod tests {
 
     #[test]
     fn zero_means_unlimited() {
-        let second = KeyedRateLimiter::per_second(0, Duration::from_secs(2));
-        let minute = KeyedRateLimiter::per_minute(0);
-        assert!((0..100).all(|_| second.check(&1).is_ok() && minute.check(&1).is_ok()));
+        let per_second = KeyedRateLimiter::per_second(0, Duration::from_secs(2));
+        let per_minute = KeyedRateLimiter::per_minute(0);
+        assert!((0..100).all(|_| per_second.check(&1).is_ok() && per_minute.check(&1).is_ok()));
     }
 
     #[test]

@@ -136,19 +136,22 @@ mod tests {
     #[test]
     fn token_is_valid_for_its_user_until_it_ends() {
         let ours = tokens("key", false);
-        let ends = 6000;
-        let session = UserSession { user: UserId(7), ends: TimestampMs(ends), id: 9 };
-        let (token, foreign) = (ours.issue(&session), tokens("other", false).issue(&session));
+        let end_ms = 6000;
+        let session = UserSession { user: UserId(7), ends: TimestampMs(end_ms), id: 9 };
+        let (token, other_cluster_token) =
+            (ours.issue(&session), tokens("other", false).issue(&session));
+        // Each row has the token, the user that the request names, the time, and the expected
+        // result. A program's credential is valid for any user, and has no session.
         let table = [
             (Some(token.as_str()), 7, 1000, Ok(Some(session))),
-            (Some(token.as_str()), 7, ends - 1, Ok(Some(session))),
-            (Some(token.as_str()), 7, ends, Err(RequestError::BadToken)),
+            (Some(token.as_str()), 7, end_ms - 1, Ok(Some(session))),
+            (Some(token.as_str()), 7, end_ms, Err(RequestError::BadToken)),
             (Some(token.as_str()), 8, 1000, Err(RequestError::BadToken)),
-            (Some(foreign.as_str()), 7, 1000, Err(RequestError::BadToken)),
+            (Some(other_cluster_token.as_str()), 7, 1000, Err(RequestError::BadToken)),
             (Some(&token[1..]), 7, 1000, Err(RequestError::BadToken)),
             (Some("no token"), 7, 1000, Err(RequestError::BadToken)),
-            (Some(PROGRAM), 8, ends, Ok(None)),
-            (Some("key"), 8, ends, Err(RequestError::BadToken)),
+            (Some(PROGRAM), 8, end_ms, Ok(None)),
+            (Some("key"), 8, end_ms, Err(RequestError::BadToken)),
             (None, 7, 1000, Err(RequestError::BadToken)),
         ];
         for (token, user, now, expected) in table {

@@ -273,6 +273,7 @@ mod tests {
             ("13800138000", Some("13800138000")),
             ("an", None),
             ("ann li", None),
+            // The first letter is Cyrillic.
             ("аnn", None),
             (&"a".repeat(33), None),
         ] {
@@ -282,9 +283,9 @@ mod tests {
 
     #[test]
     fn attempts_of_a_username_have_one_count_and_a_random_slot() {
-        let checks = [(); 4].map(|()| username_attempt_counter("ann"));
-        assert!(checks.iter().all(|check| check.account == checks[0].account));
-        let slots = checks.map(|check| check.slot.expect("a username counter has a slot"));
+        let counters = [(); 4].map(|()| username_attempt_counter("ann"));
+        assert!(counters.iter().all(|counter| counter.account == counters[0].account));
+        let slots = counters.map(|counter| counter.slot.expect("a username counter has a slot"));
         assert!(slots.iter().all(|slot| *slot < SIGN_IN_COUNT_SLOTS));
         assert!(slots.iter().any(|slot| *slot != slots[0]));
     }

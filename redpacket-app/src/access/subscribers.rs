@@ -145,7 +145,11 @@ mod tests {
                 (1..=count).map(|number| number + MAX_SUBSCRIBERS_PER_USER <= count).collect();
             assert_eq!(replaced, expected);
         }
-        assert_eq!(add(1).err(), Some(Failure::Busy { after_ms: RETRY_AFTER_MS }), "too many");
+        assert_eq!(
+            add(1).err(),
+            Some(Failure::Busy { after_ms: RETRY_AFTER_MS }),
+            "too many replaced streams are still open"
+        );
         assert!(add(2).is_ok_and(|other| !other.is_replaced()), "users are independent");
         drop(streams.remove(0));
         assert!(add(1).is_ok(), "a closed stream makes room");
@@ -164,9 +168,13 @@ mod tests {
         assert_eq!(start.elapsed(), Duration::from_millis(100));
         drop(tokio::time::timeout(Duration::ZERO, subscribers.wait_for_read()).await);
         tokio::time::advance(Duration::from_secs(1)).await;
-        let idle = Instant::now();
+        let after_idle = Instant::now();
         subscribers.wait_for_read().await;
-        assert_eq!(idle.elapsed(), Duration::ZERO, "unused turns do not count");
+        assert_eq!(
+            after_idle.elapsed(),
+            Duration::ZERO,
+            "the first read after an idle time does not wait"
+        );
     }
 
     #[test]

@@ -86,6 +86,7 @@ mod tests {
         let status = FullAuditStatus::default();
         assert!(status.read().is_empty(), "there was no audit");
         let mut report = check(&Snapshots::default());
+        // The item at index 9 is invariant 10.
         report.items[9].violations = 3;
         status.record(&report);
         let violations = status.read();

@@ -60,6 +60,7 @@ mod tests {
 
     use super::*;
 
+    /// A fake of both the ledger and the queue. It counts its calls.
     struct FakeService {
         succeeds: bool,
         calls: AtomicU32,
@@ -106,10 +107,10 @@ mod tests {
             (false, true, CreditStatus::Waiting, 1),
             (false, false, CreditStatus::Unknown, 1),
         ];
-        for (ledger, queue, status, calls) in table {
+        for (ledger, queue, status, queue_calls) in table {
             let (ledger, queue) = (FakeService::new(ledger), FakeService::new(queue));
             assert_eq!(book_or_enqueue(&credit, &ledger, &queue).await, status);
-            assert_eq!(queue.calls.load(Ordering::Relaxed), calls, "{status:?}");
+            assert_eq!(queue.calls.load(Ordering::Relaxed), queue_calls, "{status:?}");
         }
     }
 }

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frequent_passwords_are_found_and_most_others_are_allowed() {
+    fn common_passwords_are_found_and_most_others_are_allowed() {
         for common in [
             "000000", "101010", "112111", "123456", "987654", "890123", "123123", "112233",
             "123321", "900131", "310190", "013190", "199012", "147258", "520131",

@@ -191,12 +191,12 @@ mod tests {
         assert_eq!(decode_key(&theirs.merchants, &key), None, "another cluster");
         assert_eq!(decode_key(&ours.webhooks, &key), None, "another purpose");
         // Change the last byte of the merchant, and the last byte of the generation.
-        let [merchant, generation] = [15, 19].map(|last_byte| {
+        let [forged_merchant, forged_generation] = [15, 19].map(|last_byte| {
             let mut forged = URL_SAFE_NO_PAD.decode(&key).expect("it is base64");
             forged[last_byte] += 1;
             URL_SAFE_NO_PAD.encode(forged)
         });
-        for wrong in [merchant.as_str(), generation.as_str(), "", "AAAA", &key[1..]] {
+        for wrong in [forged_merchant.as_str(), forged_generation.as_str(), "", "AAAA", &key[1..]] {
             assert_eq!(decode_key(&ours.merchants, wrong), None, "{wrong:?}");
         }
     }
@@ -206,6 +206,10 @@ mod tests {
         let row = |bytes: &'static [u8]| PasswordHash(Bytes::from_static(bytes));
         assert_eq!(KeyGeneration::of(None), KeyGeneration(0));
         assert_eq!(KeyGeneration::of(Some(&row(&[0, 0, 1, 0]))), KeyGeneration(256));
-        assert_eq!(KeyGeneration::of(Some(&row(&[1; 97]))), KeyGeneration(0), "a user's password");
+        assert_eq!(
+            KeyGeneration::of(Some(&row(&[1; 97]))),
+            KeyGeneration(0),
+            "the hash of a user's password counts as generation 0"
+        );
     }
 }

@@ -304,9 +304,9 @@ mod tests {
 
     #[test]
     fn payment_ids_differ_by_payer_and_attempt() {
-        let (one, two) = (AccountId(1), AccountId(2));
-        assert_ne!(payment_id(OrderId(1), one, 0), payment_id(OrderId(1), two, 0));
-        assert_ne!(payment_id(OrderId(1), one, 0), payment_id(OrderId(1), one, 1));
+        let (payer, other_payer) = (AccountId(1), AccountId(2));
+        assert_ne!(payment_id(OrderId(1), payer, 0), payment_id(OrderId(1), other_payer, 0));
+        assert_ne!(payment_id(OrderId(1), payer, 0), payment_id(OrderId(1), payer, 1));
     }
 
     #[test]
@@ -315,7 +315,8 @@ mod tests {
         let last = id(MAX_PAYMENT_ATTEMPTS - 1);
         let all_returned = vec![true; MAX_PAYMENT_ATTEMPTS as usize];
         let table = [
-            // whether each attempt was returned; expected for an open and for a closed order
+            // Each row lists, for each earlier attempt, whether its money was returned. Then follow
+            // the expected next attempt for an open order, and for a closed order.
             (vec![], NextAttempt::New(id(0)), NextAttempt::New(id(0))),
             (vec![false], NextAttempt::Repeat(id(0)), NextAttempt::Repeat(id(0))),
             (vec![true], NextAttempt::New(id(1)), NextAttempt::Repeat(id(0))),

@@ -255,11 +255,11 @@ mod tests {
     #[test]
     fn documented_example_accepts_a_webhook_once_and_rejects_forged_and_old_ones() {
         let page = include_str!("../../../docs/webhooks.md");
-        let check = page.split("```python\n").nth(1).and_then(|rest| rest.split("```").next());
-        let (at_s, keys) = (1_767_225_600, [HmacKey::new([7; 32]), HmacKey::new([8; 32])]);
+        let example = page.split("```python\n").nth(1).and_then(|rest| rest.split("```").next());
+        let (sent_s, keys) = (1_767_225_600, [HmacKey::new([7; 32]), HmacKey::new([8; 32])]);
         let body = signed_body(
             &event_from_record(&paid()).expect("an event"),
-            TimestampMs(at_s * 1000),
+            TimestampMs(sent_s * 1000),
             &keys,
         );
         let body = json!(String::from_utf8_lossy(&body)).to_string();
@@ -268,7 +268,7 @@ mod tests {
         let program = format!(
             "{}
 body, seen = {body}, set()
-soon, late = (lambda: {at_s} + 60), (lambda: {at_s} + 26 * 3600)
+soon, late = (lambda: {sent_s} + 60), (lambda: {sent_s} + 26 * 3600)
 assert event_of(body, {current_secret}, seen, soon)['number'] == 'A-1'
 assert event_of(body, {current_secret}, seen, soon) is None
 assert event_of(body, {previous_secret}, set(), soon)['event'] == 'order.paid'
@@ -279,7 +279,7 @@ for wrong in [(body, {wrong_secret}, soon), (body.replace('300', '301'), {curren
         continue
     raise SystemExit('an invalid webhook was accepted')
 ",
-            check.expect("the page has an example")
+            example.expect("the page has an example")
         );
         let output = std::process::Command::new("python3").args(["-c", &program]).output();
         let output = output.expect("python3 runs");

@@ -1,5 +1,8 @@
-//! Shards of three nodes that replicate over loopback: a node learns from the leader's replies
-//! which priority levels the leader sheds, and followers read everything that was acknowledged.
+//! Tests of shards (Raft groups) on three nodes that replicate over loopback.
+//!
+//! A follower must read everything that was acknowledged. A calling node must learn from the
+//! leader's replies which priority levels the leader rejects under overload, and then reject
+//! ("shed") such requests itself.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -44,14 +47,14 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
         tls: None,
     });
     let replica = replica.expect("the replica opens");
-    listener.set_nonblocking(true).expect("a listener can be handed over");
+    listener.set_nonblocking(true).expect("the listener becomes non-blocking");
     let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
     let connections = futures::stream::unfold(listener, async |listener| {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
         Some((accepted, listener))
     });
-    let served = tonic::transport::Server::builder().add_service(replica.service());
-    tokio::spawn(served.serve_with_incoming(connections));
+    let server = tonic::transport::Server::builder().add_service(replica.service());
+    tokio::spawn(server.serve_with_incoming(connections));
     let mut shards = BTreeMap::new();
     for group in [HOT, COLD] {
         shards.insert(
@@ -80,6 +83,7 @@ async fn start_cluster() -> Vec<Node> {
     futures::future::join_all(starting).await
 }
 
+/// A command that only advances the ledger's time.
 fn tick() -> Command {
     LedgerMachine::time_command()
 }
@@ -120,9 +124,9 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
             .await
             .expect("the follower catches up")
     };
-    let (before, until) = (time().await, Instant::now() + DEADLINE);
+    let (before, deadline) = (time().await, Instant::now() + DEADLINE);
     while time().await <= before {
-        assert!(Instant::now() < until, "the time advances");
+        assert!(Instant::now() < deadline, "the time advances");
         sleep(Duration::from_millis(50)).await;
     }
 
@@ -161,8 +165,9 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
             shard.propose(&tick(), DEADLINE).await.expect("the group serves");
         }
     }
-    let leads = |node: &&Node| node.shards[&HOT].group.is_leader();
-    let (leader, caller) = (nodes.iter().find(leads), nodes.iter().find(|node| !leads(node)));
+    let is_leader = |node: &&Node| node.shards[&HOT].group.is_leader();
+    let (leader, caller) =
+        (nodes.iter().find(is_leader), nodes.iter().find(|node| !is_leader(node)));
     let (leader, caller) = (leader.expect("a leader"), caller.expect("a follower"));
     let (hot, cold) = (&caller.shards[&HOT], &caller.shards[&COLD]);
     // The last of the 128 levels of opens, which are the class just before grabs.
@@ -191,9 +196,9 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
     );
 
     // After windows without a delay, a reply reports that everything is accepted again.
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while hot.downstream.check(low_priority, Instant::now()).is_err() {
-        assert!(Instant::now() < until, "the leader recovers");
+        assert!(Instant::now() < deadline, "the leader recovers");
         for _ in 0..2000 {
             leader.shards[&HOT].downstream.record_wait(Duration::ZERO);
         }

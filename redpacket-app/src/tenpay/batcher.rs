@@ -234,7 +234,9 @@ mod tests {
         const HALF: usize = MAX_BATCH_ITEMS / 2;
         type Requests = &'static [(usize, bool)];
         let table: [(Requests, usize, bool); 5] = [
-            // requests as (operations, open chain); size of the first batch; whether one is left
+            // Each row has the queued requests as `(operations, ends in an open chain)`, the number
+            // of requests in the first batch, and whether a request was taken from the queue but
+            // did not fit.
             (&[(1, false), (2, false), (3, false)], 3, false),
             (&[(HALF, false), (HALF, false), (1, false)], 2, true),
             (&[(1, false), (2, true), (3, false)], 2, false),
@@ -245,9 +247,9 @@ mod tests {
             let (queue, _receivers): (Vec<BatchRequest>, Vec<Receiver>) =
                 requests.iter().map(|(count, is_open)| request(*count, *is_open)).unzip();
             let mut queue = queue.into_iter();
-            let first = queue.next().expect("there is one");
-            let (batch, rest) = collect(first, || queue.next());
-            assert_eq!((batch.len(), rest.is_some()), (size, has_leftover), "{requests:?}");
+            let first = queue.next().expect("every row has a request");
+            let (batch, leftover) = collect(first, || queue.next());
+            assert_eq!((batch.len(), leftover.is_some()), (size, has_leftover), "{requests:?}");
         }
     }
 
@@ -282,6 +284,10 @@ mod tests {
         let counts: Vec<usize> = replies.iter().map(|reply| reply.answers.len()).collect();
         assert_eq!(counts, [1, 0, 2]);
         assert_eq!(replies[0].booked_at(Effect::Booked(first)), Some(at));
-        assert_eq!(replies[2].booked_at(Effect::Booked(JournalNumber(2))), None, "booked before");
+        assert_eq!(
+            replies[2].booked_at(Effect::Booked(JournalNumber(2))),
+            None,
+            "an earlier batch booked this transfer, so its time is not known"
+        );
     }
 }

@@ -273,22 +273,22 @@ mod tests {
 
     #[test]
     fn only_existing_claims_are_paid() {
-        let (store, opened) = opened_packet();
+        let (store, packet_id) = opened_packet();
         let key = |packet: PacketId, share: u32, user: UserId| {
             let share = ledger::ShareId { packet: ledger::PacketId(packet.bits()), share };
             PendingCreditKey { account: wallet_of(user), source: GroupId(1), share }
         };
         let table = [
-            ("claimed", key(opened, 1, RECIPIENT), 5, Some(wallet_of(SENDER))),
-            ("claimed by another user", key(opened, 1, SENDER), 5, None),
-            ("claimed with another amount", key(opened, 1, RECIPIENT), 4, None),
-            ("not claimed", key(opened, 2, RECIPIENT), 5, None),
-            ("no such share", key(opened, 0, RECIPIENT), 5, None),
+            ("claimed", key(packet_id, 1, RECIPIENT), 5, Some(wallet_of(SENDER))),
+            ("claimed by another user", key(packet_id, 1, SENDER), 5, None),
+            ("claimed with another amount", key(packet_id, 1, RECIPIENT), 4, None),
+            ("not claimed", key(packet_id, 2, RECIPIENT), 5, None),
+            ("no such share", key(packet_id, 0, RECIPIENT), 5, None),
             ("no such packet", key(PacketId::new(0x200), 1, RECIPIENT), 5, None),
         ];
         for (name, key, fen, payer) in table {
-            let claim = PendingCredit { money: Money::cny(fen), since: TimestampMs(1) };
-            assert_eq!(payer_of(&store, &key, &claim), Ok(payer), "{name}");
+            let credit = PendingCredit { money: Money::cny(fen), since: TimestampMs(1) };
+            assert_eq!(payer_of(&store, &key, &credit), Ok(payer), "{name}");
         }
     }
 }

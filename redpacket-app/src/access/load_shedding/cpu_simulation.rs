@@ -1,6 +1,9 @@
 //! Tests the load shedder with a simulated CPU-bound node. Everything waits in one run queue,
 //! rejections cost time too, and clients respect the retry-after time.
 //!
+//! The request classes, from the highest priority down, are payments ("money"), opens of a red
+//! packet, grabs (checks for a free share) and lists.
+//!
 //! ```text
 //!  client, after its retry-after time ─> run queue ─> read, accepted? ─no─> rejected
 //!                                            ↑              └yes─> end of the queue, step after step ─> done
@@ -30,7 +33,7 @@ const STEPS: [u64; CLASSES] = [10, 30, 1, 1];
 const MIX: [u64; CLASSES] = [3, 40, 640, 317];
 const CLIENTS: u64 = 10_000;
 const CLIENT_TIMEOUT_MS: u64 = 5000;
-/// Replies within this time are fast.
+/// An open counts as fast if it is answered within this time.
 const FAST_MS: u64 = 500;
 /// Results are counted from this time on, when the limit has stabilized.
 const WARMUP_MS: u64 = 20_000;
@@ -51,7 +54,7 @@ struct SimulationResult {
     /// Requests that were done within `CLIENT_TIMEOUT_MS`, by class.
     done: [u64; CLASSES],
     /// Opens that were done within `FAST_MS`.
-    fast: u64,
+    fast_opens: u64,
     /// Requests that reached the node.
     arrived: u64,
 }
@@ -63,9 +66,10 @@ struct SimulatedNode {
     has_queue_delay: bool,
     in_flight: usize,
     queue: VecDeque<RunnableRequest>,
-    /// For each client, the class of its last rejected request and the time of its retry. Until
-    /// then it sends no request of this class or a lower priority.
+    /// For each client, the class of its last rejected request and the time at which it may retry.
+    /// Until then it sends no request of this class or of a lower priority.
     retry_times: Vec<(usize, u64)>,
+    /// For each client, whether it is waiting for a reply.
     has_request: Vec<bool>,
     result: SimulationResult,
     /// Processor time that the last step has used beyond its budget.
@@ -90,10 +94,10 @@ impl SimulatedNode {
 
     fn request(&mut self, class: RequestClass, client: u64, now_ms: u64, obeys_retry_after: bool) {
         let index = usize::try_from(client).expect("it fits");
-        let (rejected_class, until) = self.retry_times[index];
+        let (rejected_class, retry_at_ms) = self.retry_times[index];
         // A client sends one request at a time.
         if self.has_request[index]
-            || (obeys_retry_after && class as usize >= rejected_class && now_ms < until)
+            || (obeys_retry_after && class as usize >= rejected_class && now_ms < retry_at_ms)
         {
             return;
         }
@@ -129,8 +133,8 @@ impl SimulatedNode {
                         request.admitted_ms = Some(now_ms);
                         self.queue.push_back(request);
                     } else {
-                        let until = now_ms + self.shedder.retry_after_ms(level);
-                        self.retry_times[index] = (request.class as usize, until);
+                        let retry_at_ms = now_ms + self.shedder.retry_after_ms(level);
+                        self.retry_times[index] = (request.class as usize, retry_at_ms);
                         self.has_request[index] = false;
                     }
                 }
@@ -162,7 +166,7 @@ impl SimulatedNode {
         let took_ms = now_ms - request.requested_ms;
         if now_ms >= WARMUP_MS && took_ms <= CLIENT_TIMEOUT_MS {
             self.result.done[class] += 1;
-            self.result.fast +=
+            self.result.fast_opens +=
                 u64::from(request.class == RequestClass::Open && took_ms <= FAST_MS);
         }
         step_us
@@ -176,20 +180,22 @@ fn capacity_per_s() -> u64 {
     CPU_US_PER_MS * 1000 * 1000 / thousand_requests_us
 }
 
-/// Runs a node at a load of `load_tenths` tenths of its capacity.
-fn simulate(load_tenths: u64, obeys_retry_after: bool) -> SimulationResult {
-    simulate_node(SimulatedNode::new(true), load_tenths, obeys_retry_after)
+/// The mechanism that a simulation turns off, to show its effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SimulationVariant {
+    Standard,
+    WithoutQueueDelay,
+    IgnoringRetryAfter,
 }
 
-fn simulate_node(
-    mut node: SimulatedNode,
-    load_tenths: u64,
-    obeys_retry_after: bool,
-) -> SimulationResult {
+/// Runs a node at a load of `load_tenths` tenths of its capacity.
+fn simulate(load_tenths: u64, variant: SimulationVariant) -> SimulationResult {
+    let mut node = SimulatedNode::new(variant != SimulationVariant::WithoutQueueDelay);
+    let obeys_retry_after = variant != SimulationVariant::IgnoringRetryAfter;
     let mut request_count = 0;
     for now_ms in 0..END_MS {
-        let until = capacity_per_s() * load_tenths * (now_ms + 1) / 10_000;
-        for number in request_count..until {
+        let due_count = capacity_per_s() * load_tenths * (now_ms + 1) / 10_000;
+        for number in request_count..due_count {
             let mut position = mix(number) % 1000;
             let class = ALL_CLASSES.into_iter().find(|class| {
                 let share = MIX[*class as usize];
@@ -204,7 +210,7 @@ fn simulate_node(
                 obeys_retry_after,
             );
         }
-        request_count = until;
+        request_count = due_count;
         node.run(now_ms);
     }
     node.result
@@ -212,9 +218,9 @@ fn simulate_node(
 
 #[test]
 fn goodput_is_kept_at_ten_times_the_capacity_of_the_processors() {
-    let at_capacity = simulate(10, true);
+    let at_capacity = simulate(10, SimulationVariant::Standard);
     for load_tenths in [20, 50, 100] {
-        let overloaded = simulate(load_tenths, true);
+        let overloaded = simulate(load_tenths, SimulationVariant::Standard);
         let opens = |result: &SimulationResult| result.done[RequestClass::Open as usize];
         let goodput_percent = opens(&overloaded) * 100 / opens(&at_capacity);
         assert!(
@@ -234,23 +240,23 @@ fn goodput_is_kept_at_ten_times_the_capacity_of_the_processors() {
 #[test]
 fn queue_delay_keeps_opens_fast() {
     for load_tenths in [15, 20, 30] {
-        let (with_delay, without_delay) = (
-            simulate(load_tenths, true),
-            simulate_node(SimulatedNode::new(false), load_tenths, true),
+        let (with_queue_delay, without_queue_delay) = (
+            simulate(load_tenths, SimulationVariant::Standard),
+            simulate(load_tenths, SimulationVariant::WithoutQueueDelay),
         );
         let opens = |result: &SimulationResult| result.done[RequestClass::Open as usize];
         assert!(
-            with_delay.fast * 10 >= opens(&with_delay) * 9,
+            with_queue_delay.fast_opens * 10 >= opens(&with_queue_delay) * 9,
             "{load_tenths} tenths: {} of {}",
-            with_delay.fast,
-            opens(&with_delay)
+            with_queue_delay.fast_opens,
+            opens(&with_queue_delay)
         );
         // The load shedder alone permits a queueing delay of 20 ms.
         assert!(
-            without_delay.fast * 2 < opens(&without_delay),
+            without_queue_delay.fast_opens * 2 < opens(&without_queue_delay),
             "load shedder only: {} of {}",
-            without_delay.fast,
-            opens(&without_delay)
+            without_queue_delay.fast_opens,
+            opens(&without_queue_delay)
         );
     }
 }
@@ -258,7 +264,10 @@ fn queue_delay_keeps_opens_fast() {
 #[test]
 fn retry_after_times_limit_the_load_to_the_capacity() {
     let seconds = (END_MS - WARMUP_MS) / 1000;
-    let (with_backoff, without_backoff) = (simulate(100, true), simulate(100, false));
+    let (with_backoff, without_backoff) = (
+        simulate(100, SimulationVariant::Standard),
+        simulate(100, SimulationVariant::IgnoringRetryAfter),
+    );
     assert!(
         with_backoff.arrived / seconds <= capacity_per_s(),
         "{} a second",
@@ -278,7 +287,7 @@ fn retry_after_is_short_for_accepted_classes_and_long_for_others() {
     let retry_after = |shedder: &LoadShedder, class: RequestClass| {
         shedder.retry_after_ms(class as u32 * USER_LEVELS)
     };
-    // Opens are accepted, and none of 100 grabs.
+    // The limit admits all 100 opens and rejects all 100 grabs.
     shedder.limit = RequestClass::Grab as u32 * USER_LEVELS;
     for _ in 0..100 {
         shedder.admit(RequestClass::Open as u32 * USER_LEVELS, 0);

@@ -8,7 +8,8 @@
 //!                                     └yes─> queue ─> done, with the limit, or abandoned after 2 s
 //! ```
 //!
-//! A step is a millisecond. There is no clock and no randomness.
+//! Each request has a priority level, and a group rejects the levels from its limit upwards. The
+//! simulation advances by a millisecond at a time, and uses no clock or randomness.
 
 use std::collections::VecDeque;
 
@@ -28,11 +29,19 @@ struct QueuedCall {
     since_ms: u64,
 }
 
+/// Whether replies report the group's limit to the callers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LimitFeedback {
+    On,
+    Off,
+}
+
 /// The state of one caller for one group.
 #[derive(Clone, Default)]
 struct SimulatedCaller {
     /// The last report, with its time.
     advertised: Option<(AdvertisedLimit, u64)>,
+    /// Requests that this caller has rejected and not yet reported to the group, by class.
     shed: [u32; CLASSES],
 }
 
@@ -49,18 +58,17 @@ struct SimulatedGroup {
     shedder: LoadShedder,
     queue: VecDeque<QueuedCall>,
     callers: Vec<SimulatedCaller>,
-    /// Whether replies report the group's limit to the callers.
-    has_feedback: bool,
+    feedback: LimitFeedback,
     counts: SimulatedCounts,
 }
 
 impl SimulatedGroup {
-    fn new(has_feedback: bool) -> Self {
+    fn new(feedback: LimitFeedback) -> Self {
         Self {
             shedder: LoadShedder::default(),
             queue: VecDeque::new(),
             callers: vec![SimulatedCaller::default(); CALLERS],
-            has_feedback,
+            feedback,
             counts: SimulatedCounts::default(),
         }
     }
@@ -69,10 +77,9 @@ impl SimulatedGroup {
         let is_counted = now_ms >= WARMUP_MS;
         let caller_state = &mut self.callers[caller];
         let valid_ms = u64::try_from(ADVERTISED_LIMIT_LIFETIME.as_millis()).expect("seconds fit");
-        if caller_state
-            .advertised
-            .is_some_and(|(advertised, at)| level >= advertised.limit && now_ms - at < valid_ms)
-        {
+        if caller_state.advertised.is_some_and(|(advertised, reported_ms)| {
+            level >= advertised.limit && now_ms - reported_ms < valid_ms
+        }) {
             caller_state.shed[class_of(level)] += 1;
             self.counts.shed_early += u64::from(is_counted);
             return;
@@ -90,7 +97,7 @@ impl SimulatedGroup {
     }
 
     fn report(&mut self, caller: usize, now_ms: u64) {
-        if self.has_feedback {
+        if self.feedback == LimitFeedback::On {
             self.callers[caller].advertised =
                 AdvertisedLimit::decode(self.shedder.advertised_limit().encode())
                     .map(|advertised| (advertised, now_ms));
@@ -112,10 +119,15 @@ impl SimulatedGroup {
     }
 }
 
-/// Sends opens to one group at `load_factor` times its capacity until `overload_end_ms`, and to
-/// another one at half of its capacity.
-fn simulate(load_factor: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedGroup; 2] {
-    let mut groups = [SimulatedGroup::new(has_feedback), SimulatedGroup::new(has_feedback)];
+/// Loads two groups, and returns them as `[hot, cold]`. The hot group gets `load_factor` times its
+/// capacity until `overload_end_ms`. After that it gets half of its capacity, as the cold group
+/// does all the time.
+fn simulate(
+    load_factor: u64,
+    feedback: LimitFeedback,
+    overload_end_ms: u64,
+) -> [SimulatedGroup; 2] {
+    let mut groups = [SimulatedGroup::new(feedback), SimulatedGroup::new(feedback)];
     let mut request_counts = [0_u64; 2];
     for now_ms in 0..END_MS {
         let hot_per_s = if now_ms < overload_end_ms {
@@ -146,10 +158,10 @@ fn simulate(load_factor: u64, has_feedback: bool, overload_end_ms: u64) -> [Simu
 
 #[test]
 fn callers_reject_most_of_an_overload_without_a_call() {
-    // The goal of 90 % applies up to ten times the capacity. At twenty times the limit is too
-    // coarse for it: a single level holds a sixth of the capacity.
+    // The goal is a goodput of 90 % up to ten times the capacity. At twenty times, the limit moves
+    // in steps that are too coarse for that: a single level holds a sixth of the capacity.
     for (load_factor, min_percent) in [(2, 90), (5, 90), (10, 90), (20, 80)] {
-        let [hot, cold] = simulate(load_factor, true, END_MS);
+        let [hot, cold] = simulate(load_factor, LimitFeedback::On, END_MS);
         let seconds = (END_MS - WARMUP_MS) / 1000;
         let done = hot.counts.done;
         assert!(
@@ -172,7 +184,7 @@ fn callers_reject_most_of_an_overload_without_a_call() {
 
 #[test]
 fn without_feedback_every_excess_request_causes_a_call() {
-    let [group, _] = simulate(10, false, END_MS);
+    let [group, _] = simulate(10, LimitFeedback::Off, END_MS);
     assert_eq!(group.counts.shed_early, 0);
     assert!(
         group.counts.rejected > 8 * group.counts.done,
@@ -183,7 +195,7 @@ fn without_feedback_every_excess_request_causes_a_call() {
 
 #[test]
 fn callers_accept_everything_again_after_the_overload() {
-    let [hot, _] = simulate(10, true, WARMUP_MS);
+    let [hot, _] = simulate(10, LimitFeedback::On, WARMUP_MS);
     let requested = CAPACITY_PER_S / 2 * ((END_MS - WARMUP_MS) / 1000);
     assert!(
         hot.counts.done * 100 >= requested * 97,
@@ -200,13 +212,13 @@ fn requests_rejected_by_callers_are_counted_at_rejected_levels() {
         shedder.record_shed(RequestClass::Open as usize, 7);
     }
     // Opens have the levels 128 to 255, so 106 of them are rejected. Each gets 7 * 1060 / 106.
-    let (below, beyond) = shedder.requested.split_at(150);
-    assert!(below.iter().all(|count| *count == 0));
+    let (accepted_levels, rejected_levels) = shedder.requested.split_at(150);
+    assert!(accepted_levels.iter().all(|count| *count == 0));
     assert!(
-        beyond[..106].iter().all(|count| *count == 70),
-        "evenly over the rejected opens: {beyond:?}"
+        rejected_levels[..106].iter().all(|count| *count == 70),
+        "they are spread evenly over the rejected levels of opens: {rejected_levels:?}"
     );
-    assert!(beyond[106..].iter().all(|count| *count == 0), "and no other class");
+    assert!(rejected_levels[106..].iter().all(|count| *count == 0), "no other class is affected");
     assert_eq!(shedder.shed()[RequestClass::Open as usize], 7 * 1060);
     shedder.limit = LEVELS;
     shedder.record_shed(RequestClass::Open as usize, 3);

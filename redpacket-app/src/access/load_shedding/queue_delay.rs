@@ -89,10 +89,10 @@ mod tests {
     use super::super::level;
     use super::*;
 
-    const GRABS: u32 = RequestClass::Grab as u32 * USER_LEVELS;
-    const LISTS: u32 = RequestClass::List as u32 * USER_LEVELS;
+    const FIRST_GRAB_LEVEL: u32 = RequestClass::Grab as u32 * USER_LEVELS;
+    const FIRST_LIST_LEVEL: u32 = RequestClass::List as u32 * USER_LEVELS;
 
-    /// The average after 500 requests with this delay.
+    /// A `QueueDelay` that has recorded 500 requests with this delay.
     fn with_mean_delay(delay_us: u64) -> QueueDelay {
         let mut delay = QueueDelay::default();
         (0..500).for_each(|_| delay.record(delay_us, 0));
@@ -105,11 +105,11 @@ mod tests {
             // delay in microseconds, lowest and highest expected limit
             (0, LEVELS, LEVELS),
             (1_900, LEVELS, LEVELS),
-            (3_000, LISTS + 60, LISTS + 68),
-            (4_100, GRABS + 120, LISTS - 1),
-            (6_000, GRABS + 60, GRABS + 68),
-            (8_100, GRABS, GRABS),
-            (u64::MAX, GRABS, GRABS),
+            (3_000, FIRST_LIST_LEVEL + 60, FIRST_LIST_LEVEL + 68),
+            (4_100, FIRST_GRAB_LEVEL + 120, FIRST_LIST_LEVEL - 1),
+            (6_000, FIRST_GRAB_LEVEL + 60, FIRST_GRAB_LEVEL + 68),
+            (8_100, FIRST_GRAB_LEVEL, FIRST_GRAB_LEVEL),
+            (u64::MAX, FIRST_GRAB_LEVEL, FIRST_GRAB_LEVEL),
         ];
         for (delay_us, lowest, highest) in table {
             let limit = with_mean_delay(delay_us).limit(MIN_IN_FLIGHT, 0);
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn sends_are_rejected_before_opens() {
-        for (delay_us, lowest, highest) in
+        for (delay_us, min_percent, max_percent) in
             [(0, 100, 100), (11_000, 100, 100), (16_000, 35, 65), (21_000, 0, 0)]
         {
             let delay = with_mean_delay(delay_us);
@@ -127,7 +127,7 @@ mod tests {
                 level(RequestClass::Send, *user, 0) < delay.limit_for_sends(MIN_IN_FLIGHT, 0)
             };
             let percent = (0..1000).filter(is_accepted).count() / 10;
-            assert!((lowest..=highest).contains(&percent), "{delay_us} µs: {percent} %");
+            assert!((min_percent..=max_percent).contains(&percent), "{delay_us} µs: {percent} %");
             let limit = delay.limit(MIN_IN_FLIGHT, 0);
             assert!((0..1000).all(|user| level(RequestClass::Open, user, 0) < limit));
         }
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn few_requests_and_old_samples_reject_nothing() {
         let delay = with_mean_delay(1_000_000);
-        assert_eq!(delay.limit(MIN_IN_FLIGHT, 0), GRABS);
+        assert_eq!(delay.limit(MIN_IN_FLIGHT, 0), FIRST_GRAB_LEVEL);
         assert_eq!(delay.limit(MIN_IN_FLIGHT - 1, 0), LEVELS, "few requests in flight");
         assert_eq!(delay.limit(MIN_IN_FLIGHT, 10 * HALF_LIFE_MS), LEVELS, "old samples");
         let mut one_outlier = with_mean_delay(100);

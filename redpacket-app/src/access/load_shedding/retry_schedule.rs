@@ -38,10 +38,14 @@ impl RetrySchedule {
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 7;
+    const MAX_DELAY_MS: u64 = 15_000;
+
     #[test]
     fn clients_return_one_after_the_other() {
         let table = [
-            // rejected at once, accepted in a second, retry-after time of the last
+            // Each row has the number of clients that are rejected at once, the requests accepted
+            // per second, and the expected retry-after time of the last client.
             (1, 500, 1_002),
             (50, 500, 1_100),
             (2_000, 500, 5_000),
@@ -52,14 +56,14 @@ mod tests {
         for (count, accepted_per_s, expected_ms) in table {
             let (mut schedule, mut last_ms) = (RetrySchedule::default(), 0);
             for _ in 0..count {
-                schedule.add(1, accepted_per_s, 15_000, 7);
-                assert!(schedule.last_ms(7) >= last_ms, "{count}: the order is kept");
-                last_ms = schedule.last_ms(7);
+                schedule.add(1, accepted_per_s, MAX_DELAY_MS, NOW_MS);
+                assert!(schedule.last_ms(NOW_MS) >= last_ms, "{count}: the order is kept");
+                last_ms = schedule.last_ms(NOW_MS);
             }
             assert_eq!(last_ms, expected_ms, "{count} at {accepted_per_s} a second");
-            assert_eq!(schedule.last_ms(7 + 500), (expected_ms - 500).max(MIN_RETRY_AFTER_MS));
+            assert_eq!(schedule.last_ms(NOW_MS + 500), (expected_ms - 500).max(MIN_RETRY_AFTER_MS));
             let mut at_once = RetrySchedule::default();
-            at_once.add(count, accepted_per_s, 15_000, 7);
+            at_once.add(count, accepted_per_s, MAX_DELAY_MS, NOW_MS);
             assert_eq!(at_once, schedule, "adding clients together gives the same schedule");
         }
     }

@@ -6,9 +6,9 @@
 //!                                           └─no─> rejected, with a retry-after time in whole seconds
 //! ```
 //!
-//! Each rejection takes capacity from accepted requests, so a client should be rejected once and
-//! not again and again. A step is a millisecond, without clock or randomness. The rates are a third
-//! of those that were measured with three nodes.
+//! Rejecting a request costs the node time too, so a client should be rejected once and not again
+//! and again. The simulation advances by a millisecond at a time, and uses no clock or randomness.
+//! The rates are a third of those that were measured with three nodes.
 
 use super::*;
 
@@ -17,20 +17,21 @@ const CLIENTS: u64 = 6_667;
 const SPIKE_PER_MS: u64 = 8;
 /// Interval between grabs before midnight.
 const BASE_LOAD_EVERY_MS: u64 = 4;
-/// The node accepts one grab in this many milliseconds, and a few at once after a pause.
+/// The node accepts one grab in this many milliseconds.
 const CAPACITY_EVERY_MS: u64 = 3;
+/// Unused capacity accumulates up to this, as in a token bucket.
 const MAX_SAVED_CAPACITY_MS: u64 = 10 * CAPACITY_EVERY_MS;
 /// The simulated time of midnight.
 const SPIKE_MS: u64 = 5_000;
 
 /// Simulates until `after_spike_ms` after midnight, and returns the number of rejections.
 fn rejections(after_spike_ms: u64) -> u64 {
-    let (mut shedder, mut capacity, mut rejections) =
+    let (mut shedder, mut saved_capacity_ms, mut rejections) =
         (LoadShedder::default(), MAX_SAVED_CAPACITY_MS, 0);
     // When each client may retry.
     let mut retry_times = vec![0; usize::try_from(CLIENTS).expect("it fits")];
     for now_ms in 0..SPIKE_MS + after_spike_ms {
-        capacity = (capacity + 1).min(MAX_SAVED_CAPACITY_MS);
+        saved_capacity_ms = (saved_capacity_ms + 1).min(MAX_SAVED_CAPACITY_MS);
         let is_spike = now_ms >= SPIKE_MS;
         let arrivals = if is_spike {
             SPIKE_PER_MS
@@ -44,13 +45,13 @@ fn rejections(after_spike_ms: u64) -> u64 {
                 continue;
             }
             let level = level(RequestClass::Grab, u128::from(client), 0);
-            let max_limit = if capacity >= CAPACITY_EVERY_MS {
+            let max_limit = if saved_capacity_ms >= CAPACITY_EVERY_MS {
                 LEVELS
             } else {
                 RequestClass::Grab as u32 * USER_LEVELS
             };
             if shedder.admit_below(max_limit, level, now_ms) {
-                capacity -= CAPACITY_EVERY_MS;
+                saved_capacity_ms -= CAPACITY_EVERY_MS;
                 shedder.record_delay(0, now_ms);
             } else {
                 *retry_ms = now_ms + shedder.retry_after_ms(level).div_ceil(1000) * 1000;

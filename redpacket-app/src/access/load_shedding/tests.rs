@@ -6,8 +6,9 @@
 //!                 └─accepted─> queue ─(1 s: rejected)─> permit, for the time of the work ─> done
 //! ```
 //!
-//! A step is a millisecond. There is no clock and no randomness, and the limits are those of a
-//! node.
+//! The request classes, from the highest priority down, are payments ("money"), opens of a red
+//! packet, grabs (checks for a free share) and lists. The simulation advances by a millisecond at a
+//! time, uses no clock or randomness, and has the limits of a real node.
 
 use std::collections::VecDeque;
 
@@ -23,6 +24,8 @@ const CAPACITY_PER_S: u64 = PERMITS as u64 * 1000 / WORK_MS;
 /// The load begins at time 0. Results are counted from this time on, when the limit has stabilized.
 const WARMUP_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
+/// Far above every threshold, but small enough that the sum of a window does not overflow.
+const EXTREME_DELAY_US: u64 = u64::MAX / 4096;
 
 struct QueuedRequest {
     class: RequestClass,
@@ -33,6 +36,7 @@ struct QueuedRequest {
 struct QueueingNode {
     shedder: LoadShedder,
     queue: VecDeque<QueuedRequest>,
+    /// The requests that hold a permit, each with the time at which it ends.
     in_flight: VecDeque<(u64, RequestClass)>,
     done: [u64; CLASSES],
     longest_wait_ms: u64,
@@ -40,7 +44,7 @@ struct QueueingNode {
 
 impl QueueingNode {
     fn step(&mut self, now_ms: u64, arrivals: impl Iterator<Item = (RequestClass, u128)>) {
-        while self.in_flight.front().is_some_and(|(ends, _)| *ends <= now_ms) {
+        while self.in_flight.front().is_some_and(|(end_ms, _)| *end_ms <= now_ms) {
             if let Some((_, class)) = self.in_flight.pop_front()
                 && now_ms >= WARMUP_MS
             {
@@ -53,15 +57,15 @@ impl QueueingNode {
             }
         }
         let max_ms = u64::try_from(MAX_ADMISSION_DELAY.as_millis()).expect("a second fits");
-        while let Some(first) = self.queue.front() {
-            let waited_ms = now_ms - first.since_ms;
-            let is_late = waited_ms >= max_ms;
-            if !is_late && self.in_flight.len() >= PERMITS {
+        while let Some(oldest) = self.queue.front() {
+            let waited_ms = now_ms - oldest.since_ms;
+            let has_timed_out = waited_ms >= max_ms;
+            if !has_timed_out && self.in_flight.len() >= PERMITS {
                 break;
             }
             self.shedder.record_delay(waited_ms * 1000, now_ms);
-            if !is_late {
-                self.in_flight.push_back((now_ms + WORK_MS, first.class));
+            if !has_timed_out {
+                self.in_flight.push_back((now_ms + WORK_MS, oldest.class));
             }
             if now_ms >= WARMUP_MS {
                 self.longest_wait_ms = self.longest_wait_ms.max(waited_ms);
@@ -72,7 +76,7 @@ impl QueueingNode {
 }
 
 /// Runs a node at `load_factor` times its capacity. `percentages` is the mix of request classes.
-/// Returns the requests of each class that were done in a second, and the node.
+/// Returns the completed requests per second of each class, and the node.
 fn simulate(load_factor: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], QueueingNode) {
     let mut node = QueueingNode {
         shedder: LoadShedder::default(),
@@ -83,8 +87,8 @@ fn simulate(load_factor: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], Q
     };
     let mut number = 0_u64;
     for now_ms in 0..END_MS {
-        let until = CAPACITY_PER_S * load_factor * (now_ms + 1) / 1000;
-        let arrivals = (number..until).map(|number| {
+        let due_count = CAPACITY_PER_S * load_factor * (now_ms + 1) / 1000;
+        let arrivals = (number..due_count).map(|number| {
             // 37 is coprime to 100, so this visits every percentile in a scattered order.
             let mut position = number * 37 % 100;
             let class = ALL_CLASSES.into_iter().find(|class| {
@@ -96,7 +100,7 @@ fn simulate(load_factor: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], Q
             (class.expect("the sum is 100"), u128::from(mix(number) % 100_000))
         });
         node.step(now_ms, arrivals);
-        number = until;
+        number = due_count;
     }
     (node.done.map(|done| done * 1000 / (END_MS - WARMUP_MS)), node)
 }
@@ -147,8 +151,8 @@ fn nothing_is_rejected_below_the_capacity() {
     assert!(done.iter().sum::<u64>() * 100 >= CAPACITY_PER_S * 98, "{done:?}");
 }
 
-/// A window in which 200 users send a request of each class.
-fn window(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) {
+/// Runs one window of the shedder, in which 200 users each send a request of every class.
+fn run_window(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) {
     for user in 0..200_u128 {
         for class in ALL_CLASSES {
             shedder.admit(level(class, user, 0), *now_ms);
@@ -161,18 +165,18 @@ fn window(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) {
 #[test]
 fn lists_are_rejected_first_and_money_never() {
     let (mut shedder, mut now) = (LoadShedder::default(), 0);
-    let lists = |shedder: &mut LoadShedder, now: u64| {
+    let accepted_lists = |shedder: &mut LoadShedder, now: u64| {
         (0..200).filter(|user| shedder.admit(level(RequestClass::List, *user, 0), now)).count()
     };
-    assert_eq!(lists(&mut shedder, now), 200);
-    window(&mut shedder, MAX_DELAY_US + 1, &mut now);
-    assert!(lists(&mut shedder, now) < 100, "lists are rejected");
+    assert_eq!(accepted_lists(&mut shedder, now), 200);
+    run_window(&mut shedder, MAX_DELAY_US + 1, &mut now);
+    assert!(accepted_lists(&mut shedder, now) < 100, "lists are rejected");
     assert!(
         (0..200).all(|user| shedder.admit(level(RequestClass::Open, user, 0), now)),
         "opens still pass"
     );
     for _ in 0..500 {
-        window(&mut shedder, u64::MAX / 4096, &mut now);
+        run_window(&mut shedder, EXTREME_DELAY_US, &mut now);
     }
     assert!(
         (0..200).all(|user| shedder.admit(level(RequestClass::Money, user, 0), now)),
@@ -183,18 +187,19 @@ fn lists_are_rejected_first_and_money_never() {
 #[test]
 fn opens_tolerate_a_longer_delay_and_recover_first() {
     let (mut shedder, mut now) = (LoadShedder::default(), 0);
-    let mut after = |windows: u32, delay_us: u64| {
-        (0..windows).for_each(|_| window(&mut shedder, delay_us, &mut now));
+    let mut limit_after = |windows: u32, delay_us: u64| {
+        (0..windows).for_each(|_| run_window(&mut shedder, delay_us, &mut now));
         shedder.limit
     };
-    assert_eq!(after(20, MAX_DELAY_US + 1), OPENS_END, "only grabs and lists are rejected");
-    assert!(after(1, MAX_OPENS_DELAY_US + 1) < OPENS_END);
-    assert_eq!(after(USER_LEVELS, MAX_OPENS_DELAY_US), OPENS_END, "all opens pass again");
+    assert_eq!(limit_after(20, MAX_DELAY_US + 1), OPENS_END, "only grabs and lists are rejected");
+    assert!(limit_after(1, MAX_OPENS_DELAY_US + 1) < OPENS_END);
+    assert_eq!(limit_after(USER_LEVELS, MAX_OPENS_DELAY_US), OPENS_END, "all opens pass again");
 }
 
 #[test]
 fn requests_are_reduced_in_proportion_when_most_are_money() {
-    // After three overloaded windows: the number of accepted opens, and the limit in thousandths.
+    // Runs overloaded windows with 900 money requests and `opens` opens. Returns the opens that the
+    // fourth window accepts, and the limit in thousandths.
     let accepted = |opens: u128| {
         let (mut shedder, mut now) = (LoadShedder::default(), 0);
         let mut window = || {
@@ -215,7 +220,7 @@ fn requests_are_reduced_in_proportion_when_most_are_money() {
     };
     let (opens, _) = accepted(100);
     assert!((75..95).contains(&opens), "5 % fewer each time: {opens} are left");
-    assert_eq!(accepted(0), (0, 1000), "rejecting others would not help");
+    assert_eq!(accepted(0), (0, 1000), "the limit stays if only money requests arrive");
 }
 
 #[test]
@@ -234,11 +239,11 @@ fn few_requests_with_a_long_delay_are_no_overload() {
 fn limit_rises_again_after_an_overload() {
     let (mut shedder, mut now) = (LoadShedder::default(), 0);
     for _ in 0..20 {
-        window(&mut shedder, MAX_DELAY_US + 1, &mut now);
+        run_window(&mut shedder, MAX_DELAY_US + 1, &mut now);
     }
     assert!(shedder.per_mille() < 1000);
     for _ in 0..200 {
-        window(&mut shedder, 100, &mut now);
+        run_window(&mut shedder, 100, &mut now);
     }
     assert_eq!(shedder.per_mille(), 1000);
 }
@@ -297,7 +302,7 @@ fn limit_recovers_quickly_after_a_short_burst() {
     assert_eq!(accepted(&[0, 0, 0]), 1000);
     assert!(
         accepted(&[0, LATE_US, 0, 0]) < 950,
-        "a longer overload is no burst, and the limit rises slowly"
+        "after a repeated overload, the limit rises slowly"
     );
 }
 
@@ -305,14 +310,14 @@ fn limit_recovers_quickly_after_a_short_burst() {
 fn limit_rises_although_nothing_is_accepted() {
     let (mut shedder, mut now) = (LoadShedder::default(), 0);
     for _ in 0..500 {
-        window(&mut shedder, u64::MAX / 4096, &mut now);
+        run_window(&mut shedder, EXTREME_DELAY_US, &mut now);
     }
-    let opens = |shedder: &mut LoadShedder, now: u64| {
+    let accepted_opens = |shedder: &mut LoadShedder, now: u64| {
         (0..200).filter(|user| shedder.admit(level(RequestClass::Open, *user, 0), now)).count()
     };
-    assert_eq!(opens(&mut shedder, now), 0);
+    assert_eq!(accepted_opens(&mut shedder, now), 0);
     // No request is accepted, so there is no delay to record.
-    let later = (1..=600).map(|seconds| opens(&mut shedder, now + seconds * WINDOW_MS));
+    let later = (1..=600).map(|seconds| accepted_opens(&mut shedder, now + seconds * WINDOW_MS));
     assert_eq!(later.last(), Some(200));
 }
 
@@ -330,11 +335,14 @@ fn users_are_reshuffled_every_hour() {
 fn sends_have_a_lower_priority_than_most_opens_and_a_higher_one_than_grabs() {
     let levels = |class: RequestClass| (0..2000).map(move |user| level(class, user, 0));
     assert!(levels(RequestClass::Send).all(|level| class_of(level) == RequestClass::Open as usize));
-    let first = levels(RequestClass::Send).min().expect("there are levels");
-    let (before, opens) = (
-        levels(RequestClass::Open).filter(|level| *level < first).count(),
+    let first_send_level = levels(RequestClass::Send).min().expect("there are levels");
+    let (opens_before_sends, opens) = (
+        levels(RequestClass::Open).filter(|level| *level < first_send_level).count(),
         levels(RequestClass::Open).count(),
     );
-    assert!(before * 100 > opens * 70, "{before} of {opens} opens pass before the first send");
+    assert!(
+        opens_before_sends * 100 > opens * 70,
+        "{opens_before_sends} of {opens} opens pass before the first send"
+    );
     assert!(levels(RequestClass::Grab).min() > levels(RequestClass::Send).max());
 }

@@ -241,6 +241,7 @@ mod tests {
     fn only_operators_and_app_nodes_may_operate_and_queue_nodes_may_audit() {
         let client = |name: &str| CertName::Client(name.to_owned());
         for (name, expected) in [
+            // The expected values are `[may operate, may audit]`.
             (client("operator"), [true, true]),
             (client("operator-ann"), [true, true]),
             (client("operators"), [false, false]),

@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    /// Transfers as (linked to the next, answer).
+    /// For each transfer, whether it is linked to the next one, and its result.
     type AnsweredTransfers<'a> = &'a [(bool, OperationResult)];
 
     #[test]
@@ -216,7 +216,7 @@ mod tests {
             Err(Refusal::InsufficientUntilCredited),
             Err(Refusal::LinkedFailed),
         );
-        // Answers, and the indexes that are repeated.
+        // Each row has the results of a batch, and the indexes of the transfers that are repeated.
         let table: [(AnsweredTransfers<'_>, &[usize]); 4] = [
             (&[(false, booked), (false, underfunded), (false, failed)], &[1]),
             (

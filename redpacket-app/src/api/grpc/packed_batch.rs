@@ -71,6 +71,7 @@ mod tests {
 
     use super::*;
 
+    /// A packed transfer with id 1, debit 2, credit 3, memo 4, amount -5 and code 6.
     fn packed(flags: u16, currency: u16, padding: u16) -> Bytes {
         let mut out = BytesMut::new();
         for number in 1..=4_u128 {
@@ -96,12 +97,12 @@ mod tests {
         };
         assert_eq!(packed(0, 0, 0).len(), PACKED_TRANSFER_BYTES);
         // 156 and 840 are the ISO 4217 numbers of the yuan and the US dollar.
-        let three = Bytes::from([packed(1, 0, 0), packed(0, 156, 0), packed(0, 840, 0)].concat());
+        let batch = Bytes::from([packed(1, 0, 0), packed(0, 156, 0), packed(0, 840, 0)].concat());
         let dollars =
             Transfer { money: Money { currency: Currency(840), ..transfer.money }, ..transfer };
-        assert_eq!(read(&three), Ok(vec![(true, transfer), (false, transfer), (false, dollars)]));
-        for wrong in [packed(2, 0, 0), packed(0, 0, 1), packed(0, 0, 0).slice(..79)] {
-            assert_eq!(read(&wrong), Err(RequestError::BadField));
+        assert_eq!(read(&batch), Ok(vec![(true, transfer), (false, transfer), (false, dollars)]));
+        for invalid in [packed(2, 0, 0), packed(0, 0, 1), packed(0, 0, 0).slice(..79)] {
+            assert_eq!(read(&invalid), Err(RequestError::BadField));
         }
     }
 
@@ -111,6 +112,7 @@ mod tests {
         let answers =
             [Ok(Effect::Booked(number)), Ok(Effect::Sent(number)), Err(Refusal::IdReused)];
         let bytes = write(answers.into_iter());
+        // A result starts with the journal number. The error code and the flag "in transit" follow.
         let row = |tail: [u8; 8]| [vec![0, 0, 0, 0, 0, 0, 1, 2], tail.to_vec()].concat();
         let refused = vec![0, 0, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0];
         assert_eq!(bytes, [row([0; 8]), row([0, 0, 0, 1, 0, 0, 0, 0]), refused].concat());

@@ -114,7 +114,7 @@ mod tests {
 
     /// Paths of the files in `folder`.
     fn files(folder: &Path, prefix: &str) -> BTreeSet<String> {
-        let entries = std::fs::read_dir(folder).expect("the folder is there");
+        let entries = std::fs::read_dir(folder).expect("the folder exists");
         let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
         let names = entries.map(|entry| name(entry.expect("an entry is read")));
         names.filter(|name| name.contains('.')).map(|name| format!("{prefix}{name}")).collect()
@@ -155,9 +155,9 @@ mod tests {
                 );
             }
             // These are XML namespaces, not links.
-            let plain = text.replace("http://www.w3.org/", "");
+            let without_namespaces = text.replace("http://www.w3.org/", "");
             assert!(
-                !plain.contains("http://") && !plain.contains("https://"),
+                !without_namespaces.contains("http://") && !without_namespaces.contains("https://"),
                 "{path} has an external link"
             );
         }

@@ -197,7 +197,7 @@ mod tests {
         let mut running: Vec<_> = (0..10).filter_map(|_| download(1).ok()).collect();
         assert_eq!(running.len(), MAX_RECONCILIATION_MERCHANT_BYTES / RECONCILIATION_FILE_BYTES);
         assert!(matches!(download(1), Err(Failure::Busy { .. })));
-        assert!(download(2).is_ok(), "another merchant has its own share");
+        assert!(download(2).is_ok(), "another merchant has its own limit");
         running.truncate(1);
         assert!(download(1).is_ok(), "an ended download frees its memory");
     }

@@ -156,6 +156,7 @@ mod tests {
     use super::*;
     use crate::api::grpc::authentication::Access;
 
+    /// The OpenAPI description of the HTTP API.
     fn contract() -> Value {
         serde_json::from_str(include_str!("../../../web/openapi.json"))
             .expect("the contract is JSON")
@@ -199,8 +200,8 @@ mod tests {
                 let content = &call["responses"]["200"]["content"];
                 let schema = content
                     .as_object()
-                    .and_then(|kinds| kinds.values().next())
-                    .map(|kind| &kind["schema"]);
+                    .and_then(|media_types| media_types.values().next())
+                    .map(|media_type| &media_type["schema"]);
                 let reference =
                     schema.and_then(|schema| schema["$ref"].as_str()).unwrap_or_default();
                 let pointer = reference.trim_start_matches('#');

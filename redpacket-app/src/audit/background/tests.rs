@@ -1,4 +1,5 @@
-//! The background audit finds discrepancies in the rows, and logs the ids that they affect.
+//! Tests that the background audit of a ledger shard finds corrupted rows, and logs the ids of the
+//! affected accounts and transfers.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -93,10 +94,11 @@ fn shard(damage: impl FnOnce(&mut BTreeMap<Key, Bytes>)) -> MemoryShard {
     MemoryShard { store, host }
 }
 
+/// Collects the log output of the audit.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
+struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Log {
+impl Write for LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -109,7 +111,7 @@ impl Write for Log {
 
 /// Runs one complete audit of `shard`. Returns its status and the logged errors.
 async fn run_audit(shard: MemoryShard) -> (BackgroundAuditStatus, Vec<String>) {
-    let log = Log::default();
+    let log = LogBuffer::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()
         .with_writer(move || writer.clone())
@@ -126,8 +128,8 @@ async fn run_audit(shard: MemoryShard) -> (BackgroundAuditStatus, Vec<String>) {
         }
         stop.send_replace(true);
     };
-    let both = async { tokio::join!(auditing, watching) };
-    tokio::time::timeout(DEADLINE, both).await.expect("the audit ends in time");
+    let audit_and_watch = async { tokio::join!(auditing, watching) };
+    tokio::time::timeout(DEADLINE, audit_and_watch).await.expect("the audit ends in time");
     let text = String::from_utf8(log.0.lock().clone()).expect("the log is text");
     (status, text.lines().map(str::to_owned).collect())
 }
@@ -150,7 +152,7 @@ async fn discrepancy_is_logged_with_the_affected_ids() {
     // The name of the case, the damage, the violated invariant, and the id that must be logged.
     let table: [(&str, Damage, u32, u128); 2] = [
         (
-            "a fen too many on Ben's account",
+            "Ben's balance is one fen too high",
             |rows| {
                 let row = rows.get_mut(&account_row(BEN)).expect("Ben has an account");
                 let mut account = ledger::Account::from_bytes(row).expect("the row decodes");

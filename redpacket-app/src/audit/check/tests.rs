@@ -1,5 +1,9 @@
-//! Tests of the full audit's checks on hand-made snapshots: money in transit is not reported, and
-//! each violation is reported with its invariant.
+//! Tests the checks of the full audit on hand-made snapshots. Money in transit must not be
+//! reported, and each violation must be reported under the number of its invariant.
+//!
+//! The audit reads the packet groups, then the ledger, then the packet groups again. A share is
+//! *claimed* in its packet group, then *booked* in the ledger, and finally *marked* as credited in
+//! the packet group. Until it is booked, the ledger holds its money in the packet's escrow.
 
 use ledger::{Currency, Discrepancy, Fen as LedgerFen, PaymentSummary};
 use machine::TimestampMs;
@@ -11,6 +15,8 @@ const PACKET: u128 = 0x100;
 const PAYER: u128 = 1;
 const LATE_AFTER_MS: u64 = 1000;
 
+/// A share of user 7 that was claimed at the time `claimed`, and has had `state` since the time
+/// `since`.
 fn share(fen: i64, state: CreditState, claimed: u64, since: u64) -> Share {
     Share {
         user: UserId(7),
@@ -62,7 +68,7 @@ fn snapshots(
     }
 }
 
-/// Checks which invariants are reported as broken.
+/// Asserts that exactly the invariants with the numbers in `broken` are reported as violated.
 fn assert_broken(what: &str, snapshots: &Snapshots, broken: &[u32]) {
     let report = check(snapshots);
     let reported: Vec<u32> =
@@ -271,7 +277,8 @@ fn payments_between_read_only_shards_are_checked_exactly() {
         audit
     };
     let table = [
-        // Payments sent, received and in the outbox; read-only shards; broken invariants.
+        // Each row has the numbers of payments that were sent, received and are still in the
+        // outbox, whether the shards are read-only, and the violated invariants.
         (3, 3, 0, true, &[][..]),
         // The missing payment is in the outbox.
         (3, 2, 1, true, &[]),

@@ -1,5 +1,6 @@
-//! The directory copies users, chats and members to the other packet groups. These tests check that
-//! a group without those copies gets them when it needs them.
+//! The directory is the packet group that stores users, chats and chat members. The other packet
+//! groups hold copies of these. This test checks that a group that lacks the copies gets them when
+//! it needs them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
