@@ -169,7 +169,7 @@ impl ReferenceModel {
                 }
                 Some(_) => {}
                 None if expected.contains_key(&(line.kind(), id)) => {
-                    differences.duplicate.push(description)
+                    differences.duplicate.push(description);
                 }
                 None => differences.other.push(format!("{description}: not expected")),
             }

@@ -77,7 +77,11 @@ fn sign_up_is_checked_and_can_be_repeated() {
         form[field] = value;
         assert_eq!(node.post("/api/sign-up", &form, None).status_and_code(), refusal, "{field}");
     }
-    assert_eq!(sign_in(&node, "eve", PASSWORD).status_and_code(), SIGN_IN_FAILED, "nothing was created");
+    assert_eq!(
+        sign_in(&node, "eve", PASSWORD).status_and_code(),
+        SIGN_IN_FAILED,
+        "nothing was created"
+    );
     let eve = Device::new(&node, &node.post("/api/sign-up", &sign_up_form("eve"), None));
     assert_eq!(Device { user: first.user, ..eve }.account().status_and_code(), BAD_TOKEN);
 }
@@ -89,7 +93,8 @@ fn sessions_are_listed_and_stay_ended_after_a_restart() {
     let sign_in_again = || Device::new(&node, &sign_in(&node, "ann", PASSWORD));
     let [second, third, fourth] = [(); 3].map(|()| sign_in_again());
     let sessions = second.account().body["sessions"].clone();
-    let session_at = |index: usize| json!([sessions[index]["device"], sessions[index]["is_current"]]);
+    let session_at =
+        |index: usize| json!([sessions[index]["device"], sessions[index]["is_current"]]);
     assert_eq!((session_at(0), session_at(1)), (json!(["first", false]), json!(["other", true])));
 
     let mut events = TcpStream::connect(&node.http).expect("the node listens");
@@ -104,7 +109,8 @@ fn sessions_are_listed_and_stay_ended_after_a_restart() {
     assert_eq!(second.post("/api/sign-out", json!({ "session": sessions[0]["session"] })), OK);
     events.read_to_end(&mut Vec::new()).expect("the event stream ends with its session");
     assert_eq!(third.post("/api/sign-out", json!({})), OK);
-    let states = [&first, &second, &third, &fourth].map(|device| device.account().status_and_code());
+    let states =
+        [&first, &second, &third, &fourth].map(|device| device.account().status_and_code());
     assert_eq!(states, [BAD_TOKEN, OK, BAD_TOKEN, OK]);
     assert_eq!(second.post("/api/sign-out", json!({ "session": "others" })), OK);
     assert_eq!(fourth.account().status_and_code(), BAD_TOKEN);
@@ -153,16 +159,31 @@ fn guesses_lock_known_and_unknown_usernames_alike_and_recovery_ends_the_lock() {
     assert_eq!(unchanged, (400, 20_043), "the code must change");
     assert_eq!(recover("ann", RECOVERY_CODE, NEW_RECOVERY_CODE).status_and_code(), OK);
     let new_device = Device::new(&node, &recover("ann", RECOVERY_CODE, NEW_RECOVERY_CODE));
-    assert_eq!((&new_device.user, lost_device.account().status_and_code()), (&lost_device.user, BAD_TOKEN));
-    assert_eq!(recover("ann", RECOVERY_CODE, &other_code).status_and_code(), RECOVERY_CODE_WRONG, "a code works once");
-    assert_eq!(node.post("/api/sign-up", &sign_up_form("ann"), None).status_and_code(), (409, codes::USERNAME_TAKEN));
+    assert_eq!(
+        (&new_device.user, lost_device.account().status_and_code()),
+        (&lost_device.user, BAD_TOKEN)
+    );
+    assert_eq!(
+        recover("ann", RECOVERY_CODE, &other_code).status_and_code(),
+        RECOVERY_CODE_WRONG,
+        "a code works once"
+    );
+    assert_eq!(
+        node.post("/api/sign-up", &sign_up_form("ann"), None).status_and_code(),
+        (409, codes::USERNAME_TAKEN)
+    );
     assert_eq!(sign_in(&node, "ann", NEW_PASSWORD).status_and_code(), OK);
 
     let reset = |code| json!({ "recovery_code": code, "pay_password": "246802" });
-    assert_eq!(new_device.post("/api/account/pay-password", reset(RECOVERY_CODE)), RECOVERY_CODE_WRONG);
+    assert_eq!(
+        new_device.post("/api/account/pay-password", reset(RECOVERY_CODE)),
+        RECOVERY_CODE_WRONG
+    );
     assert_eq!(new_device.post("/api/account/pay-password", reset(NEW_RECOVERY_CODE)), OK);
-    let replace =
-        json!({ "password": NEW_PASSWORD, "pay_password": "246802", "new_recovery_code": RECOVERY_CODE });
+    let replace = json!({ "password": NEW_PASSWORD, "pay_password": "246802", "new_recovery_code": RECOVERY_CODE });
     assert_eq!(new_device.post("/api/account/recovery-code", replace), OK);
-    assert_eq!(new_device.post("/api/account/pay-password", reset(NEW_RECOVERY_CODE)), RECOVERY_CODE_WRONG);
+    assert_eq!(
+        new_device.post("/api/account/pay-password", reset(NEW_RECOVERY_CODE)),
+        RECOVERY_CODE_WRONG
+    );
 }

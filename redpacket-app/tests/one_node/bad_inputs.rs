@@ -15,10 +15,17 @@ use proto::pay::v1::{
     RegisterMerchantRequest, SetPayPasswordRequest, WithdrawRequest,
 };
 use serde_json::{Value, json};
+use tonic::Request;
 use tonic::transport::Channel;
-use tonic::{Request};
 
-use crate::codes::{ACCOUNT_UNKNOWN, AMOUNT_NOT_POSITIVE, AMOUNT_TOO_LARGE, BAD_FIELD, BAD_FORM, BAD_ID, BAD_KIND, BAD_TOKEN, BODY_TOO_LARGE, CODE_RESERVED, DEBIT_CLOSED, DEBIT_UNKNOWN, GREETING_TOO_LONG, ID_REUSED, INSUFFICIENT_FUNDS, MERCHANT_DIFFERS, NOT_RECIPIENT, ORDER_CLOSED, ORDER_UNKNOWN, ORDER_UNPAID, PACKET_EXPIRED, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, PAY_PASSWORD_COMMON, PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger};
+use crate::codes::{
+    ACCOUNT_UNKNOWN, AMOUNT_NOT_POSITIVE, AMOUNT_TOO_LARGE, BAD_FIELD, BAD_FORM, BAD_ID, BAD_KIND,
+    BAD_TOKEN, BODY_TOO_LARGE, CODE_RESERVED, DEBIT_CLOSED, DEBIT_UNKNOWN, GREETING_TOO_LONG,
+    ID_REUSED, INSUFFICIENT_FUNDS, MERCHANT_DIFFERS, NOT_RECIPIENT, ORDER_CLOSED, ORDER_UNKNOWN,
+    ORDER_UNPAID, PACKET_EXPIRED, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, PAY_PASSWORD_COMMON,
+    PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT,
+    SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger,
+};
 use crate::grpc_helpers::{assert_audit_passes, assert_refused, with_token};
 use crate::http_api::hex_id;
 use crate::node::{id, start};
@@ -73,13 +80,18 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         ..packet(FOR_STRANGER)
     };
     let secret = SendPacketRequest { password: "year".to_owned(), ..packet(WITH_PASSWORD) };
-    for sent in
-        [packet(HALF_OPENED), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
-    {
+    for sent in [
+        packet(HALF_OPENED),
+        SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) },
+        foreign,
+        secret,
+    ] {
         phone.send_packet(sent).await.expect("sent");
     }
-    let open = OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
-    let share_fen = phone.open(open).await.expect("opened").into_inner().claim.expect("a share").fen;
+    let open =
+        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
+    let share_fen =
+        phone.open(open).await.expect("opened").into_inner().claim.expect("a share").fen;
     let close = CloseAccountRequest { account: id(CLOSED_USER) };
     LedgerClient::new(channel.clone()).close_account(close).await.expect("closed");
     (token, share_fen)
@@ -105,15 +117,11 @@ async fn assert_unchanged(channel: &Channel, share_fen: i64) {
     assert_eq!(audit.packets, 4, "no further packet was created");
 }
 
-
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_http_requests_are_refused_without_effect() {
     let (node, channel) = start(&["--open-registration"]).await;
     let (token, share_fen) = fixture(&channel).await;
-    let open_body = |user: u128, packet: u128, password: &str| {
-json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password })
-};
+    let open_body = |user: u128, packet: u128, password: &str| json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password });
     let send_body = |order: u128, change: Value| {
         let mut body = json!({
             "user": hex_id(SENDER), "order": hex_id(order), "kind": "lucky", "chat": hex_id(CHAT),
@@ -127,11 +135,35 @@ json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password })
     let oversized = json!({ "user": hex_id(RECIPIENT), "greeting": "long".repeat(50_000) });
     // Each row has a name, the path, the body, and the expected HTTP status and error code.
     let table: [(&str, &str, Value, u16, u16); 14] = [
-        ("a packet for another user", "/api/grab", open_body(RECIPIENT, FOR_STRANGER, ""), 403, NOT_RECIPIENT),
-        ("a packet for another user", "/api/open", open_body(RECIPIENT, FOR_STRANGER, ""), 403, NOT_RECIPIENT),
+        (
+            "a packet for another user",
+            "/api/grab",
+            open_body(RECIPIENT, FOR_STRANGER, ""),
+            403,
+            NOT_RECIPIENT,
+        ),
+        (
+            "a packet for another user",
+            "/api/open",
+            open_body(RECIPIENT, FOR_STRANGER, ""),
+            403,
+            NOT_RECIPIENT,
+        ),
         ("an expired packet", "/api/open", open_body(RECIPIENT, EXPIRED, ""), 409, PACKET_EXPIRED),
-        ("a wrong password", "/api/open", open_body(RECIPIENT, WITH_PASSWORD, "guess"), 403, PACKET_PASSWORD_WRONG),
-        ("no password", "/api/open", open_body(RECIPIENT, WITH_PASSWORD, ""), 403, PACKET_PASSWORD_WRONG),
+        (
+            "a wrong password",
+            "/api/open",
+            open_body(RECIPIENT, WITH_PASSWORD, "guess"),
+            403,
+            PACKET_PASSWORD_WRONG,
+        ),
+        (
+            "no password",
+            "/api/open",
+            open_body(RECIPIENT, WITH_PASSWORD, ""),
+            403,
+            PACKET_PASSWORD_WRONG,
+        ),
         ("an unknown packet", "/api/open", open_body(RECIPIENT, 0xabc00, ""), 404, PACKET_UNKNOWN),
         (
             "a closed account",
@@ -140,11 +172,41 @@ json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password })
             409,
             from_ledger(DEBIT_CLOSED),
         ),
-        ("an order id with another amount", "/api/send", send_body(HALF_OPENED, json!({ "total_fen": 101 })), 409, from_ledger(ID_REUSED)),
-        ("a share below one fen", "/api/send", send_body(0x900, json!({ "total_fen": 1 })), 400, SHARE_BELOW_ONE_FEN),
-        ("a share above the limit", "/api/send", send_body(0x900, json!({ "total_fen": 40_001 })), 400, SHARE_ABOVE_LIMIT),
-        ("too many shares", "/api/send", send_body(0x900, json!({ "shares": 101 })), 400, TOO_MANY_SHARES),
-        ("an unknown kind of packet", "/api/send", send_body(0x900, json!({ "kind": "loud" })), 400, BAD_KIND),
+        (
+            "an order id with another amount",
+            "/api/send",
+            send_body(HALF_OPENED, json!({ "total_fen": 101 })),
+            409,
+            from_ledger(ID_REUSED),
+        ),
+        (
+            "a share below one fen",
+            "/api/send",
+            send_body(0x900, json!({ "total_fen": 1 })),
+            400,
+            SHARE_BELOW_ONE_FEN,
+        ),
+        (
+            "a share above the limit",
+            "/api/send",
+            send_body(0x900, json!({ "total_fen": 40_001 })),
+            400,
+            SHARE_ABOVE_LIMIT,
+        ),
+        (
+            "too many shares",
+            "/api/send",
+            send_body(0x900, json!({ "shares": 101 })),
+            400,
+            TOO_MANY_SHARES,
+        ),
+        (
+            "an unknown kind of packet",
+            "/api/send",
+            send_body(0x900, json!({ "kind": "loud" })),
+            400,
+            BAD_KIND,
+        ),
         ("a body that is not an object", "/api/open", json!([1]), 400, BAD_FORM),
         ("an oversized body", "/api/send", oversized, 413, BODY_TOO_LARGE),
     ];
@@ -191,10 +253,26 @@ async fn invalid_packet_requests_are_refused_without_effect() {
     }
     let valid = packet(0x900);
     let table = [
-        ("a closed account", SendPacketRequest { sender: id(CLOSED_USER), ..valid.clone() }, from_ledger(DEBIT_CLOSED)),
-        ("an order id with another amount", SendPacketRequest { total_fen: 101, ..packet(HALF_OPENED) }, from_ledger(ID_REUSED)),
-        ("an oversized greeting", SendPacketRequest { greeting: "g".repeat(1 << 15), ..valid.clone() }, GREETING_TOO_LONG),
-        ("an id of eight bytes", SendPacketRequest { order: id(1).slice(..8), ..valid.clone() }, BAD_ID),
+        (
+            "a closed account",
+            SendPacketRequest { sender: id(CLOSED_USER), ..valid.clone() },
+            from_ledger(DEBIT_CLOSED),
+        ),
+        (
+            "an order id with another amount",
+            SendPacketRequest { total_fen: 101, ..packet(HALF_OPENED) },
+            from_ledger(ID_REUSED),
+        ),
+        (
+            "an oversized greeting",
+            SendPacketRequest { greeting: "g".repeat(1 << 15), ..valid.clone() },
+            GREETING_TOO_LONG,
+        ),
+        (
+            "an id of eight bytes",
+            SendPacketRequest { order: id(1).slice(..8), ..valid.clone() },
+            BAD_ID,
+        ),
         (
             "a number of shares that is out of range",
             SendPacketRequest { shares: u32::MAX, ..valid.clone() },
@@ -210,10 +288,12 @@ async fn invalid_packet_requests_are_refused_without_effect() {
         assert_refused(phone.send_packet(send).await, code, what);
     }
     for forged in [token.as_str(), "forged"] {
-        let request = with_token(forged, GrabRequest { user: id(RECIPIENT), packet: id(HALF_OPENED) });
+        let request =
+            with_token(forged, GrabRequest { user: id(RECIPIENT), packet: id(HALF_OPENED) });
         assert_refused(phone.grab(request).await, BAD_TOKEN, "a forged token, or another user's");
     }
-    let open = OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
+    let open =
+        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
     let repeated = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
     assert_eq!(repeated.fen, share_fen, "a repeated open returns the same share");
     let mut state = async |sender: u128| {
@@ -255,7 +335,8 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
         ("more than the balance", pay(1, SENDER, RECIPIENT, 1_000_000), INSUFFICIENT_FUNDS),
         (
             "a code that is reserved for the ledger",
-            TransferRequest { code: 0xff01, ..pay(2, SENDER, RECIPIENT, 5) }, CODE_RESERVED,
+            TransferRequest { code: 0xff01, ..pay(2, SENDER, RECIPIENT, 5) },
+            CODE_RESERVED,
         ),
     ];
     for (what, transfer, number) in table {
@@ -264,7 +345,11 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
     let unknown = GetAccountRequest { account: id(77), max_stale_ms: 0 };
     assert_refused(ledger_client.get_account(unknown).await, ACCOUNT_UNKNOWN, "an unknown account");
     let too_stale = GetAccountRequest { account: id(SENDER), max_stale_ms: u64::MAX };
-    assert_refused(ledger_client.get_account(too_stale).await, BAD_FIELD, "a staleness above the maximum");
+    assert_refused(
+        ledger_client.get_account(too_stale).await,
+        BAD_FIELD,
+        "a staleness above the maximum",
+    );
     assert_unchanged(&channel, share_fen).await;
 }
 
@@ -296,9 +381,17 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         "another merchant's key",
     );
     assert_refused(merchants.place_order(Request::new(place(300))).await, BAD_TOKEN, "no key");
-    assert_refused(merchants.place_order(with_token(&keys[0], place(301))).await, from_ledger(ID_REUSED), "an order number with another amount");
+    assert_refused(
+        merchants.place_order(with_token(&keys[0], place(301))).await,
+        from_ledger(ID_REUSED),
+        "an order number with another amount",
+    );
     let long_number = PlaceOrderRequest { number: "9".repeat(33), ..place(300) };
-    assert_refused(merchants.place_order(with_token(&keys[0], long_number)).await, BAD_FIELD, "a number too long");
+    assert_refused(
+        merchants.place_order(with_token(&keys[0], long_number)).await,
+        BAD_FIELD,
+        "a number too long",
+    );
     let foreign =
         CloseOrderRequest { merchant: id(0x52), order: order.clone(), number: String::new() };
     assert_refused(
@@ -356,20 +449,34 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         PAY_PASSWORD_WRONG,
         "a wrong payment password",
     );
-    assert_refused(wallet.pay_order(pay(SENDER, &id(77), PASSWORD)).await, from_ledger(ORDER_UNKNOWN), "an unknown order");
-    assert_refused(wallet.pay_order(pay(RECIPIENT, &order, PASSWORD)).await, from_ledger(INSUFFICIENT_FUNDS), "more than the balance");
+    assert_refused(
+        wallet.pay_order(pay(SENDER, &id(77), PASSWORD)).await,
+        from_ledger(ORDER_UNKNOWN),
+        "an unknown order",
+    );
+    assert_refused(
+        wallet.pay_order(pay(RECIPIENT, &order, PASSWORD)).await,
+        from_ledger(INSUFFICIENT_FUNDS),
+        "more than the balance",
+    );
     let withdrawal = WithdrawRequest {
         user: id(RECIPIENT),
         id: id(5),
         amount_fen: 10_000,
         password: PASSWORD.to_owned(),
     };
-    assert_refused(wallet.withdraw(withdrawal).await, from_ledger(INSUFFICIENT_FUNDS), "more than the balance");
+    assert_refused(
+        wallet.withdraw(withdrawal).await,
+        from_ledger(INSUFFICIENT_FUNDS),
+        "more than the balance",
+    );
     let close =
         CloseOrderRequest { merchant: id(0x51), order: order.clone(), number: String::new() };
     merchants.close_order(with_token(&keys[0], close)).await.expect("closed");
-    assert_refused(wallet.pay_order(pay(SENDER, &order, PASSWORD)).await, from_ledger(ORDER_CLOSED), "a closed order");
+    assert_refused(
+        wallet.pay_order(pay(SENDER, &order, PASSWORD)).await,
+        from_ledger(ORDER_CLOSED),
+        "a closed order",
+    );
     assert_unchanged(&channel, share_fen).await;
 }
-
-

@@ -13,8 +13,6 @@ use crate::codes::{BAD_TOKEN, FUNDING_CLOSED};
 use crate::grpc_helpers::{assert_refused, with_token};
 use crate::node::{PROGRAM_CREDENTIAL, id, start};
 
-
-
 fn registration(user: u128, fund_fen: i64) -> RegisterUserRequest {
     RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen }
 }
@@ -34,12 +32,18 @@ async fn balance(phone: &mut RedPacketClient<Channel>, user: u128, token: &str) 
 async fn only_its_user_can_use_a_wallet() {
     let (_node, channel) = start(&[]).await;
     let mut phone = RedPacketClient::new(channel.clone());
-    assert_refused(phone.register_user(registration(1, 0)).await, BAD_TOKEN, "a registration by a stranger");
+    assert_refused(
+        phone.register_user(registration(1, 0)).await,
+        BAD_TOKEN,
+        "a registration by a stranger",
+    );
     let (token, other_token) = (new_session(&mut phone, 1).await, new_session(&mut phone, 2).await);
     assert_eq!(balance(&mut phone, 1, &token).await, 0);
-    for (what, wrong_token) in
-        [("no token", ""), ("another user's token", other_token.as_str()), ("a forged token", "forged")]
-    {
+    for (what, wrong_token) in [
+        ("no token", ""),
+        ("another user's token", other_token.as_str()),
+        ("a forged token", "forged"),
+    ] {
         assert_refused(
             phone.balance(with_token(wrong_token, BalanceRequest { user: id(1) })).await,
             BAD_TOKEN,
@@ -47,9 +51,17 @@ async fn only_its_user_can_use_a_wallet() {
         );
         // Members of a chat see each other's id and name, so these must not be enough to get a
         // token.
-        assert_refused(phone.register_user(with_token(wrong_token, registration(1, 0))).await, BAD_TOKEN, what);
+        assert_refused(
+            phone.register_user(with_token(wrong_token, registration(1, 0))).await,
+            BAD_TOKEN,
+            what,
+        );
     }
-    assert_refused(phone.register_user(with_token(&token, registration(1, 0))).await, BAD_TOKEN, "a registration with the user's own token");
+    assert_refused(
+        phone.register_user(with_token(&token, registration(1, 0))).await,
+        BAD_TOKEN,
+        "a registration with the user's own token",
+    );
     let new_token = new_session(&mut phone, 1).await;
     assert_eq!(balance(&mut phone, 1, &new_token).await, 0);
     let account = GetAccountRequest { account: id(1), max_stale_ms: 0 };
@@ -59,7 +71,10 @@ async fn only_its_user_can_use_a_wallet() {
         BAD_TOKEN,
         "a call to the ledger with a user's token",
     );
-    ledger_client.get_account(with_token(PROGRAM_CREDENTIAL, account)).await.expect("a program may use the ledger");
+    ledger_client
+        .get_account(with_token(PROGRAM_CREDENTIAL, account))
+        .await
+        .expect("a program may use the ledger");
 }
 
 #[tokio::test]
@@ -70,14 +85,25 @@ async fn only_programs_can_fund_a_wallet() {
     let mut ledger_client = LedgerClient::new(channel);
     let token = new_session(&mut phone, 1).await;
     let top_up = || TopUpRequest { user: id(1), id: id(5), amount_fen: 20 };
-    assert_refused(wallet.top_up(with_token(&token, top_up())).await, FUNDING_CLOSED, "a top-up by the user");
+    assert_refused(
+        wallet.top_up(with_token(&token, top_up())).await,
+        FUNDING_CLOSED,
+        "a top-up by the user",
+    );
     let fund = || FundRequest { id: id(6), account: id(1), amount_fen: 300, currency: 0 };
-    assert_refused(ledger_client.fund(with_token(&token, fund())).await, BAD_TOKEN, "funding by the user");
+    assert_refused(
+        ledger_client.fund(with_token(&token, fund())).await,
+        BAD_TOKEN,
+        "funding by the user",
+    );
     assert_eq!(balance(&mut phone, 1, &token).await, 0);
 
     wallet.top_up(with_token(PROGRAM_CREDENTIAL, top_up())).await.expect("topped up by a program");
     for _ in 0..2 {
-        ledger_client.fund(with_token(PROGRAM_CREDENTIAL, fund())).await.expect("funded; the repeat has no effect");
+        ledger_client
+            .fund(with_token(PROGRAM_CREDENTIAL, fund()))
+            .await
+            .expect("funded; the repeat has no effect");
     }
     assert_eq!(balance(&mut phone, 1, &token).await, 320);
     let funded = phone

@@ -23,7 +23,12 @@ use proto::packet::v1::{
 };
 use tonic::transport::Channel;
 
-use crate::codes::{BAD_ID, BAD_KIND, BALANCE_NOT_ZERO, CHAT_UNKNOWN, CREDIT_UNKNOWN, CURRENCY_MISMATCH, DAY_LIMIT, HOLD_ENDED, HOLD_UNKNOWN, ID_REUSED, INSUFFICIENT_FUNDS, MAX_BALANCE_EXCEEDED, PAYMENT_LIMIT, SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger};
+use crate::codes::{
+    BAD_ID, BAD_KIND, BALANCE_NOT_ZERO, CHAT_UNKNOWN, CREDIT_UNKNOWN, CURRENCY_MISMATCH, DAY_LIMIT,
+    HOLD_ENDED, HOLD_UNKNOWN, ID_REUSED, INSUFFICIENT_FUNDS, MAX_BALANCE_EXCEEDED, PAYMENT_LIMIT,
+    SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN,
+    from_ledger,
+};
 use crate::grpc_helpers::{assert_audit_passes, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
@@ -60,7 +65,10 @@ async fn packets_are_sent_opened_and_audited() {
     }
     let sent = phone.send_packet(new_packet(0x500, 1)).await.expect("sent").into_inner();
     assert_eq!(sent.state(), OrderState::Sent);
-    assert_eq!(phone.send_packet(new_packet(0x500, 1)).await.expect("a repeat succeeds").into_inner(), sent);
+    assert_eq!(
+        phone.send_packet(new_packet(0x500, 1)).await.expect("a repeat succeeds").into_inner(),
+        sent
+    );
 
     let mut shares = [0; 3];
     for (user, share) in (1..).zip(&mut shares) {
@@ -222,19 +230,25 @@ async fn transfers_are_booked_within_and_between_shards() {
     wait_for_balance(&mut ledger_client, remote, 1_050).await;
 
     // A transfer to an unknown account of the other shard is returned, with the reason.
-    let unknown_account = (1_000_u128..)
-        .find(|account| shard_of(*account) != shard_of(ann));
-    ledger_client.transfer(pay(3, ann, unknown_account.expect("such an id exists"), 70)).await.expect("sent");
+    let unknown_account = (1_000_u128..).find(|account| shard_of(*account) != shard_of(ann));
+    ledger_client
+        .transfer(pay(3, ann, unknown_account.expect("such an id exists"), 70))
+        .await
+        .expect("sent");
     wait_for_balance(&mut ledger_client, ann, 850).await;
     let get_transfer = GetTransferRequest { id: id(3), account: id(ann) };
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let transfer = loop {
-        let transfer = ledger_client.get_transfer(get_transfer.clone()).await.expect("known").into_inner();
+        let transfer =
+            ledger_client.get_transfer(get_transfer.clone()).await.expect("known").into_inner();
         if transfer.state() != TransferState::Sent || Instant::now() > deadline {
             break transfer;
         }
     };
-    assert_eq!((transfer.state(), transfer.refusal), (TransferState::Returned, u32::from(CREDIT_UNKNOWN)));
+    assert_eq!(
+        (transfer.state(), transfer.refusal),
+        (TransferState::Returned, u32::from(CREDIT_UNKNOWN))
+    );
 
     let hold = HoldRequest { transfer: Some(pay(4, ann, ben, 40)), timeout_ms: 60_000 };
     ledger_client.hold(hold).await.expect("held");
@@ -267,7 +281,10 @@ async fn transfers_are_booked_within_and_between_shards() {
         let account = ledger_client.get_account(request).await.expect("it exists").into_inner();
         assert_eq!((account.ceiling_fen, account.frozen), expected);
     }
-    let status = ledger_client.transfer(pay(6, ann, ben, 1)).await.expect_err("the maximum balance is reached");
+    let status = ledger_client
+        .transfer(pay(6, ann, ben, 1))
+        .await
+        .expect_err("the maximum balance is reached");
     assert_eq!(outcome_of(&status), Outcome::Refused { number: MAX_BALANCE_EXCEEDED });
     let status = ledger_client
         .close_account(CloseAccountRequest { account: id(ben) })
@@ -329,7 +346,10 @@ async fn void_ends_only_its_own_hold() {
         "the second hold remains"
     );
     ledger_client.void(void(12, 2)).await.expect("the second hold is voided");
-    assert_eq!(ledger_client.get_account(get_account).await.expect("shown").into_inner().held_fen, 0);
+    assert_eq!(
+        ledger_client.get_account(get_account).await.expect("shown").into_inner().held_fen,
+        0
+    );
 }
 
 #[tokio::test]
@@ -338,7 +358,8 @@ async fn transfer_uses_the_requested_currency() {
     const WRONG_CURRENCY: Outcome = Outcome::Refused { number: CURRENCY_MISMATCH };
     let (_node, channel) = start(&["--open-registration"]).await;
     let mut ledger_client = LedgerClient::new(channel.clone());
-    let (ann, ben) = (1, (2..).find(|account| shard_of(*account) == shard_of(1)).expect("such an id exists"));
+    let (ann, ben) =
+        (1, (2..).find(|account| shard_of(*account) == shard_of(1)).expect("such an id exists"));
     let fund = |account: u128, currency: u32| FundRequest {
         id: id(account << 64),
         account: id(account),
@@ -368,7 +389,8 @@ async fn transfer_uses_the_requested_currency() {
         .await
         .expect("known");
     assert_eq!(reply.into_inner().transfer.map(|transfer| transfer.currency), Some(DOLLARS));
-    let withdrawal = WithdrawRequest { id: id(2), account: id(ben), amount_fen: 1_100, currency: DOLLARS };
+    let withdrawal =
+        WithdrawRequest { id: id(2), account: id(ben), amount_fen: 1_100, currency: DOLLARS };
     ledger_client.withdraw(withdrawal).await.expect("withdrawn");
     assert_eq!(
         (balance(&mut ledger_client, ann).await, balance(&mut ledger_client, ben).await),
@@ -429,8 +451,6 @@ async fn daily_limit_applies_to_packets() {
     );
 }
 
-
-
 #[tokio::test]
 async fn statements_and_journals_are_filtered_and_streamed() {
     let (_node, channel) = start(&["--open-registration"]).await;
@@ -444,10 +464,15 @@ async fn statements_and_journals_are_filtered_and_streamed() {
     }
     let mut lines_received = Vec::new();
     while lines_received.len() < 40 {
-        let update = updates.message().await.expect("the stream works").expect("the stream is open");
-        lines_received.extend(update.lines.into_iter().map(|line| (line.amount_fen, line.balance_fen)));
+        let update =
+            updates.message().await.expect("the stream works").expect("the stream is open");
+        lines_received
+            .extend(update.lines.into_iter().map(|line| (line.amount_fen, line.balance_fen)));
     }
-    assert_eq!(lines_received, (1..=40).map(|number| (10, 1_000 + 10 * number)).collect::<Vec<_>>());
+    assert_eq!(
+        lines_received,
+        (1..=40).map(|number| (10, 1_000 + 10 * number)).collect::<Vec<_>>()
+    );
 
     let statement =
         StatementRequest { account: id(ann), limit: 100, ..StatementRequest::default() };
@@ -463,7 +488,10 @@ async fn statements_and_journals_are_filtered_and_streamed() {
     };
     assert_eq!(ledger_client.statement(early).await.expect("shown").into_inner().lines, funded);
     let balance_at = BalanceAtRequest { account: id(ann), before_ms: first.booked_ms };
-    assert_eq!(ledger_client.balance_at(balance_at).await.expect("shown").into_inner().balance_fen, 1_000);
+    assert_eq!(
+        ledger_client.balance_at(balance_at).await.expect("shown").into_inner().balance_fen,
+        1_000
+    );
 
     let follow = FollowJournalRequest { group: shard_of(ann).0, from: first.journal };
     let mut journal = ledger_client.follow_journal(follow).await.expect("a stream").into_inner();

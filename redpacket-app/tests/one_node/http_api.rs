@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::codes::{BAD_FIELD, BAD_FORM, BAD_ID, BAD_TOKEN, BODY_TOO_LARGE, CALL_UNKNOWN, LOCKED_OUT, NOT_MEMBER, NOT_RECIPIENT, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, USER_UNKNOWN};
+use crate::codes::{
+    BAD_FIELD, BAD_FORM, BAD_ID, BAD_TOKEN, BODY_TOO_LARGE, CALL_UNKNOWN, LOCKED_OUT, NOT_MEMBER,
+    NOT_RECIPIENT, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, USER_UNKNOWN,
+};
 use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT};
 
 /// A number of chats that does not fit into one page of 100.
@@ -26,8 +29,8 @@ pub(crate) struct HttpResponse {
 impl HttpResponse {
     /// The HTTP status and the error code. The code is 0 if the request was not refused.
     pub(crate) fn status_and_code(&self) -> (u16, u16) {
-let code = self.body["refusal"].as_u64().unwrap_or_default();
-(self.status, u16::try_from(code).expect("an error code has 16 bits"))
+        let code = self.body["refusal"].as_u64().unwrap_or_default();
+        (self.status, u16::try_from(code).expect("an error code has 16 bits"))
     }
 }
 
@@ -46,9 +49,9 @@ impl Node {
     }
 
     pub(crate) fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
-let deadline = Instant::now() + WAIT_TIMEOUT;
-while !condition() {
-assert!(Instant::now() < deadline, "timed out waiting until {what}, at {}", self.http);
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !condition() {
+            assert!(Instant::now() < deadline, "timed out waiting until {what}, at {}", self.http);
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -65,9 +68,11 @@ assert!(Instant::now() < deadline, "timed out waiting until {what}, at {}", self
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time-out can be set");
         let extra_headers: String =
             headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-        let fixed_headers = "content-type: application/json\r\nconnection: close\r\nhost: localhost\r\n";
+        let fixed_headers =
+            "content-type: application/json\r\nconnection: close\r\nhost: localhost\r\n";
         let request = format!(
-            "{method} {path} HTTP/1.1\r\n{fixed_headers}{extra_headers}content-length: {}\r\n\r\n{body}",
+            "{method} {path} HTTP/1.1\r\n{fixed_headers}{extra_headers}\
+             content-length: {}\r\n\r\n{body}",
             body.len()
         );
         // The node does not read an oversized request to its end.
@@ -126,11 +131,18 @@ fn errors_have_one_format_and_no_effect() {
     node.register(2, 10_000);
     let other_token = node.register(3, 0);
     assert_eq!(
-        node.post("/api/chats", &json!({ "user": hex_id(1), "chat": hex_id(9), "name": "chat" }), None)
-            .status,
+        node.post(
+            "/api/chats",
+            &json!({ "user": hex_id(1), "chat": hex_id(9), "name": "chat" }),
+            None
+        )
+        .status,
         200
     );
-    assert_eq!(node.post("/api/join", &json!({ "user": hex_id(2), "chat": hex_id(9) }), None).status, 200);
+    assert_eq!(
+        node.post("/api/join", &json!({ "user": hex_id(2), "chat": hex_id(9) }), None).status,
+        200
+    );
     let packet = json!({
         "user": hex_id(1), "order": hex_id(0x500), "kind": "lucky", "chat": hex_id(9),
         "total_fen": 100, "shares": 1, "password": "year",
@@ -156,14 +168,33 @@ fn errors_have_one_format_and_no_effect() {
             "POST",
             "/api/grab".to_owned(),
             json!({ "user": hex_id(1), "packet": hex_id(0x700) }).to_string(),
-            404, PACKET_UNKNOWN,
+            404,
+            PACKET_UNKNOWN,
         ),
         ("POST", "/api/open".to_owned(), open(9, "year"), 404, USER_UNKNOWN),
         ("POST", "/api/open".to_owned(), open(3, "year"), 403, NOT_RECIPIENT),
         ("POST", "/api/open".to_owned(), open(2, "no idea"), 403, PACKET_PASSWORD_WRONG),
-        ("GET", format!("/api/packet?user={}&packet={}", hex_id(3), hex_id(0x500)), String::new(), 403, NOT_RECIPIENT),
-        ("GET", format!("/api/timeline?user={}&chat={}", hex_id(3), hex_id(9)), String::new(), 403, NOT_MEMBER),
-        ("GET", format!("/api/members?user={}&chat={}", hex_id(3), hex_id(9)), String::new(), 403, NOT_MEMBER),
+        (
+            "GET",
+            format!("/api/packet?user={}&packet={}", hex_id(3), hex_id(0x500)),
+            String::new(),
+            403,
+            NOT_RECIPIENT,
+        ),
+        (
+            "GET",
+            format!("/api/timeline?user={}&chat={}", hex_id(3), hex_id(9)),
+            String::new(),
+            403,
+            NOT_MEMBER,
+        ),
+        (
+            "GET",
+            format!("/api/members?user={}&chat={}", hex_id(3), hex_id(9)),
+            String::new(),
+            403,
+            NOT_MEMBER,
+        ),
         ("GET", format!("/api/sent?user={}&cursor=ff", hex_id(1)), String::new(), 400, BAD_FIELD),
         ("GET", format!("/api/sent?user={}&limit=1000", hex_id(1)), String::new(), 400, BAD_FIELD),
     ];
@@ -182,7 +213,10 @@ fn errors_have_one_format_and_no_effect() {
     assert_eq!(shown.body["packet"]["shares_left"], 1, "no refused open has taken the share");
 
     for _ in 0..4 {
-        assert_eq!(node.request("POST", "/api/open", &open(2, "guess"), &[]).status_and_code(), (403, PACKET_PASSWORD_WRONG));
+        assert_eq!(
+            node.request("POST", "/api/open", &open(2, "guess"), &[]).status_and_code(),
+            (403, PACKET_PASSWORD_WRONG)
+        );
     }
     assert_eq!(
         node.request("POST", "/api/open", &open(2, "year"), &[]).status_and_code(),
@@ -196,12 +230,17 @@ fn rate_limited_client_gets_a_retry_after_time() {
     let node = Node::start(&["--user-rate", "5"]);
     let token = node.register(1, 0);
     let path = format!("/api/balance?user={}", hex_id(1));
-    let rejected = (0..100).map(|_| node.get(&path, Some(&token))).find(|answer| answer.status != 200);
+    let rejected =
+        (0..100).map(|_| node.get(&path, Some(&token))).find(|answer| answer.status != 200);
     let rejected = rejected.expect("a request beyond the burst of ten is rejected");
     assert_eq!((rejected.status, rejected.body["outcome"].as_str()), (429, Some("not-applied")));
     assert!(rejected.head.contains("retry-after: 1"), "{}", rejected.head);
     assert!(rejected.body["retry_after_ms"].as_u64().is_some_and(|ms| ms <= 200));
-    assert_eq!(node.get(&path, None).status_and_code(), (401, BAD_TOKEN), "closed registration requires a token");
+    assert_eq!(
+        node.get(&path, None).status_and_code(),
+        (401, BAD_TOKEN),
+        "closed registration requires a token"
+    );
 }
 
 #[test]
@@ -250,8 +289,8 @@ fn event_stream_sends_a_state_only_after_a_change() {
         let mut stream = TcpStream::connect(&node.http).expect("the node listens");
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time-out can be set");
         let path = format!("/api/events?user={}", hex_id(1));
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nlast-event-id: {last_event_id}\r\n\r\n")
-            .expect("the request is sent");
+        let headers = format!("host: localhost\r\nlast-event-id: {last_event_id}\r\n");
+        write!(stream, "GET {path} HTTP/1.1\r\n{headers}\r\n").expect("the request is sent");
         stream
     };
     // Reads the next event: its id and the state.

@@ -30,7 +30,8 @@ fn orders_are_listed_and_the_reconciliation_file_matches_the_ledger() {
     node.register(1, 10_000);
     node.post("/api/pay-password", &json!({ "user": user, "password": "135790" }), None);
     let key_of = |merchant| {
-        let keys = node.post("/api/merchant/register", &json!({ "merchant": hex_id(merchant) }), None);
+        let keys =
+            node.post("/api/merchant/register", &json!({ "merchant": hex_id(merchant) }), None);
         keys.body["key"].as_str().expect("a key").to_owned()
     };
     let (key, other_key) = (key_of(MERCHANT), key_of(0x52));
@@ -81,10 +82,17 @@ fn orders_are_listed_and_the_reconciliation_file_matches_the_ledger() {
     let interim_row = files.lines().find(|row| row.starts_with("interim,"));
     assert!(interim_row.is_some_and(|row| row.ends_with(",0,720")), "{files}");
     let previous_day = file_at(placed_ms - DAY_MS).text;
-    assert!(previous_day.contains("\nclosing,") && !previous_day.contains("order_"), "{previous_day}");
+    assert!(
+        previous_day.contains("\nclosing,") && !previous_day.contains("order_"),
+        "{previous_day}"
+    );
     assert_eq!(file_at(placed_ms + 2 * DAY_MS).status_and_code(), (400, DAY_INVALID));
     for call in ["orders", "reconciliation"] {
-        assert_eq!(get(call, "day=2026-01-01", &other_key).status_and_code(), (401, BAD_TOKEN), "{call}");
+        assert_eq!(
+            get(call, "day=2026-01-01", &other_key).status_and_code(),
+            (401, BAD_TOKEN),
+            "{call}"
+        );
     }
 
     let statement = |query: &str| node.get(&format!("/api/statement?user={user}&{query}"), None);

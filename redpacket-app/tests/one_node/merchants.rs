@@ -14,11 +14,10 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::codes::{BAD_TOKEN, ORDER_UNKNOWN, from_ledger};
-use crate::grpc_helpers::{with_token};
+use crate::grpc_helpers::with_token;
 use crate::node::{PROGRAM_CREDENTIAL, id, start};
 
 const PASSWORD: &str = "135790";
-
 
 /// The error code of a refusal, or `None` if the call succeeded.
 fn error_code<T>(answer: Result<Response<T>, Status>) -> Option<u16> {
@@ -35,7 +34,11 @@ async fn register(
 ) -> RegisterMerchantReply {
     let request =
         RegisterMerchantRequest { merchant: id(merchant), webhook_url: String::new(), renew_keys };
-    merchants.register_merchant(with_token(PROGRAM_CREDENTIAL, request)).await.expect("registered").into_inner()
+    merchants
+        .register_merchant(with_token(PROGRAM_CREDENTIAL, request))
+        .await
+        .expect("registered")
+        .into_inner()
 }
 
 fn place(merchant: u128, number: &str) -> PlaceOrderRequest {
@@ -54,7 +57,11 @@ async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
     let mut merchants = MerchantsClient::new(channel);
     let (first_keys, other_keys) =
         (register(&mut merchants, 0x51, false).await, register(&mut merchants, 0x52, false).await);
-    assert_eq!(register(&mut merchants, 0x51, false).await, first_keys, "a repeat returns the same keys");
+    assert_eq!(
+        register(&mut merchants, 0x51, false).await,
+        first_keys,
+        "a repeat returns the same keys"
+    );
     let renewed = register(&mut merchants, 0x51, true).await;
     assert!(renewed.key != first_keys.key && renewed.webhook_secret != first_keys.webhook_secret);
     assert_eq!(register(&mut merchants, 0x51, false).await, renewed);
@@ -71,7 +78,8 @@ async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
 
     // The rate limit of an address applies to merchants too.
     let calls = (0..20).map(|_| {
-        let (mut merchants, mut request) = (merchants.clone(), with_token(&other_keys.key, place(0x52, "A-1")));
+        let (mut merchants, mut request) =
+            (merchants.clone(), with_token(&other_keys.key, place(0x52, "A-1")));
         request.metadata_mut().insert("x-forwarded-for", "192.0.2.1".parse().expect("ASCII"));
         async move { merchants.place_order(request).await.map_err(|status| outcome_of(&status)) }
     });
@@ -110,11 +118,16 @@ async fn paid_order_is_visible_only_to_its_payer() {
     let key = register(&mut merchants, 0x51, false).await.key;
     let mut orders = Vec::new();
     for number in ["1000", "1001"] {
-        let order = merchants.place_order(with_token(&key, place(0x51, number))).await.expect("placed");
+        let order =
+            merchants.place_order(with_token(&key, place(0x51, number))).await.expect("placed");
         orders.push(order.into_inner().order);
     }
     for user in [1, 2] {
-        assert_eq!(order_state(&mut wallet, user, &orders[0]).await, Ok(OrderState::Open), "user {user}");
+        assert_eq!(
+            order_state(&mut wallet, user, &orders[0]).await,
+            Ok(OrderState::Open),
+            "user {user}"
+        );
     }
     let pay =
         PayOrderRequest { user: id(1), order: orders[0].clone(), password: PASSWORD.to_owned() };

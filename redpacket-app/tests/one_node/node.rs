@@ -48,7 +48,8 @@ impl Node {
     /// listens at the address of its queue.
     pub(crate) fn spawn(flags: &[&str]) -> Self {
         let data = tempfile::tempdir().expect("a folder can be made");
-        let (grpc, http) = (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
+        let (grpc, http) =
+            (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
         let process = spawn_process(data.path(), &grpc, &http, flags);
         Self { process, grpc, http, data }
     }

@@ -4,8 +4,8 @@
 use serde_json::json;
 use tonic::transport::Endpoint;
 
-use crate::codes::{ALREADY_EXISTS};
-use crate::grpc_helpers::{assert_audit_passes};
+use crate::codes::ALREADY_EXISTS;
+use crate::grpc_helpers::assert_audit_passes;
 use crate::http_api::hex_id;
 use crate::node::Node;
 
@@ -15,7 +15,6 @@ const PACKET_GROUPS: [u32; 2] = [101, 102];
 /// The packet's id is the order's id without its lowest byte. That byte is not 0 here, so the two
 /// ids differ.
 const ORDER: u128 = 0x507;
-
 
 fn balance(node: &Node) -> Option<i64> {
     node.get(&format!("/api/balance?user={}", hex_id(1)), None).body["balance_fen"].as_i64()
@@ -28,7 +27,8 @@ async fn payment_without_a_packet_is_refunded_once() {
     node.register(2, 0);
     // Make the creation of the packet fail: marker files make the packet groups read-only, as after
     // a recovery, and there is no queue that could deliver the record later.
-    let marker_files = PACKET_GROUPS.map(|group| node.data.path().join(format!("READONLY-{group}")));
+    let marker_files =
+        PACKET_GROUPS.map(|group| node.data.path().join(format!("READONLY-{group}")));
     marker_files.iter().for_each(|file| std::fs::write(file, "").expect("the file is written"));
     node.restart(&FLAGS);
     node.wait_until_ready();
@@ -62,7 +62,11 @@ async fn payment_without_a_packet_is_refunded_once() {
         (&json!(hex_id(ORDER)), &json!(0)),
         "{listed}"
     );
-    assert_eq!(node.post("/api/send", &packet, None).status_and_code().1, ALREADY_EXISTS, "a refunded packet cannot be created");
+    assert_eq!(
+        node.post("/api/send", &packet, None).status_and_code().1,
+        ALREADY_EXISTS,
+        "a refunded packet cannot be created"
+    );
     assert_eq!(balance(&node), Some(1_000));
     let channel =
         Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address").connect().await;

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use proto::packet::v1::RegisterUserRequest;
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::client::GrpcService;
@@ -155,12 +156,17 @@ async fn incomplete_requests_use_limited_memory() {
             GrpcService::call(&mut channel, call).await.expect("the connection stays open")
         });
     }
-    let first_response =
-        timeout(RESPONSE_TIMEOUT, calls.join_next()).await.expect("in time").expect("calls are pending");
+    let first_response = timeout(RESPONSE_TIMEOUT, calls.join_next())
+        .await
+        .expect("in time")
+        .expect("calls are pending");
     let first_response = first_response.expect("it is answered");
     let grpc_status = Status::from_header_map(first_response.headers()).expect("a status");
     let outcome = outcome_of(&grpc_status);
-    assert!(matches!(outcome, Outcome::NotApplied(Hint { retry_after: Some(_), .. })), "{grpc_status:?}");
+    assert!(
+        matches!(outcome, Outcome::NotApplied(Hint { retry_after: Some(_), .. })),
+        "{grpc_status:?}"
+    );
     assert!(!calls.is_empty(), "the admitted calls wait for their last byte");
     let mut phone = RedPacketClient::new(channel);
     let register = RegisterUserRequest { user: node::id(1), name: "one".to_owned(), fund_fen: 0 };
@@ -175,7 +181,10 @@ async fn incomplete_requests_use_limited_memory() {
         timeout(RESPONSE_TIMEOUT, calls.join_next()).await.expect("every incomplete call times out")
     {
         let grpc_status = Status::from_header_map(timed_out.expect("it is answered").headers());
-        assert!(grpc_status.is_some_and(|grpc_status| grpc_status.code() != Code::Ok), "an incomplete call fails");
+        assert!(
+            grpc_status.is_some_and(|grpc_status| grpc_status.code() != Code::Ok),
+            "an incomplete call fails"
+        );
     }
 }
 
@@ -220,7 +229,8 @@ async fn idle_connections_do_not_block_others() {
     let max_files = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: max_files, maximum: max_files })
         .expect("the soft limit can be raised to the hard limit");
-    let max_files = max_files.and_then(|max_files| usize::try_from(max_files).ok()).unwrap_or(usize::MAX);
+    let max_files =
+        max_files.and_then(|max_files| usize::try_from(max_files).ok()).unwrap_or(usize::MAX);
     let node = tokio::task::spawn_blocking(|| Node::start(&["--open-registration"]))
         .await
         .expect("it starts");
@@ -271,7 +281,10 @@ fn broken_and_oversized_requests_are_refused() {
     let chunk = format!("10000\r\n{}\r\n", "x".repeat(0x1_0000));
     let oversized =
         node.request("POST", "/api/grab", &chunk.repeat(3), &[("transfer-encoding", "chunked")]);
-    assert!([400, 413].contains(&oversized.status), "a content length together with chunks: {oversized:?}");
+    assert!(
+        [400, 413].contains(&oversized.status),
+        "a content length together with chunks: {oversized:?}"
+    );
     let headers = "x".repeat(64 * 1024);
     let oversized = node.request("GET", "/", "", &[("long", headers.as_str())]);
     assert_eq!(oversized.status, 431, "{oversized:?}");

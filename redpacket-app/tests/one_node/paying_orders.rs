@@ -18,7 +18,10 @@ use proto::pay::v1::{
 use serde_json::json;
 use tonic::transport::Channel;
 
-use crate::codes::{ALREADY_EXISTS, LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED, PAY_PASSWORD_WRONG, SHARE_ABOVE_LIMIT, from_ledger};
+use crate::codes::{
+    ALREADY_EXISTS, LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED, PAY_PASSWORD_WRONG,
+    SHARE_ABOVE_LIMIT, from_ledger,
+};
 use crate::grpc_helpers::{assert_audit_passes, shard_of, with_token};
 use crate::http_api::hex_id;
 use crate::node::{Node, WAIT_TIMEOUT, id, start};
@@ -52,7 +55,11 @@ fn packet_needs_the_payment_password_if_there_is_one() {
     assert_eq!(send(1, 0x600, "anything").status, 200, "a password in the request is ignored");
     let set = json!({ "user": hex_id(1), "password": PASSWORD });
     assert_eq!(node.post("/api/pay-password", &set, None).status, 200);
-    assert_eq!(send(1, 0x700, "").status_and_code(), (403, PAY_PASSWORD_NEEDED), "the password is required");
+    assert_eq!(
+        send(1, 0x700, "").status_and_code(),
+        (403, PAY_PASSWORD_NEEDED),
+        "the password is required"
+    );
     assert_eq!(send(1, 0x700, "000000").status_and_code(), (403, PAY_PASSWORD_WRONG));
     assert_eq!(balance(), Some(800), "nothing was paid");
     let sent = send(1, 0x700, PASSWORD);
@@ -95,8 +102,16 @@ fn changing_the_payment_password_counts_as_an_attempt() {
         assert_eq!(set("000000", NEW_PASSWORD).status_and_code(), (403, PAY_PASSWORD_WRONG));
     }
     assert_eq!(set(PASSWORD, NEW_PASSWORD).status, 200, "one guess was left");
-    assert_eq!(set("", PASSWORD).status_and_code(), (403, PAY_PASSWORD_NEEDED), "the current one is needed");
-    assert_eq!(set(PASSWORD, NEW_PASSWORD).status_and_code(), (403, PAY_PASSWORD_WRONG), "the previous password is now wrong");
+    assert_eq!(
+        set("", PASSWORD).status_and_code(),
+        (403, PAY_PASSWORD_NEEDED),
+        "the current one is needed"
+    );
+    assert_eq!(
+        set(PASSWORD, NEW_PASSWORD).status_and_code(),
+        (403, PAY_PASSWORD_WRONG),
+        "the previous password is now wrong"
+    );
     for _ in 1..MAX_GUESSES {
         assert_eq!(set("000000", PASSWORD).status_and_code(), (403, PAY_PASSWORD_WRONG));
     }
@@ -128,13 +143,15 @@ impl Fixture {
                     Outcome::Refused { number } => return Err(number),
                     other => assert!(Instant::now() < deadline, "an answer in time: {other:?}"),
                 },
-                Ok(_) => assert!(Instant::now() < deadline, "the payment arrives or is returned in time"),
+                Ok(_) => {
+                    assert!(Instant::now() < deadline, "the payment arrives or is returned in time")
+                }
             }
         }
     }
 
     /// A `ceiling_fen` of 0 removes the limit.
-async fn set_max_balance(&mut self, account: u128, ceiling_fen: i64) {
+    async fn set_max_balance(&mut self, account: u128, ceiling_fen: i64) {
         let (account, ceiling_fen) = (id(account), Some(ceiling_fen));
         let restrict = RestrictAccountRequest { account, ceiling_fen, frozen: None };
         self.ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
@@ -153,8 +170,9 @@ async fn set_max_balance(&mut self, account: u128, ceiling_fen: i64) {
 #[tokio::test]
 async fn order_can_be_paid_again_after_the_payment_was_returned() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let merchant =
-        (0x51_u128..).find(|account| shard_of(*account) != shard_of(PAYER)).expect("such an id exists");
+    let merchant = (0x51_u128..)
+        .find(|account| shard_of(*account) != shard_of(PAYER))
+        .expect("such an id exists");
     let (mut phone, mut wallet) =
         (RedPacketClient::new(channel.clone()), WalletClient::new(channel.clone()));
     let register =
@@ -176,7 +194,8 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
         subject: "tea".to_owned(),
         lifetime_ms: 0,
     };
-    let order = merchants.place_order(with_token(&key, place)).await.expect("placed").into_inner().order;
+    let order =
+        merchants.place_order(with_token(&key, place)).await.expect("placed").into_inner().order;
     let mut fixture =
         Fixture { ledger_client: LedgerClient::new(channel.clone()), wallet, phone, order };
 
@@ -205,7 +224,12 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
             amount_fen: 100,
             ..RefundOrderRequest::default()
         };
-merchants.refund_order(with_token(&key, refund)).await.expect("refunded").into_inner().state()
+        merchants
+            .refund_order(with_token(&key, refund))
+            .await
+            .expect("refunded")
+            .into_inner()
+            .state()
     };
     fixture.set_max_balance(PAYER, 700).await;
     assert_ne!(refund_state().await, MoneyState::Arrived);
@@ -223,11 +247,11 @@ merchants.refund_order(with_token(&key, refund)).await.expect("refunded").into_i
 /// The number of order ids for which two payers race.
 const RACES: u128 = 8;
 
-
 #[tokio::test]
 async fn only_one_of_two_payers_with_the_same_order_is_debited() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let other_payer = (2_u128..).find(|user| shard_of(*user) != shard_of(PAYER)).expect("such an id exists");
+    let other_payer =
+        (2_u128..).find(|user| shard_of(*user) != shard_of(PAYER)).expect("such an id exists");
     let mut phone = RedPacketClient::new(channel.clone());
     for user in [PAYER, other_payer] {
         let register =
@@ -249,11 +273,16 @@ async fn only_one_of_two_payers_with_the_same_order_is_debited() {
     };
     let mut expected_fen = [1_000_i64; 2];
     for order in (1..=RACES).map(|number| number << 8) {
-        let (first, second) = tokio::join!(send(order, PAYER, other_payer), send(order, other_payer, PAYER));
+        let (first, second) =
+            tokio::join!(send(order, PAYER, other_payer), send(order, other_payer, PAYER));
         let is_sent = [first, second].map(|answer| match answer {
             Ok(_) => true,
             Err(status) => {
-                assert_eq!(outcome_of(&status), Outcome::Refused { number: ALREADY_EXISTS }, "{status}");
+                assert_eq!(
+                    outcome_of(&status),
+                    Outcome::Refused { number: ALREADY_EXISTS },
+                    "{status}"
+                );
                 false
             }
         });

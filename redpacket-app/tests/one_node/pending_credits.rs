@@ -20,7 +20,7 @@ use proto::packet::v1::{
 };
 use tonic::transport::Channel;
 
-use crate::codes::{INSUFFICIENT_FUNDS};
+use crate::codes::INSUFFICIENT_FUNDS;
 use crate::grpc_helpers::{assert_audit_passes, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
@@ -99,12 +99,14 @@ async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128
 /// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
 async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // The packet's id is that of its order, without the lowest byte.
-    let (mut orders, deadline) = ((5_u128..).map(|number| number << 8), Instant::now() + WAIT_TIMEOUT);
+    let (mut orders, deadline) =
+        ((5_u128..).map(|number| number << 8), Instant::now() + WAIT_TIMEOUT);
     for user in users {
         // The node reads the degradation file only once a second. Until it has done so, credits
         // arrive immediately.
         let credit = loop {
-            let credit = send_and_open(phone, orders.next().expect("such an id exists"), *user).await;
+            let credit =
+                send_and_open(phone, orders.next().expect("such an id exists"), *user).await;
             if credit != CreditState::Arrived {
                 break credit;
             }
@@ -117,10 +119,14 @@ async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // Pending credits are indexed asynchronously.
     let mut spendable = Vec::new();
     for user in users {
-        let expected_pending_fen = SHARE_FEN * users.iter().map(|other| i64::from(other == user)).sum::<i64>();
+        let expected_pending_fen =
+            SHARE_FEN * users.iter().map(|other| i64::from(other == user)).sum::<i64>();
         let mut actual = balance(phone, *user).await;
         while actual.pending_fen != expected_pending_fen {
-            assert!(Instant::now() < deadline, "user {user}: {actual:?}, expected {expected_pending_fen} pending");
+            assert!(
+                Instant::now() < deadline,
+                "user {user}: {actual:?}, expected {expected_pending_fen} pending"
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
             actual = balance(phone, *user).await;
         }
@@ -240,8 +246,9 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let (mut phone, mut ledger_client) =
         (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
-    let recipients = [true, false]
-        .map(|is_same_shard| (2..).find(|user| is_in_sender_shard(*user) == is_same_shard).expect("such an id exists"));
+    let recipients = [true, false].map(|is_same_shard| {
+        (2..).find(|user| is_in_sender_shard(*user) == is_same_shard).expect("such an id exists")
+    });
     fixture(&mut phone, &recipients).await;
     for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
         let max_balance = |ceiling_fen| {

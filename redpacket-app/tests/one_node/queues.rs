@@ -108,6 +108,7 @@ async fn queue_that_cannot_be_created_does_not_block_others() {
             .iter()
             .all(|queue| queues.contains(*queue))
     };
-    let has_requested_all = matches!(timeout(WAIT_TIMEOUT, queues.wait_for(has_all)).await, Ok(Ok(_)));
+    let has_requested_all =
+        matches!(timeout(WAIT_TIMEOUT, queues.wait_for(has_all)).await, Ok(Ok(_)));
     assert!(has_requested_all, "only these were requested: {:?}", *queues.borrow());
 }

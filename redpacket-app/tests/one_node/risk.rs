@@ -22,7 +22,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::codes::{TOO_RISKY};
+use crate::codes::TOO_RISKY;
 use crate::grpc_helpers::{assert_audit_passes, with_token};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
@@ -129,7 +129,9 @@ impl Fixture {
             match self.try_to_pay(order).await {
                 Ok(MoneyState::Arrived) => return Ok(()),
                 Err(Outcome::Refused { number }) => return Err(number),
-                other => assert!(Instant::now() < deadline, "the result is final in time: {other:?}"),
+                other => {
+                    assert!(Instant::now() < deadline, "the result is final in time: {other:?}")
+                }
             }
         }
     }
