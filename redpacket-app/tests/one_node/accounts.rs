@@ -180,7 +180,9 @@ fn guesses_lock_known_and_unknown_usernames_alike_and_recovery_ends_the_lock() {
         RECOVERY_CODE_WRONG
     );
     assert_eq!(new_device.post("/api/account/pay-password", reset(NEW_RECOVERY_CODE)), OK);
-    let replace = json!({ "password": NEW_PASSWORD, "pay_password": "246802", "new_recovery_code": RECOVERY_CODE });
+    let replace = json!({
+        "password": NEW_PASSWORD, "pay_password": "246802", "new_recovery_code": RECOVERY_CODE,
+    });
     assert_eq!(new_device.post("/api/account/recovery-code", replace), OK);
     assert_eq!(
         new_device.post("/api/account/pay-password", reset(NEW_RECOVERY_CODE)),

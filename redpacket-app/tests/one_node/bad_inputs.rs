@@ -117,11 +117,13 @@ async fn assert_unchanged(channel: &Channel, share_fen: i64) {
     assert_eq!(audit.packets, 4, "no further packet was created");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_http_requests_are_refused_without_effect() {
-    let (node, channel) = start(&["--open-registration"]).await;
-    let (token, share_fen) = fixture(&channel).await;
-    let open_body = |user: u128, packet: u128, password: &str| json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password });
+/// The body of a request to open or grab a packet.
+fn open_body(user: u128, packet: u128, password: &str) -> Value {
+    json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password })
+}
+
+/// Each row has a name, the path, the body, and the expected HTTP status and error code.
+fn invalid_http_requests() -> [(&'static str, &'static str, Value, u16, u16); 14] {
     let send_body = |order: u128, change: Value| {
         let mut body = json!({
             "user": hex_id(SENDER), "order": hex_id(order), "kind": "lucky", "chat": hex_id(CHAT),
@@ -133,8 +135,7 @@ async fn invalid_http_requests_are_refused_without_effect() {
         body
     };
     let oversized = json!({ "user": hex_id(RECIPIENT), "greeting": "long".repeat(50_000) });
-    // Each row has a name, the path, the body, and the expected HTTP status and error code.
-    let table: [(&str, &str, Value, u16, u16); 14] = [
+    [
         (
             "a packet for another user",
             "/api/grab",
@@ -209,8 +210,14 @@ async fn invalid_http_requests_are_refused_without_effect() {
         ),
         ("a body that is not an object", "/api/open", json!([1]), 400, BAD_FORM),
         ("an oversized body", "/api/send", oversized, 413, BODY_TOO_LARGE),
-    ];
-    for (what, path, body, status, code) in table {
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_http_requests_are_refused_without_effect() {
+    let (node, channel) = start(&["--open-registration"]).await;
+    let (token, share_fen) = fixture(&channel).await;
+    for (what, path, body, status, code) in invalid_http_requests() {
         let answer = node.post(path, &body, None);
         assert_eq!(answer.status_and_code(), (status, code), "{what}: {answer:?}");
         assert_eq!(answer.body["outcome"], "refused", "{what}");
@@ -355,12 +362,11 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
 
 const PASSWORD: &str = "135790";
 
-#[tokio::test]
-async fn invalid_payment_requests_are_refused_without_effect() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (_, share_fen) = fixture(&channel).await;
-    let (mut merchants, mut wallet) =
-        (MerchantsClient::new(channel.clone()), WalletClient::new(channel.clone()));
+/// Places an order as merchant 0x51, and asserts that invalid calls of merchants are refused.
+/// Returns the id of the order and the merchant's key.
+async fn place_order_and_try_invalid_calls(
+    merchants: &mut MerchantsClient<Channel>,
+) -> (bytes::Bytes, String) {
     let mut keys = Vec::new();
     for merchant in [0x51_u128, 0x52] {
         let request = RegisterMerchantRequest { merchant: id(merchant), ..Default::default() };
@@ -411,6 +417,16 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         from_ledger(ORDER_UNPAID),
         "a refund of what was not paid",
     );
+    (order, keys.remove(0))
+}
+
+#[tokio::test]
+async fn invalid_payment_requests_are_refused_without_effect() {
+    let (_node, channel) = start(&["--open-registration"]).await;
+    let (_, share_fen) = fixture(&channel).await;
+    let mut merchants = MerchantsClient::new(channel.clone());
+    let mut wallet = WalletClient::new(channel.clone());
+    let (order, key) = place_order_and_try_invalid_calls(&mut merchants).await;
 
     let pay = |user: u128, order: &bytes::Bytes, password: &str| PayOrderRequest {
         user: id(user),
@@ -472,7 +488,7 @@ async fn invalid_payment_requests_are_refused_without_effect() {
     );
     let close =
         CloseOrderRequest { merchant: id(0x51), order: order.clone(), number: String::new() };
-    merchants.close_order(with_token(&keys[0], close)).await.expect("closed");
+    merchants.close_order(with_token(&key, close)).await.expect("closed");
     assert_refused(
         wallet.pay_order(pay(SENDER, &order, PASSWORD)).await,
         from_ledger(ORDER_CLOSED),
