@@ -1,6 +1,8 @@
 //! A cluster of real processes for one test, controlled with `tercet dev`.
 //!
-//! Dropping the cluster stops its processes and removes its directory.
+//! The queue nodes (`queue-server`) are named 1, 2 and 3. The app nodes (`redpacket-app`, the
+//! payment server) are named a1, a2 and a3. Dropping the cluster stops its processes and removes
+//! its directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Limit of each wait. Generous, because the machine may be busy.
+/// The timeout of each wait. It is generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A local cluster in a temporary directory.
@@ -21,11 +23,19 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Starts three queue nodes, and three app nodes if `with_app`. Returns when they serve.
+    /// Starts three queue nodes and waits until they are ready.
     #[must_use]
-    pub fn start(with_app: bool) -> Self {
+    pub fn start() -> Self {
         let cluster = Self::empty();
-        cluster.run_ok(if with_app { &["dev", "up", "--app"] } else { &["dev", "up"] });
+        cluster.run_ok(&["dev", "up"]);
+        cluster
+    }
+
+    /// Starts three queue nodes and three app nodes, and waits until they are ready.
+    #[must_use]
+    pub fn start_with_app() -> Self {
+        let cluster = Self::empty();
+        cluster.run_ok(&["dev", "up", "--app"]);
         cluster
     }
 
@@ -35,7 +45,7 @@ impl LocalCluster {
         Self { dir: temp_dir() }
     }
 
-    fn output(&self, program: &str, args: &[&str], env: &[(&str, &str)]) -> Output {
+    fn run_program(&self, program: &str, args: &[&str], env: &[(&str, &str)]) -> Output {
         let mut command = Command::new(binary(program));
         command.args(args).arg("--dir").arg(self.path()).envs(env.iter().copied());
         command.output().unwrap_or_else(|error| panic!("cannot run {program}: {error}"))
@@ -44,7 +54,7 @@ impl LocalCluster {
     /// Runs `tercet` on this cluster.
     #[must_use]
     pub fn run(&self, args: &[&str]) -> Output {
-        self.output("tercet", args, &[])
+        self.run_program("tercet", args, &[])
     }
 
     /// Runs `tercet` and returns its standard output. Panics if it fails.
@@ -53,10 +63,11 @@ impl LocalCluster {
         self.run_ok_with_env(args, &[])
     }
 
-    /// Like [`Self::run_ok`], with environment variables, which started nodes inherit.
+    /// Like [`Self::run_ok`], but sets environment variables. Nodes that the command starts inherit
+    /// them.
     #[track_caller]
     pub fn run_ok_with_env(&self, args: &[&str], env: &[(&str, &str)]) -> String {
-        let output = self.output("tercet", args, env);
+        let output = self.run_program("tercet", args, env);
         assert!(output.status.success(), "tercet {args:?} failed: {}", output_text(&output));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -75,7 +86,7 @@ impl LocalCluster {
     /// Runs `tercet-bench` on this cluster.
     #[must_use]
     pub fn bench(&self, args: &[&str]) -> Output {
-        self.output("tercet-bench", args, &[])
+        self.run_program("tercet-bench", args, &[])
     }
 
     /// Runs `tercet-bench`. Panics if it fails.
@@ -118,21 +129,25 @@ impl LocalCluster {
         serde_json::from_slice(&file).expect("parse cluster.json")
     }
 
-    /// Kills the leader of the first queue group. Returns its name once the process has exited.
+    /// Kills the leader of the first queue group. Returns the node's name once its process has
+    /// exited.
     #[must_use]
     pub fn kill_leader(&self) -> String {
         self.kill("leader", "queue")
     }
 
-    /// Kills the leader of the first ledger group. Returns its name once the process has exited.
+    /// Kills the leader of the first ledger group. Returns the node's name once its process has
+    /// exited.
     #[must_use]
     pub fn kill_ledger_leader(&self) -> String {
         self.kill("ledger-leader", "app")
     }
 
-    fn kill(&self, target: &str, tier: &str) -> String {
+    /// Runs `tercet dev kill` on `target`. `node_list` is the key in `cluster.json`, "queue" or
+    /// "app", under which the killed node is listed.
+    fn kill(&self, target: &str, node_list: &str) -> String {
         let file = self.cluster_file();
-        let nodes = file[tier].as_array().expect("nodes in cluster.json");
+        let nodes = file[node_list].as_array().expect("nodes in cluster.json");
         self.run_ok(&["dev", "kill", target, "--signal", "9"]);
         let has_exited = |node: &&Value| !Path::new(&format!("/proc/{}", node["pid"])).exists();
         let deadline = Instant::now() + TIMEOUT;
@@ -173,8 +188,9 @@ pub fn temp_dir() -> TempDir {
 /// The path of a binary of this workspace, from the same build as the running test.
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("path of the test binary");
-    let path = test.ancestors().nth(2).expect("test binaries are in PROFILE/deps").join(name);
+    let test_binary = std::env::current_exe().expect("path of the test binary");
+    let path =
+        test_binary.ancestors().nth(2).expect("test binaries are in PROFILE/deps").join(name);
     assert!(path.exists(), "{} is not built; run ./tests/run", path.display());
     path
 }

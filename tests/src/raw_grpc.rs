@@ -11,7 +11,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// Limit of each call.
+/// The timeout of each call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to one node.
@@ -62,7 +62,8 @@ impl RawClient {
     }
 }
 
-/// The error number of a refused call, or 0 for any other outcome.
+/// The error number of a call that the server refused with a numbered error. Returns 0 if the call
+/// succeeded or failed in another way.
 #[must_use]
 pub fn error_number<T>(result: &Result<T, Status>) -> u16 {
     match result.as_ref().map_err(outcome_of) {

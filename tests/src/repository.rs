@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 /// The root of the repository.
 #[must_use]
 pub fn root() -> PathBuf {
-    // Read at run time, not with `env!`: several clones may share one build.
-    let tests = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
-    Path::new(&tests).parent().expect("parent directory").to_owned()
+    // The path is read at run time, not with `env!`, because several clones may share one build.
+    let tests_dir = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
+    Path::new(&tests_dir).parent().expect("parent directory").to_owned()
 }
 
 /// Reads a file by its path relative to the root.
@@ -16,7 +16,7 @@ pub fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The first Python code block of a Markdown file that contains `text`.
+/// The first Python code block that contains `text` in the Markdown file `page`.
 #[must_use]
 pub fn python_program(page: &str, text: &str) -> String {
     let content = read(page);

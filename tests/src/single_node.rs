@@ -1,6 +1,7 @@
 //! A single queue node for one test, with flags of the test's choice.
 //!
-//! Dropping the node kills its process and removes its directory.
+//! A key pair is an API credential, which consists of an id and a secret. Dropping the node kills
+//! its process and removes its directory.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -16,9 +17,9 @@ use tempfile::TempDir;
 
 use crate::local::{binary, temp_dir};
 
-/// Limit of each wait. Generous, because the machine may be busy.
+/// The timeout of each wait. It is generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The lowest port that is tried.
+/// The lowest port that [`free_ports`] tries.
 const MIN_PORT: u16 = 10_000;
 /// The start of the ephemeral port range, if `/proc` does not show it.
 const DEFAULT_EPHEMERAL_PORT_START: u16 = 32_000;
@@ -30,7 +31,7 @@ pub const OPERATOR: (&str, &str) = ("AKIDoperator", "a-secret-of-no-worth");
 enum Keys {
     /// The node requires no key pair.
     NotRequired,
-    /// The well-known key pair of local clusters.
+    /// The well-known key pair of local clusters: `AKIDlocal` with the secret `local`.
     Local,
     /// The local key pair and the operator's.
     Operator,
@@ -97,7 +98,7 @@ impl SingleNode {
             }
             Keys::Local => {}
             Keys::Operator => {
-                command.arg("--operator-key").arg(operator_key(dir.path()));
+                command.arg("--operator-key").arg(write_operator_key(dir.path()));
             }
         }
         let log = fs::File::create(dir.path().join("log")).expect("create the log file");
@@ -108,6 +109,7 @@ impl SingleNode {
             .spawn()
             .expect("start the node");
         let pid = child.id();
+        // `tercet --dir` finds the node through this file.
         let node = json!({ "node": "1", "pid": pid, "grpc": grpc, "http": http, "tcp": tcp });
         let file = json!({ "queue": [node] });
         fs::write(dir.path().join("cluster.json"), file.to_string()).expect("write cluster.json");
@@ -128,7 +130,8 @@ impl SingleNode {
         self
     }
 
-    /// Waits until all groups have reached a feature level.
+    /// Waits until all Raft groups have reached a feature level, which is the version of the
+    /// commands and stored formats that a group may use.
     #[must_use]
     pub fn wait_for_feature_level(self, level: u32) -> Self {
         let (deadline, suffix) = (Instant::now() + TIMEOUT, format!(" {level}"));
@@ -151,8 +154,8 @@ impl SingleNode {
         Client::connect(ClientConfig::new([&self.grpc])).await.expect("connect to the node")
     }
 
-    /// The response to a GET request, with its status line and headers. `None` if the request
-    /// fails.
+    /// The response to a GET request, with its status line and headers. Returns `None` if the
+    /// request fails.
     #[must_use]
     pub fn http_get(&self, path: &str) -> Option<String> {
         self.http_get_with_headers(path, "")
@@ -229,7 +232,8 @@ impl Drop for SingleNode {
     }
 }
 
-fn operator_key(dir: &Path) -> PathBuf {
+/// Writes the key file of [`OPERATOR`] into `dir` and returns its path.
+fn write_operator_key(dir: &Path) -> PathBuf {
     let file = dir.join("operator");
     fs::write(&file, format!("{} {}", OPERATOR.0, OPERATOR.1)).expect("write the key file");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("set the file mode");
@@ -250,12 +254,13 @@ pub fn resident_bytes(pid: u32) -> u64 {
 /// connection on this machine before the node binds it.
 #[must_use]
 pub fn free_ports() -> [u16; 3] {
-    let ephemeral =
-        fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let ephemeral = ephemeral.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
-    let first = rand::random_range(
-        MIN_PORT..ephemeral.unwrap_or(DEFAULT_EPHEMERAL_PORT_START).max(MIN_PORT + 1),
+    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let ephemeral_start =
+        range.split_whitespace().next().and_then(|start| start.parse::<u16>().ok());
+    let first_port = rand::random_range(
+        MIN_PORT..ephemeral_start.unwrap_or(DEFAULT_EPHEMERAL_PORT_START).max(MIN_PORT + 1),
     );
-    let mut free = (first..u16::MAX).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+    let mut free =
+        (first_port..u16::MAX).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     [(); 3].map(|()| free.next().expect("a free port"))
 }

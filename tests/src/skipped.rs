@@ -1,11 +1,13 @@
-//! Checks that this machine cannot run. Test runners hide the output of a passed test, so
-//! `tests/run` collects them in a file and lists them at its end.
+//! Reports checks that a test skips because this machine cannot run them.
+//!
+//! Test runners hide the output of a test that passes. So each skipped check is also appended to a
+//! file, which the script `tests/run` prints at its end.
 
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-/// Environment variable with the path of that file.
+/// The environment variable with the path of the file that lists the skipped checks.
 const LIST_VARIABLE: &str = "SKIPPED_CHECKS_FILE";
 
 /// Reports that the current test skips a check.
@@ -21,7 +23,7 @@ fn append(list: &Path, reason: &str) {
     let thread = std::thread::current();
     let line = format!("{}: {}\n", thread.name().unwrap_or("a test"), reason.trim());
     let mut file = File::options().create(true).append(true).open(list).expect("open the list");
-    // One write, because tests run in parallel.
+    // The line is appended in one write, so that the lines of parallel tests do not interleave.
     file.write_all(line.as_bytes()).expect("append to the list");
 }
 

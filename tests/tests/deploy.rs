@@ -59,15 +59,12 @@ fn systemd_units_use_existing_flags_and_have_the_required_keys() {
         ("deploy/systemd/tercet-queue.service", "deploy/systemd/queue.env", "queue-server"),
         ("deploy/systemd/tercet-app.service", "deploy/systemd/app.env", "redpacket-app"),
     ] {
-        let known: BTreeSet<String> =
+        let known_flags: BTreeSet<String> =
             flags_of(&binary(name)).into_iter().map(|(flag, _)| flag).collect();
         let flags = read(environment);
-        for word in flags
-            .split_whitespace()
-            .filter_map(|word| word.rsplit_once("=--").map_or(Some(word), |_| None))
-        {
+        for word in flags.split_whitespace() {
             assert!(
-                !word.starts_with("--") || known.contains(word),
+                !word.starts_with("--") || known_flags.contains(word),
                 "{environment}: {name} has no {word}"
             );
         }
@@ -127,21 +124,22 @@ fn each_documented_command_has_a_man_page() {
         .filter_map(|file| file.ok()?.file_name().into_string().ok())
         .map(|name| name.trim_end_matches(".1").to_owned())
         .collect();
-    let codes = std::fs::read_to_string(folder.path().join("tercet.1")).expect("read tercet.1");
+    let main_page = std::fs::read_to_string(folder.path().join("tercet.1")).expect("read tercet.1");
+    // The main page lists all exit codes.
     for code in 0..=3 {
-        assert!(codes.contains(&format!("\n  {code}  ")), "{codes}");
+        assert!(main_page.contains(&format!("\n  {code}  ")), "{main_page}");
     }
     let page = read("docs/operations.md");
     for command in page.split("`tercet ").skip(1).filter_map(|rest| rest.split('`').next()) {
         let is_word = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
         let mut words =
             command.split(' ').take_while(is_word).filter(|word| !word.starts_with('-'));
-        let Some(first) = words.next() else { continue };
-        let name = format!("tercet-{first}");
+        let Some(subcommand) = words.next() else { continue };
+        let name = format!("tercet-{subcommand}");
         assert!(pages.contains(&name), "there is no page {name}");
-        let is_group = pages.iter().any(|page| page.starts_with(&format!("{name}-")));
-        if let Some(second) = words.next().filter(|_| is_group) {
-            let name = format!("{name}-{second}");
+        let has_subcommands = pages.iter().any(|page| page.starts_with(&format!("{name}-")));
+        if let Some(nested_subcommand) = words.next().filter(|_| has_subcommands) {
+            let name = format!("{name}-{nested_subcommand}");
             assert!(pages.contains(&name), "there is no page {name}");
         }
     }
@@ -157,10 +155,11 @@ fn each_documented_command_has_a_man_page() {
 
 #[test]
 fn dashboards_and_alerts_are_valid_and_match_their_generator() {
-    let boards = ["dashboard.json", "app.json"].map(|name| read(&format!("deploy/grafana/{name}")));
-    for board in &boards {
-        let board: Value = serde_json::from_str(board).expect("JSON");
-        for panel in board["panels"].as_array().expect("panels") {
+    let dashboards =
+        ["dashboard.json", "app.json"].map(|name| read(&format!("deploy/grafana/{name}")));
+    for dashboard in &dashboards {
+        let dashboard: Value = serde_json::from_str(dashboard).expect("JSON");
+        for panel in dashboard["panels"].as_array().expect("panels") {
             let targets = panel["targets"].as_array().expect("targets");
             assert!(
                 !targets.is_empty()
@@ -191,7 +190,9 @@ fn dashboards_and_alerts_are_valid_and_match_their_generator() {
     }
 }
 
-/// Whether an expression sums the partitions of a queue, with one replica of each. Ages are exempt.
+/// Whether a PromQL expression counts each partition of a queue once. All replicas report the same
+/// metric, so it must take their maximum and then sum the partitions. The age of the oldest message
+/// is exempt, because ages are not summed.
 fn counts_partitions_once(expr: &Value) -> bool {
     let expr = expr.as_str().expect("an expression");
     let is_per_queue =

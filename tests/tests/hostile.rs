@@ -5,9 +5,10 @@
 //!  golden bytes ──mutate──> entries ──> Host::apply ──> rows ──mutate──> Host::load
 //! ```
 //!
-//! The inputs start from the golden bytes of each command, reply and row, because random bytes
-//! never reach a decoder's rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7`
-//! repeats a seed. `fuzz/` does the same with coverage feedback.
+//! The golden bytes are the expected encodings of each command, reply and row in the golden tests
+//! of the stored formats. The inputs start from them, because random bytes never reach a decoder's
+//! rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7` repeats a seed. `fuzz/`
+//! does the same with coverage feedback.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -22,20 +23,21 @@ use queue_core::{DirectoryMachine, QueueMachine};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-const QUEUE_BYTES: [&str; 2] = [
+const QUEUE_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../queue-server/queue-core/tests/invariants/golden.rs"),
     include_str!("../../queue-server/queue-core/tests/invariants/golden_topics.rs"),
 ];
-const DIRECTORY_BYTES: [&str; 1] = [include_str!("../../queue-server/queue-core/src/directory.rs")];
-const LEDGER_BYTES: [&str; 2] = [
+const DIRECTORY_GOLDEN_SOURCES: [&str; 1] =
+    [include_str!("../../queue-server/queue-core/src/directory.rs")];
+const LEDGER_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../redpacket-app/ledger/tests/invariants/golden.rs"),
     include_str!("../../redpacket-app/ledger/tests/invariants/golden_bytes.rs"),
 ];
-const PACKETS_BYTES: [&str; 1] =
+const PACKETS_GOLDEN_SOURCES: [&str; 1] =
     [include_str!("../../redpacket-app/packets/tests/invariants/golden.rs")];
 
 /// The default number of entries per state machine.
-const ROUNDS: u64 = 4_000;
+const DEFAULT_ENTRIES: u64 = 4_000;
 /// After this many entries the run starts again with an empty store.
 const ENTRIES_PER_HISTORY: u64 = 400;
 const HOUR_MS: u64 = 3_600_000;
@@ -48,12 +50,14 @@ fn env_number(name: &str) -> Option<u64> {
 /// zero bytes.
 fn corpus(sources: &[&str]) -> Vec<Vec<u8>> {
     let texts = sources.iter().flat_map(|source| source.split('"'));
-    let found: Vec<Vec<u8>> = texts.filter_map(golden).filter(|bytes| !bytes.is_empty()).collect();
-    assert!(found.len() > 10, "too few golden strings were found");
-    found
+    let inputs: Vec<Vec<u8>> =
+        texts.filter_map(parse_golden).filter(|bytes| !bytes.is_empty()).collect();
+    assert!(inputs.len() > 10, "too few golden strings were found");
+    inputs
 }
 
-fn golden(text: &str) -> Option<Vec<u8>> {
+/// Parses one golden string. Returns `None` for any other text.
+fn parse_golden(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest: String =
         text.chars().filter(|character| !character.is_whitespace() && *character != '\\').collect();
@@ -100,7 +104,8 @@ fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut StdRng) {
     }
 }
 
-fn entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes {
+/// Builds a log entry of one to four commands from the corpus, most of them mutated.
+fn random_entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes {
     let mut writer = EntryWriter::default();
     for _ in 0..rng.random_range(1..5) {
         let mut bytes = corpus[rng.random_range(0..corpus.len())].clone();
@@ -152,7 +157,12 @@ struct Counts {
 }
 
 /// Applies a series of mutated entries, then loads the state from mutated rows.
-fn run_history<M: Machine>(corpus: &[Vec<u8>], rounds: u64, rng: &mut StdRng, counts: &mut Counts) {
+fn run_history<M: Machine>(
+    corpus: &[Vec<u8>],
+    entry_count: u64,
+    rng: &mut StdRng,
+    counts: &mut Counts,
+) {
     let group = GroupId(1);
     let mut store = MemoryStore::with_feature_level(if rng.random() {
         FeatureLevel::LATEST
@@ -162,25 +172,27 @@ fn run_history<M: Machine>(corpus: &[Vec<u8>], rounds: u64, rng: &mut StdRng, co
     let mut host =
         Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("load an empty store");
     let mut now = TimestampMs(1_700_000_000_000);
-    for index in 1..=rounds {
+    for index in 1..=entry_count {
         now = now.plus(rng.random_range(0..HOUR_MS));
-        let mut next = entry(corpus, now, rng);
+        let mut entry = random_entry(corpus, now, rng);
+        // Sometimes apply a command that the state machine's timers have made due, as a leader
+        // would.
         if rng.random_range(0..4) == 0
-            && let Some(due) = host.machine().due(&store, now).expect("read the store")
+            && let Some(due_command) = host.machine().due(&store, now).expect("read the store")
         {
             let mut writer = EntryWriter::default();
-            writer.push(RequestId::NONE, &Command::Machine(due.to_bytes()));
-            next = writer.finish(now, rng.random());
+            writer.push(RequestId::NONE, &Command::Machine(due_command.to_bytes()));
+            entry = writer.finish(now, rng.random());
         }
         counts.entries += 1;
         let outcome =
-            host.apply(&[(LogIndex(index), next.clone())], &store).expect("read the store");
+            host.apply(&[(LogIndex(index), entry.clone())], &store).expect("read the store");
         if outcome.halted.is_none() {
             counts.applied += 1;
             store.commit(&outcome.rows);
         }
-        // An entry that cannot be decoded must halt the group.
-        assert!(outcome.halted.is_some() || EntryView::decode(next).is_ok());
+        // An entry that cannot be decoded must halt the group, which then stops applying entries.
+        assert!(outcome.halted.is_some() || EntryView::decode(entry).is_ok());
     }
     drop(Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("load the written rows"));
     for _ in 0..20 {
@@ -199,13 +211,13 @@ fn run_history<M: Machine>(corpus: &[Vec<u8>], rounds: u64, rng: &mut StdRng, co
     }
 }
 
-fn check<M: Machine>(machine: &str, sources: &[&str]) {
+fn fuzz_machine<M: Machine>(machine: &str, sources: &[&str]) {
     let corpus = corpus(sources);
-    let rounds = env_number("TERCET_ROUNDS").unwrap_or(ROUNDS);
+    let entry_count = env_number("TERCET_ROUNDS").unwrap_or(DEFAULT_ENTRIES);
     let first_seed = env_number("TERCET_SEED").unwrap_or_else(rand::random);
     let mut counts = Counts::default();
     let mut seed = first_seed;
-    while counts.entries < rounds {
+    while counts.entries < entry_count {
         let mut rng = StdRng::seed_from_u64(seed);
         let result = catch_unwind(AssertUnwindSafe(|| {
             run_history::<M>(&corpus, ENTRIES_PER_HISTORY, &mut rng, &mut counts);
@@ -225,20 +237,20 @@ fn check<M: Machine>(machine: &str, sources: &[&str]) {
 
 #[test]
 fn queue_machine_survives_mutated_input() {
-    check::<QueueMachine>("queue", &QUEUE_BYTES);
+    fuzz_machine::<QueueMachine>("queue", &QUEUE_GOLDEN_SOURCES);
 }
 
 #[test]
 fn directory_machine_survives_mutated_input() {
-    check::<DirectoryMachine>("directory", &DIRECTORY_BYTES);
+    fuzz_machine::<DirectoryMachine>("directory", &DIRECTORY_GOLDEN_SOURCES);
 }
 
 #[test]
 fn ledger_machine_survives_mutated_input() {
-    check::<LedgerMachine>("ledger", &LEDGER_BYTES);
+    fuzz_machine::<LedgerMachine>("ledger", &LEDGER_GOLDEN_SOURCES);
 }
 
 #[test]
 fn packets_machine_survives_mutated_input() {
-    check::<PacketsMachine>("packets", &PACKETS_BYTES);
+    fuzz_machine::<PacketsMachine>("packets", &PACKETS_GOLDEN_SOURCES);
 }

@@ -20,9 +20,10 @@ fn documents() -> Vec<String> {
 }
 
 /// The code spans of a Markdown text, and the lines of its code blocks.
-fn code(markdown: &str) -> Vec<String> {
+fn code_snippets(markdown: &str) -> Vec<String> {
     let mut code = Vec::new();
     for (index, part) in markdown.split("```").enumerate() {
+        // The parts alternate between prose and code blocks.
         if index % 2 == 0 {
             code.extend(part.split('`').skip(1).step_by(2).map(str::to_owned));
         } else {
@@ -34,14 +35,14 @@ fn code(markdown: &str) -> Vec<String> {
 
 /// The words of a `tercet` or `tercet-bench` command, with sample values for its placeholders.
 fn command_words(code: &str) -> Option<Vec<String>> {
-    let mut quote = None;
+    let mut open_quote = None;
     let words = code.split(|c: char| {
-        match quote {
-            Some(open) if c == open => quote = None,
-            None if c == '\'' || c == '"' => quote = Some(c),
+        match open_quote {
+            Some(open) if c == open => open_quote = None,
+            None if c == '\'' || c == '"' => open_quote = Some(c),
             _ => {}
         }
-        quote.is_none() && c.is_whitespace()
+        open_quote.is_none() && c.is_whitespace()
     });
     let is_shell_syntax = |word: &str| word.starts_with(['<', '>', '|', '#', '&', ';', '…']);
     let words: Vec<String> = words
@@ -53,6 +54,7 @@ fn command_words(code: &str) -> Option<Vec<String>> {
     ["tercet", "tercet-bench"].contains(&words.first()?.as_str()).then_some(words)
 }
 
+/// Replaces a placeholder such as `QUEUE` or `$NODE` by a valid value. Keeps any other word.
 fn sample_value(word: &str) -> String {
     match word {
         "ACCOUNT" => "1".repeat(32),
@@ -62,7 +64,8 @@ fn sample_value(word: &str) -> String {
     }
 }
 
-/// Parses a command without running it: the parser checks all words before the final `--help`.
+/// Parses a command without running it. With `--help` appended, the parser checks all other words
+/// and then only prints the help.
 fn parse(words: &[String]) -> Result<(), String> {
     let output = Command::new(binary(&words[0])).args(&words[1..]).arg("--help").output();
     let output = output.expect("run the command");
@@ -73,7 +76,7 @@ fn parse(words: &[String]) -> Result<(), String> {
 fn commands_in_the_documents_parse() {
     let (mut checked, mut errors) = (BTreeSet::new(), Vec::new());
     for path in documents() {
-        for words in code(&read(&path)).iter().filter_map(|code| command_words(code)) {
+        for words in code_snippets(&read(&path)).iter().filter_map(|code| command_words(code)) {
             if checked.insert(words.clone())
                 && let Err(error) = parse(&words)
             {
@@ -95,7 +98,7 @@ fn invalid_commands_are_detected() {
         ("`tercet node check-stop 1 --wait soon`", false),
         ("`tercet-bench soak`", false),
     ] {
-        let words = code(markdown).iter().find_map(|code| command_words(code));
+        let words = code_snippets(markdown).iter().find_map(|code| command_words(code));
         assert_eq!(parse(&words.expect("a command")).is_ok(), is_valid, "{markdown}");
     }
 }

@@ -23,7 +23,7 @@ const SCRIPTS: [&str; 13] = [
 ];
 /// The variable that names a directory of schemas for kubeconform, which would otherwise download
 /// them.
-const SCHEMAS: &str = "TERCET_KUBERNETES_SCHEMAS";
+const SCHEMAS_VARIABLE: &str = "TERCET_KUBERNETES_SCHEMAS";
 
 #[test]
 fn shellcheck_accepts_the_scripts() {
@@ -38,8 +38,8 @@ fn hadolint_accepts_the_containerfile() {
 
 #[test]
 fn kubeconform_accepts_the_manifests() {
-    let Ok(schemas) = std::env::var(SCHEMAS) else {
-        tests::skipped::report_skip(&format!("{SCHEMAS} names no directory of schemas"));
+    let Ok(schemas) = std::env::var(SCHEMAS_VARIABLE) else {
+        tests::skipped::report_skip(&format!("{SCHEMAS_VARIABLE} names no directory of schemas"));
         return;
     };
     let files = ["deploy/kubernetes/queue.yaml", "deploy/kubernetes/app.yaml"];
@@ -52,16 +52,17 @@ fn kubeconform_accepts_the_manifests() {
 #[test]
 fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
     lint("promtool", &["check", "rules", "deploy/grafana/alerts.json"]);
-    let board: Value = serde_json::from_str(&read("deploy/grafana/dashboard.json")).expect("JSON");
-    let panels = board["panels"].as_array().expect("panels");
-    let visible =
+    let dashboard: Value =
+        serde_json::from_str(&read("deploy/grafana/dashboard.json")).expect("JSON");
+    let panels = dashboard["panels"].as_array().expect("panels");
+    let visible_panel =
         panels.iter().find(|panel| panel["title"] == "Visible").expect("the panel exists");
     let series = |labels: &str, values: &str| {
         let series = format!("tercet_queue_messages_visible{{queue=\"orders\",{labels}}}");
         json!({ "series": series, "values": values })
     };
-    // Two replicas of the first partition, one of them lagging, and two more partitions in one
-    // group.
+    // The first partition has two replicas, and one of them lags. Two more partitions share a Raft
+    // group. The panel must show 7 + 5 + 4 messages.
     let input = [
         series(r#"group="1",instance="a""#, "7 7"),
         series(r#"group="1",instance="b""#, "7 6"),
@@ -69,7 +70,7 @@ fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
         series(r#"partition="2",group="2",instance="a""#, "4 4"),
     ];
     let case = json!({
-        "expr": visible["targets"][0]["expr"],
+        "expr": visible_panel["targets"][0]["expr"],
         "eval_time": "1m",
         "exp_samples": [{ "labels": r#"{queue="orders"}"#, "value": 16 }],
     });

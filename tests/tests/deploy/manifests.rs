@@ -10,16 +10,17 @@ use tests::local::binary;
 use tests::repository::{read, root};
 
 use super::support::{
-    SECOND_MEMBER, assert_accepts_flags, documents, is_installed, parsed, run_ok,
+    SECOND_MEMBER, assert_accepts_flags, is_installed, parse_yaml, run_ok, split_yaml,
 };
 
 /// A file of manifests.
 struct Manifest {
-    /// The name of the file and of its nodes.
+    /// "queue" or "app". The names of the file and of the pods are derived from it.
     name: &'static str,
     /// The server binary.
     program: &'static str,
-    /// The secrets that node N uses, in order. Optional ones end with a question mark.
+    /// The secrets that a pod uses, in order. `N` is a placeholder for the node's number, and a
+    /// question mark at the end marks an optional secret.
     secrets: [&'static str; 4],
 }
 
@@ -50,7 +51,7 @@ impl Manifest {
     /// The StatefulSets with the numbers of their nodes.
     fn stateful_sets(&self) -> Vec<(usize, String)> {
         let stateful_sets =
-            documents(&read(&self.path())).into_iter().filter(|(kind, _)| kind == "StatefulSet");
+            split_yaml(&read(&self.path())).into_iter().filter(|(kind, _)| kind == "StatefulSet");
         (1..).zip(stateful_sets.map(|(_, set)| set)).collect()
     }
 }
@@ -59,7 +60,7 @@ impl Manifest {
 fn manifests_keep_a_majority_and_have_probes() {
     for manifest in &MANIFESTS {
         let text = read(&manifest.path());
-        let (kinds, texts): (Vec<String>, Vec<String>) = documents(&text).into_iter().unzip();
+        let (kinds, texts): (Vec<String>, Vec<String>) = split_yaml(&text).into_iter().unzip();
         let set = "StatefulSet";
         assert_eq!(
             kinds,
@@ -86,15 +87,17 @@ fn manifests_keep_a_majority_and_have_probes() {
             ] {
                 assert!(set.contains(expected), "{} {node} lacks {expected}", manifest.name);
             }
-            // The preStop hook must time out before the pod is killed.
-            let number = |name: &str| {
+            // The preStop hook must time out at least 20 s before the pod is killed.
+            let seconds_after = |name: &str| {
                 let rest = set.split(name).nth(1).expect("the setting exists");
                 rest.split_whitespace()
                     .next()
                     .and_then(|word| word.trim_end_matches('s').parse::<u32>().ok())
                     .expect("a number")
             };
-            assert!(number("--wait") + 20 <= number("terminationGracePeriodSeconds:"));
+            assert!(
+                seconds_after("--wait") + 20 <= seconds_after("terminationGracePeriodSeconds:")
+            );
         }
     }
     assert!(
@@ -132,25 +135,25 @@ fn each_pod_gets_only_its_own_secrets() {
 fn servers_accept_the_command_lines_of_the_pods() {
     for manifest in &MANIFESTS {
         for (_, set) in manifest.stateful_sets() {
-            let start = set
+            let script = set
                 .split("\n            - |\n")
                 .nth(1)
                 .and_then(|rest| rest.split("\n          env:").next());
-            let start = start.expect("the start script");
+            let script = script.expect("the start script");
             let folder = tempfile::tempdir().expect("create a temporary directory");
             let dir = folder.path().to_str().expect("UTF-8");
             fs::create_dir(folder.path().join("operator")).expect("create the directory");
             fs::write(folder.path().join("operator/key"), "AKIDx y").expect("write the key file");
-            let start = ["/var/lib/tercet", "/run/tercet", "/etc/tercet"]
+            let script = ["/var/lib/tercet", "/run/tercet", "/etc/tercet"]
                 .into_iter()
-                .fold(start.to_owned(), |start, path| start.replace(path, dir));
+                .fold(script.to_owned(), |script, path| script.replace(path, dir));
             let server =
                 format!("exec {} {}", binary(manifest.program).display(), SECOND_MEMBER.join(" "));
-            let start = start.replace(&format!("exec {}", manifest.program), &server);
-            assert!(start.contains(&server) && start.contains("--tls "), "{start}");
+            let script = script.replace(&format!("exec {}", manifest.program), &server);
+            assert!(script.contains(&server) && script.contains("--tls "), "{script}");
             let mut pod = Command::new("sh");
             assert_accepts_flags(
-                pod.args(["-c", &start])
+                pod.args(["-c", &script])
                     .env("IP", "10.0.0.1")
                     .env("TERCET_SESSION_KEY", "x")
                     .env("ORIGIN", "https://pay.example.com"),
@@ -161,7 +164,7 @@ fn servers_accept_the_command_lines_of_the_pods() {
 
 /// All values of a key, at any depth.
 fn find_all<'a>(value: &'a Value, key: &str) -> Vec<&'a Value> {
-    let inner: Vec<&Value> = match value {
+    let children: Vec<&Value> = match value {
         Value::Object(map) => map.values().collect(),
         Value::Array(list) => list.iter().collect(),
         _ => Vec::new(),
@@ -169,7 +172,7 @@ fn find_all<'a>(value: &'a Value, key: &str) -> Vec<&'a Value> {
     value
         .get(key)
         .into_iter()
-        .chain(inner.into_iter().flat_map(|inner| find_all(inner, key)))
+        .chain(children.into_iter().flat_map(|child| find_all(child, key)))
         .collect()
 }
 
@@ -186,13 +189,13 @@ fn selects(selector: &Value, labels: &Value) -> bool {
 #[test]
 fn references_within_the_manifests_resolve() {
     for manifest in &MANIFESTS {
-        let Some(documents) = parsed(&manifest.path()) else { return };
-        let of = |kind: &str| {
+        let Some(documents) = parse_yaml(&manifest.path()) else { return };
+        let of_kind = |kind: &str| {
             documents.iter().filter(|document| document["kind"] == kind).collect::<Vec<_>>()
         };
         let (services, budgets, stateful_sets) =
-            (of("Service"), of("PodDisruptionBudget"), of("StatefulSet"));
-        let policies = of("NetworkPolicy");
+            (of_kind("Service"), of_kind("PodDisruptionBudget"), of_kind("StatefulSet"));
+        let policies = of_kind("NetworkPolicy");
         for set in &stateful_sets {
             let (spec, template) = (&set["spec"], &set["spec"]["template"]);
             let (labels, pod) = (&template["metadata"]["labels"], &template["spec"]);
@@ -214,19 +217,24 @@ fn references_within_the_manifests_resolve() {
                     .iter()
                     .all(|budget| selects(&budget["spec"]["selector"]["matchLabels"], labels))
             );
-            let selecting = policies
+            let matching_policies = policies
                 .iter()
                 .filter(|policy| selects(&policy["spec"]["podSelector"]["matchLabels"], labels));
-            assert_eq!(selecting.count(), 1, "exactly one network policy must select the pod");
+            assert_eq!(
+                matching_policies.count(),
+                1,
+                "exactly one network policy must select the pod"
+            );
             let claims = spec["volumeClaimTemplates"].as_array().expect("claims");
             let claims = claims.iter().filter_map(|claim| claim["metadata"]["name"].as_str());
             let volumes: BTreeSet<&str> =
                 names(&pod["volumes"]).into_iter().chain(claims).collect();
             assert_eq!(names(&container["volumeMounts"]), volumes);
             let ports = names(&container["ports"]);
-            let probed = find_all(container, "httpGet").into_iter().map(|probe| &probe["port"]);
-            let served = services.iter().flat_map(|service| find_all(service, "targetPort"));
-            for port in probed.chain(served) {
+            let probe_ports =
+                find_all(container, "httpGet").into_iter().map(|probe| &probe["port"]);
+            let service_ports = services.iter().flat_map(|service| find_all(service, "targetPort"));
+            for port in probe_ports.chain(service_ports) {
                 assert!(
                     port.as_str().is_some_and(|port| ports.contains(port)),
                     "{}: port {port}",
@@ -241,14 +249,14 @@ fn references_within_the_manifests_resolve() {
 fn documented_certificates_cover_the_service_names() {
     for manifest in &MANIFESTS {
         let text = read(&manifest.path());
-        let issue = text
+        let issue_command = text
             .lines()
             .find(|line| line.contains("tercet cert issue"))
             .expect("the command that issues certificates");
-        let host = |name: &str| issue.split_whitespace().any(|word| word == name);
+        let has_host = |name: &str| issue_command.split_whitespace().any(|word| word == name);
         assert!(
-            host(&format!("tercet-{}-1-0.tercet-{0}-nodes", manifest.name))
-                && host(&format!("tercet-{}", manifest.name))
+            has_host(&format!("tercet-{}-1-0.tercet-{0}-nodes", manifest.name))
+                && has_host(&format!("tercet-{}", manifest.name))
         );
     }
 }
@@ -263,6 +271,7 @@ fn documented_grants_cover_all_queues_of_the_app() {
         source.lines().filter(|line| line.contains("const ") && line.contains(": &str = \""));
     let queues: Vec<&str> = queues.filter_map(|line| line.split('"').nth(1)).collect();
     assert!(queues.contains(&"credits") && queues.len() >= 4, "{queues:?}");
+    // The names of the webhook queues are built at run time, so one is added as a sample.
     for queue in queues.into_iter().chain(["webhooks-f"]) {
         let covers = |grant: &&str| {
             grant.strip_suffix('*').map_or(*grant == queue, |prefix| queue.starts_with(prefix))

@@ -13,7 +13,7 @@ use tests::repository::{read, root};
 use super::support::{SECOND_MEMBER, assert_accepts_flags, is_installed, lint, run_ok, variables};
 
 /// Builds one kind of package from the binaries under test, and returns its path.
-fn release(kind: &str, out: &Path) -> PathBuf {
+fn build_release(kind: &str, out: &Path) -> PathBuf {
     let binaries = binary("tercet").parent().expect("a directory").to_owned();
     let mut release = Command::new(root().join("deploy/release"));
     release.args(["--only", kind, "--binaries"]).arg(binaries).arg(out);
@@ -23,7 +23,7 @@ fn release(kind: &str, out: &Path) -> PathBuf {
 #[test]
 fn the_programs_of_the_tarball_need_only_the_c_library() {
     let folder = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
-    let tarball = release("tar", folder.path());
+    let tarball = build_release("tar", folder.path());
     let mut tar = Command::new("tar");
     run_ok(tar.args(["--strip-components=1", "-xzf"]).arg(tarball).arg("-C").arg(folder.path()));
     for name in ["tercet", "queue-server", "redpacket-app", "tercet-bench"] {
@@ -40,7 +40,8 @@ fn the_programs_of_the_tarball_need_only_the_c_library() {
     check_licences(folder.path());
 }
 
-/// Crates, the C and C++ sources in them, the web pages' libraries and each packed library.
+/// Checks that the file THIRD-PARTY has the licences of the crates, of the C and C++ sources in
+/// them, of the web pages' libraries, and of each shared library in the package.
 fn check_licences(prefix: &Path) {
     let text = fs::read(prefix.join("share/doc/tercet/THIRD-PARTY")).expect("the file is packed");
     let text = String::from_utf8_lossy(&text);
@@ -67,24 +68,24 @@ fn the_debian_package_is_complete_and_its_app_can_start() {
         return;
     }
     let folder = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
-    let (installed, scripts) = (folder.path().join("root"), folder.path().join("scripts"));
-    let package = release("deb", folder.path());
+    let (install_root, scripts) = (folder.path().join("root"), folder.path().join("scripts"));
+    let package = build_release("deb", folder.path());
     check_contents(&package);
-    run_ok(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&installed));
+    run_ok(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&install_root));
     run_ok(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
-    check_licences(&installed.join("usr"));
-    check_session_key(&installed, &scripts);
+    check_licences(&install_root.join("usr"));
+    check_session_key(&install_root, &scripts);
 
     for script in ["postinst", "postrm", "prerm"] {
         lint("shellcheck", &[scripts.join(script).to_str().expect("UTF-8")]);
     }
-    // Its maintainers have no address yet.
-    let known = "bogus-mail-host,bogus-mail-host-in-debian-changelog";
-    lint("lintian", &["--suppress-tags", known, package.to_str().expect("UTF-8")]);
+    // The maintainers have no mail address yet, and lintian reports that.
+    let suppressed_tags = "bogus-mail-host,bogus-mail-host-in-debian-changelog";
+    lint("lintian", &["--suppress-tags", suppressed_tags, package.to_str().expect("UTF-8")]);
 }
 
 fn check_contents(package: &Path) {
-    let listed = run_ok(Command::new("dpkg-deb").arg("--contents").arg(package));
+    let contents = run_ok(Command::new("dpkg-deb").arg("--contents").arg(package));
     for path in [
         "./usr/bin/queue-server",
         "./usr/bin/redpacket-app",
@@ -99,49 +100,56 @@ fn check_contents(package: &Path) {
         "./usr/share/bash-completion/completions/tercet",
         "./usr/share/man/man1/tercet.1.gz",
     ] {
-        assert!(listed.contains(path), "{path} is not in the package:\n{listed}");
+        assert!(contents.contains(path), "{path} is not in the package:\n{contents}");
     }
-    // Pushes to https subscribers need the public certificate authorities, in the image too.
-    let needs = run_ok(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
+    // Pushes to HTTPS subscribers need the public certificate authorities. So the package and the
+    // container image must both install them.
+    let dependencies = run_ok(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
     let image = read("deploy/container/Containerfile");
     let image = image.rsplit("\nFROM ").next().expect("the last stage");
     assert!(
-        needs.contains("ca-certificates")
+        dependencies.contains("ca-certificates")
             && image.contains("install -y --no-install-recommends ca-certificates")
     );
 }
 
-/// The installation creates the key, an upgrade keeps it, and the app starts with it.
-fn check_session_key(installed: &Path, scripts: &Path) {
-    // These programs would change this machine.
+/// Checks the key with which the app signs login sessions. The installation creates it, an upgrade
+/// keeps it, the app starts with it, and a purge deletes it.
+fn check_session_key(install_root: &Path, scripts: &Path) {
+    // The real programs would change this machine, so stubs that do nothing replace them.
     let stubs = scripts.join("stubs");
     fs::create_dir(&stubs).expect("the folder can be made");
     for program in ["getent", "chown", "systemctl"] {
         let stub = stubs.join(program);
         fs::write(&stub, "#!/bin/sh\n").expect("the stub can be written");
-        fs::set_permissions(&stub, fs::Permissions::from_mode(0o755)).expect("its mode can be set");
+        fs::set_permissions(&stub, fs::Permissions::from_mode(0o755))
+            .expect("make the stub executable");
     }
-    let path = format!("{}:{}", stubs.display(), std::env::var("PATH").expect("there is a path"));
+    let path = format!("{}:{}", stubs.display(), std::env::var("PATH").expect("PATH is set"));
     let run = |script: &str, action: &str| {
         let mut command = Command::new("sh");
         run_ok(
             command
                 .arg(scripts.join(script))
                 .arg(action)
-                .env("DPKG_ROOT", installed)
+                .env("DPKG_ROOT", install_root)
                 .env("PATH", &path),
         )
     };
     run("postinst", "configure");
-    let file = installed.join("etc/tercet/app-session.env");
+    let file = install_root.join("etc/tercet/app-session.env");
     let key = fs::read_to_string(&file).expect("the key was created");
     assert_eq!(variables(&key)["TERCET_SESSION_KEY"].len(), 64);
-    let mode = fs::metadata(&file).expect("it is there").permissions().mode() & 0o777;
-    assert_eq!(mode, 0o640, "only the service's group can read it");
+    let mode = fs::metadata(&file).expect("the key file exists").permissions().mode() & 0o777;
+    assert_eq!(mode, 0o640, "only the owner and the service's group may read the key");
     run("postinst", "configure");
-    assert_eq!(fs::read_to_string(&file).expect("it is there"), key, "an upgrade keeps it");
+    assert_eq!(
+        fs::read_to_string(&file).expect("the key file exists"),
+        key,
+        "an upgrade must keep the key"
+    );
 
-    let variables = unit_environment(installed);
+    let variables = unit_environment(install_root);
     let flags = variables["TERCET_APP_FLAGS"].split_whitespace().chain(SECOND_MEMBER);
     assert_accepts_flags(Command::new(binary("redpacket-app")).args(flags).envs(&variables));
     run("postrm", "purge");
@@ -149,11 +157,11 @@ fn check_session_key(installed: &Path, scripts: &Path) {
 }
 
 /// The environment of the app's unit. Later files override earlier ones.
-fn unit_environment(installed: &Path) -> BTreeMap<String, String> {
+fn unit_environment(install_root: &Path) -> BTreeMap<String, String> {
     let unit = read("deploy/systemd/tercet-app.service");
     let files = unit.lines().filter_map(|line| line.strip_prefix("EnvironmentFile="));
     let texts = files.filter_map(|file| {
-        let text = fs::read_to_string(installed.join(file.trim_start_matches(['-', '/'])));
+        let text = fs::read_to_string(install_root.join(file.trim_start_matches(['-', '/'])));
         // A leading minus marks a file as optional.
         assert!(text.is_ok() || file.starts_with('-'), "{file} is not installed");
         text.ok()

@@ -1,5 +1,9 @@
-//! The gRPC example of the quick start uses only messages, fields and methods that exist. It runs
-//! against `tests/deploy/fake_grpc.py`. The end-to-end tests run the example for CMQ's SDK.
+//! Checks that the gRPC example in `docs/quick-start.md` uses only messages, fields and methods
+//! that exist.
+//!
+//! The example runs against `tests/deploy/fake_grpc.py`, which imitates the generated Python
+//! modules from a JSON description of the protobuf files (the "contracts"). The page's other
+//! example, for the SDK of Tencent's CMQ, runs in the end-to-end tests.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -44,7 +48,8 @@ fn contracts() -> Value {
             messages.insert(full_name(message.name()), entry);
         }
         for service in &file.service {
-            let entry = json!({ "module": format!("{module}_pb2_grpc"), "calls": calls(service) });
+            let entry =
+                json!({ "module": format!("{module}_pb2_grpc"), "calls": method_types(service) });
             services.insert(full_name(service.name()), entry);
         }
     }
@@ -53,7 +58,7 @@ fn contracts() -> Value {
 
 /// The type of each field, and whether it is repeated.
 fn fields(message: &DescriptorProto) -> Map<String, Value> {
-    let kind = |field: &FieldDescriptorProto| match field.r#type() {
+    let type_of = |field: &FieldDescriptorProto| match field.r#type() {
         Type::Message => field.type_name().to_owned(),
         Type::String => "text".to_owned(),
         Type::Bytes => "bytes".to_owned(),
@@ -63,15 +68,17 @@ fn fields(message: &DescriptorProto) -> Map<String, Value> {
     let fields = message.field.iter();
     fields
         .map(|field| {
-            (field.name().to_owned(), json!([kind(field), field.label() == Label::Repeated]))
+            (field.name().to_owned(), json!([type_of(field), field.label() == Label::Repeated]))
         })
         .collect()
 }
 
 /// The request and response type of each method.
-fn calls(service: &ServiceDescriptorProto) -> Map<String, Value> {
-    let calls = service.method.iter();
-    calls
-        .map(|call| (call.name().to_owned(), json!([call.input_type(), call.output_type()])))
+fn method_types(service: &ServiceDescriptorProto) -> Map<String, Value> {
+    let methods = service.method.iter();
+    methods
+        .map(|method| {
+            (method.name().to_owned(), json!([method.input_type(), method.output_type()]))
+        })
         .collect()
 }

@@ -7,6 +7,9 @@ use std::process::Command;
 use serde_json::Value;
 use tests::repository::root;
 
+/// The exit code of `yaml_to_json.py` if Python has no YAML parser.
+const EXIT_NO_YAML_PARSER: i32 = 3;
+
 /// Whether a program is on the `PATH`.
 pub(crate) fn is_installed(program: &str) -> bool {
     let succeeds = |flag: &str| {
@@ -34,10 +37,13 @@ pub(crate) fn lint(program: &str, args: &[&str]) {
     }
 }
 
-/// A duplicate member, which makes a server exit before it listens or writes anything.
+/// Flags that name member 1 a second time. The server rejects them after it has parsed all flags,
+/// but before it listens or writes anything. So a test can check a command line without running a
+/// server.
 pub(crate) const SECOND_MEMBER: [&str; 2] = ["--member", "1=second:1"];
 
-/// Checks that a server accepts its command line, apart from the [`SECOND_MEMBER`] in it.
+/// Runs a server with a command line that includes [`SECOND_MEMBER`], and checks that the duplicate
+/// member is the error that it reports.
 pub(crate) fn assert_accepts_flags(server: &mut Command) {
     let output = server.output().expect("run the server");
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -61,10 +67,7 @@ pub(crate) fn flags_of(binary: &Path) -> Vec<(String, Option<String>)> {
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut flags: Vec<(String, Option<String>)> = Vec::new();
     for line in help.lines().map(str::trim) {
-        let flag = line.strip_prefix("-h, ").or_else(|| line.strip_prefix("-V, ")).unwrap_or(line);
-        if let Some(name) = flag.strip_prefix("--").and_then(|rest| rest.split([' ', '=']).next())
-            && line.starts_with("--")
-        {
+        if let Some(name) = line.strip_prefix("--").and_then(|rest| rest.split([' ', '=']).next()) {
             flags.push((format!("--{name}"), None));
         }
         if let Some(default) =
@@ -90,9 +93,9 @@ pub(crate) fn systemd_keys(unit: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The unit with programs, users and files that exist on any machine.
+/// Rewrites a systemd unit so that its programs, users and files exist on any machine.
 pub(crate) fn portable_unit(unit: &str) -> String {
-    let line = |line: &str| {
+    let rewrite = |line: &str| {
         let (key, value) = line.split_once('=').unwrap_or((line, ""));
         match key {
             "ExecStart" | "ExecStop" => {
@@ -104,11 +107,12 @@ pub(crate) fn portable_unit(unit: &str) -> String {
             _ => line.to_owned(),
         }
     };
-    unit.lines().map(line).collect::<Vec<_>>().join("\n") + "\n"
+    unit.lines().map(rewrite).collect::<Vec<_>>().join("\n") + "\n"
 }
 
-/// The kind and text of each document of a YAML file. Rejects tabs and odd indentation.
-pub(crate) fn documents(text: &str) -> Vec<(String, String)> {
+/// Splits a YAML file into its documents, and returns the `kind` and the text of each. Panics on a
+/// tab, or on an indentation by an odd number of spaces.
+pub(crate) fn split_yaml(text: &str) -> Vec<(String, String)> {
     assert!(!text.contains('\t'), "YAML allows no tabs");
     let documents = text.split("\n---\n").map(|document| {
         let lines: Vec<&str> =
@@ -129,10 +133,10 @@ pub(crate) fn documents(text: &str) -> Vec<(String, String)> {
 }
 
 /// The parsed documents of a YAML file, or `None` if Python has no YAML parser here.
-pub(crate) fn parsed(path: &str) -> Option<Vec<Value>> {
+pub(crate) fn parse_yaml(path: &str) -> Option<Vec<Value>> {
     let script = root().join("tests/deploy/yaml_to_json.py");
     let output = Command::new("python3").arg(script).arg(root().join(path)).output();
-    let output = output.ok().filter(|output| output.status.code() != Some(3));
+    let output = output.ok().filter(|output| output.status.code() != Some(EXIT_NO_YAML_PARSER));
     let Some(output) = output else {
         tests::skipped::report_skip(&format!("parsing {path} needs python3 with yaml"));
         return None;

@@ -1,5 +1,10 @@
 //! Backups of a cluster under load. Producers wait no longer than during a failover, and the
-//! restored cluster has one consistent state: each fen and each message exists exactly once.
+//! restored cluster has one consistent state: each fen (1/100 yuan) and each message exists exactly
+//! once.
+//!
+//! Two loads keep data moving between Raft groups during the backup. One moves messages to a
+//! dead-letter queue. The other opens red packets: each open claims a share of a packet, and a
+//! credit then pays that share into the user's account.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,40 +14,41 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::backup::Backup;
-use queue_client::{
-    Client, DeadLetterCount, DeadLetterPolicy, NewMessage, QueueAttributes, Receive, Release,
-};
+use queue_client::{Client, DeadLetterCount, DeadLetterPolicy, QueueAttributes, Receive, Release};
 use serde_json::Value;
 use tests::local::{LocalCluster, binary, temp_dir};
 use tokio::task::JoinHandle;
 
-use crate::traffic::{Acknowledged, longest_gap, max_gap};
+use crate::fixtures::numbered_message;
+use crate::traffic::{AcknowledgedSend, longest_gap, max_gap};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The dead-letter queue. Queues are spread over the groups, so one of the two work queues is in
 /// another group.
-const DEAD: &str = "dead";
-const WORK: [&str; 2] = ["work-0", "work-1"];
+const DEAD_LETTER_QUEUE: &str = "dead";
+const WORK_QUEUES: [&str; 2] = ["work-0", "work-1"];
 
 /// Sends messages and fails each at once, so that it moves to the dead-letter queue.
 struct DeadLetterLoad {
-    sent: Arc<Mutex<Vec<Acknowledged>>>,
+    sent: Arc<Mutex<Vec<AcknowledgedSend>>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl DeadLetterLoad {
     async fn start(client: &Client) -> Self {
-        client.create_queue(DEAD, QueueAttributes::default()).await.expect("create the queue");
+        client
+            .create_queue(DEAD_LETTER_QUEUE, QueueAttributes::default())
+            .await
+            .expect("create the queue");
         let (sent, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
         let mut tasks = Vec::new();
-        for (index, queue) in WORK.into_iter().enumerate() {
+        for (queue_index, queue) in WORK_QUEUES.into_iter().enumerate() {
             client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
             let policy = DeadLetterPolicy {
-                queue: DEAD.into(),
+                queue: DEAD_LETTER_QUEUE.into(),
                 count: DeadLetterCount::Failed.into(),
                 max_times: 1,
             };
@@ -54,16 +60,14 @@ impl DeadLetterLoad {
                 .expect("set the dead-letter policy");
             let (producer, sent, stopped) = (client.clone(), Arc::clone(&sent), Arc::clone(&stop));
             tasks.push(tokio::spawn(async move {
-                let first = u64::try_from(index).expect("fits");
-                for number in
-                    (first..).step_by(WORK.len()).take_while(|_| !stopped.load(Ordering::Relaxed))
+                let first_number = u64::try_from(queue_index).expect("fits");
+                for number in (first_number..)
+                    .step_by(WORK_QUEUES.len())
+                    .take_while(|_| !stopped.load(Ordering::Relaxed))
                 {
-                    let message = NewMessage {
-                        body: Bytes::from(number.to_string()),
-                        ..NewMessage::default()
-                    };
-                    producer.send(queue, vec![message]).await.expect("send");
-                    sent.lock().push((index, number, Instant::now()));
+                    producer.send(queue, vec![numbered_message(number)]).await.expect("send");
+                    let acknowledged_at = Instant::now();
+                    sent.lock().push(AcknowledgedSend { queue_index, number, acknowledged_at });
                 }
             }));
             let (consumer, stopped) = (client.clone(), Arc::clone(&stop));
@@ -86,15 +90,16 @@ impl DeadLetterLoad {
 
     /// Waits for 200 more sends. Returns the numbers of all acknowledged messages.
     async fn wait_for_progress(&self) -> Vec<u64> {
-        let (from, deadline) = (self.sent.lock().len(), Instant::now() + TIMEOUT);
-        while self.sent.lock().len() < from + 200 {
+        let (sent_before, deadline) = (self.sent.lock().len(), Instant::now() + TIMEOUT);
+        while self.sent.lock().len() < sent_before + 200 {
             assert!(Instant::now() < deadline, "the producers make no progress");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.sent.lock().iter().map(|(_, number, _)| *number).collect()
+        self.sent.lock().iter().map(|send| send.number).collect()
     }
 
-    /// Checks the longest gap since `since` against the gap of the undisturbed cluster.
+    /// Checks the longest gap between two sends since `since`. `baseline` is the longest gap while
+    /// no backup ran.
     fn assert_no_long_gap(&self, since: Instant, baseline: Duration) {
         let (gap, limit) = (longest_gap(&self.sent.lock(), since), max_gap(baseline));
         eprintln!(
@@ -117,10 +122,10 @@ impl DeadLetterLoad {
 /// the queues are empty.
 async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, u32> {
     let client = cluster.client().await;
-    let (mut found, deadline) = (BTreeMap::new(), Instant::now() + TIMEOUT);
+    let (mut copies, deadline) = (BTreeMap::new(), Instant::now() + TIMEOUT);
     loop {
         let mut is_empty = true;
-        for queue in [WORK[0], WORK[1], DEAD] {
+        for queue in [WORK_QUEUES[0], WORK_QUEUES[1], DEAD_LETTER_QUEUE] {
             let options = Receive {
                 max_messages: 128,
                 wait: Duration::from_millis(300),
@@ -132,8 +137,8 @@ async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, 
             }
             is_empty = false;
             let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
-            // The low 44 bits count the queue's deliveries. A restore advances that counter, so
-            // that no receipt is issued twice.
+            // The low 44 bits of a receipt count the queue's deliveries. A restore advances that
+            // counter beyond 2^39, so that no receipt is issued twice.
             let is_new = |receipt: &u64| receipt & ((1 << 44) - 1) > 1 << 39;
             assert!(
                 receipts.iter().all(is_new),
@@ -143,14 +148,14 @@ async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, 
             for message in messages {
                 let number =
                     std::str::from_utf8(&message.body).ok().and_then(|text| text.parse().ok());
-                *found.entry(number.expect("valid body")).or_default() += 1;
+                *copies.entry(number.expect("valid body")).or_default() += 1;
             }
         }
         // Messages that were leased at the time of the backup return when their lease expires.
         if is_empty
-            && (sent.iter().all(|number| found.contains_key(number)) || Instant::now() > deadline)
+            && (sent.iter().all(|number| copies.contains_key(number)) || Instant::now() > deadline)
         {
-            return found;
+            return copies;
         }
     }
 }
@@ -179,24 +184,24 @@ fn wait_for_audit(cluster: &LocalCluster, what: &str, condition: impl Fn(&Value)
 
 /// Restores a backup into a cluster with `nodes` nodes of each kind. Each pending credit must
 /// arrive, and each message must exist once.
-async fn restore_and_check(dir: &Path, nodes: &str, sent: &[u64]) {
+async fn restore_and_check(dir: &Path, node_count: &str, sent: &[u64]) {
     let cluster = LocalCluster::empty();
     let env =
         [("TERCET_RESTORE", dir.to_str().expect("UTF-8")), ("TERCET_RESEND_AFTER_MS", "2000")];
-    cluster.run_ok_with_env(&["dev", "up", "--app", "--nodes", nodes], &env);
+    cluster.run_ok_with_env(&["dev", "up", "--app", "--nodes", node_count], &env);
     wait_for_audit(&cluster, "an audit of the restored packets", |audit| {
         audit["packets"].as_u64() > Some(0)
     });
-    let found = drain_and_count(&cluster, sent).await;
-    let wrong: Vec<_> =
-        sent.iter().filter(|number| found.get(number) != Some(&1)).take(10).collect();
+    let copies = drain_and_count(&cluster, sent).await;
+    let lost_or_duplicated: Vec<_> =
+        sent.iter().filter(|number| copies.get(number) != Some(&1)).take(10).collect();
     assert!(
-        wrong.is_empty(),
-        "of {} messages, these are lost or duplicated: {wrong:?}",
+        lost_or_duplicated.is_empty(),
+        "of {} messages, these are lost or duplicated: {lost_or_duplicated:?}",
         sent.len()
     );
     assert!(
-        found.values().all(|count| *count == 1),
+        copies.values().all(|count| *count == 1),
         "a message sent during the backup was duplicated"
     );
     wait_for_audit(&cluster, "all credits", |audit| {
@@ -207,7 +212,7 @@ async fn restore_and_check(dir: &Path, nodes: &str, sent: &[u64]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_under_load_restores_into_clusters_of_any_size() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let client = cluster.client().await;
     let load = DeadLetterLoad::start(&client).await;
     let started = Instant::now();
@@ -219,20 +224,21 @@ async fn backup_under_load_restores_into_clusters_of_any_size() {
     });
 
     let backups = temp_dir();
-    let [first, second] = ["first", "second"].map(|name| backups.path().join(name));
-    let [one, two] = [&first, &second].map(|dir| dir.to_str().expect("UTF-8"));
-    let before_first = load.wait_for_progress().await;
+    let [full, incremental] = ["first", "second"].map(|name| backups.path().join(name));
+    let [full_path, incremental_path] =
+        [&full, &incremental].map(|dir| dir.to_str().expect("UTF-8"));
+    let sent_before_full = load.wait_for_progress().await;
     let baseline = longest_gap(&load.sent.lock(), started);
     let since = Instant::now();
-    eprint!("{}", cluster.run_ok(&["backup", "create", one]));
-    // From now on credits wait in the queue.
+    eprint!("{}", cluster.run_ok(&["backup", "create", full_path]));
+    // From now on credits pass through the queue, so the next backup finds some in transit.
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
-    let before_second = load.wait_for_progress().await;
+    let sent_before_incremental = load.wait_for_progress().await;
     load.assert_no_long_gap(since, baseline);
     let since = Instant::now();
-    eprint!("{}", cluster.run_ok(&["backup", "create", "--since", one, two]));
+    eprint!("{}", cluster.run_ok(&["backup", "create", "--since", full_path, incremental_path]));
     assert!(
-        !cluster.run(&["backup", "create", two]).status.success(),
+        !cluster.run(&["backup", "create", incremental_path]).status.success(),
         "an existing backup was overwritten"
     );
     load.wait_for_progress().await;
@@ -241,14 +247,14 @@ async fn backup_under_load_restores_into_clusters_of_any_size() {
     assert!(payments.wait().expect("wait for the payment load").success());
     drop((client, cluster));
 
-    assert!(verify(&first).0 && verify(&second).0, "a backup failed verification");
-    restore_and_check(&first, "1", &before_first).await;
-    restore_and_check(&second, "3", &before_second).await;
-    corruption_is_detected(&second);
+    assert!(verify(&full).0 && verify(&incremental).0, "a backup failed verification");
+    restore_and_check(&full, "1", &sent_before_full).await;
+    restore_and_check(&incremental, "3", &sent_before_incremental).await;
+    check_corruption_is_detected(&incremental);
 }
 
-/// `backup verify` detects a flipped bit, and no cluster starts from the damaged backup.
-fn corruption_is_detected(dir: &Path) {
+/// Flips a bit in the backup. `backup verify` must detect that, and no cluster may start from it.
+fn check_corruption_is_detected(dir: &Path) {
     let backup = Backup::open(dir).expect("open the backup");
     let largest = backup
         .chunks()

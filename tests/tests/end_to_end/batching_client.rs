@@ -1,5 +1,6 @@
-//! The payment server's batching client. Transfers of concurrent callers share calls, each is
-//! booked once although the ledger's leader is killed, and an error affects only its own transfer.
+//! The batching client of the payment server, which combines the transfers of concurrent callers
+//! into one call. Each transfer is booked once although the ledger's leader is killed, and an error
+//! affects only its own transfer. Amounts are in fen (1/100 yuan).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const FUND_FEN: i64 = 100_000;
+const INITIAL_BALANCE_FEN: i64 = 100_000;
 const TRANSFERS: u128 = 600;
 const SAME_ACCOUNT: u16 = ledger::Refusal::SameAccount.number();
 const INSUFFICIENT_FUNDS: u16 = ledger::Refusal::InsufficientFunds.number();
@@ -45,7 +46,7 @@ fn endpoints(cluster: &LocalCluster) -> Endpoints {
     Endpoints::new(nodes.iter().map(connection).collect(), 0).expect("at least one node")
 }
 
-async fn open(endpoints: &Endpoints, account: u128, fund_fen: i64) {
+async fn open_account(endpoints: &Endpoints, account: u128, fund_fen: i64) {
     let account = Bytes::copy_from_slice(&id(account));
     let request = OpenAccountRequest {
         account: account.clone(),
@@ -79,10 +80,11 @@ async fn balance(endpoints: &Endpoints, account: u128) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batched_transfers_are_booked_once_across_a_leader_failover() {
-    let cluster = Arc::new(LocalCluster::start(true));
+    let cluster = Arc::new(LocalCluster::start_with_app());
     let endpoints = Arc::new(endpoints(&cluster));
+    // Accounts 1 to 4 pay, and accounts 5 to 8 receive.
     for account in 1..=8 {
-        open(&endpoints, account, if account <= 4 { FUND_FEN } else { 0 }).await;
+        open_account(&endpoints, account, if account <= 4 { INITIAL_BALANCE_FEN } else { 0 }).await;
     }
     let client = BatchingClient::new(Arc::clone(&endpoints), TIMEOUT);
     let kill = {
@@ -107,15 +109,19 @@ async fn batched_transfers_are_booked_once_across_a_leader_failover() {
         assert_eq!(booked.journal, repeated.journal);
     }
     kill.await.expect("kill the leader");
-    let each = i64::try_from(TRANSFERS / 4).expect("fits");
+    let paid_per_account_fen = i64::try_from(TRANSFERS / 4).expect("fits");
     for account in 1..=4 {
-        assert_eq!(balance(&endpoints, account).await, FUND_FEN - each, "account {account}");
+        assert_eq!(
+            balance(&endpoints, account).await,
+            INITIAL_BALANCE_FEN - paid_per_account_fen,
+            "account {account}"
+        );
     }
 
     // Each transfer of a batch is refused on its own, with the same error as in a single call.
     let table = [
         (transfer(2_001, 1, 1, 1), Some(SAME_ACCOUNT)),
-        (transfer(2_002, 1, 2, FUND_FEN * 10), Some(INSUFFICIENT_FUNDS)),
+        (transfer(2_002, 1, 2, INITIAL_BALANCE_FEN * 10), Some(INSUFFICIENT_FUNDS)),
         (transfer(1_000, 1, 5, 2), Some(ID_REUSED)),
         (transfer(2_003, 1, 2, 7), None),
     ];
@@ -132,6 +138,10 @@ async fn batched_transfers_are_booked_once_across_a_leader_failover() {
             (result, _) => panic!("{transfer:?}: {result:?}"),
         }
     }
-    let first = balance(&endpoints, 1).await;
-    assert_eq!(first, FUND_FEN - each - 7, "a refused transfer changed the balance");
+    let final_balance = balance(&endpoints, 1).await;
+    assert_eq!(
+        final_balance,
+        INITIAL_BALANCE_FEN - paid_per_account_fen - 7,
+        "a refused transfer changed the balance"
+    );
 }

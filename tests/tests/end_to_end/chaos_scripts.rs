@@ -1,5 +1,5 @@
-//! The fault scripts in `cluster/chaos`: each prints its usage, undoes its fault, and causes no
-//! message loss under a checked load.
+//! The fault scripts in `cluster/chaos`. Each prints its usage and undoes its fault, and no fault
+//! loses a message of the [`CheckedLoad`] that runs meanwhile.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -13,11 +13,14 @@ const SCRIPTS: [&str; 11] = [
     "table",
 ];
 
+/// The exit code of a script that cannot inject its fault.
+const CANNOT_INJECT: i32 = 2;
+
 fn script(name: &str) -> PathBuf {
     tests::repository::root().join("cluster/chaos").join(name)
 }
 
-fn run(cluster: &LocalCluster, name: &str, args: &[&str]) -> Output {
+fn run_script(cluster: &LocalCluster, name: &str, args: &[&str]) -> Output {
     let mut command = Command::new(script(name));
     command
         .args(args)
@@ -35,12 +38,12 @@ fn scripts_print_usage_and_reject_a_missing_cluster() {
     }
     let refused =
         Command::new(script("kill")).args(["--dir", "/nowhere"]).output().expect("run the script");
-    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert_eq!(refused.status.code(), Some(CANNOT_INJECT), "{refused:?}");
 }
 
 #[test]
 fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let load = CheckedLoad::start(&cluster);
     let faults: [(&str, &[&str]); 3] = [
         ("kill", &["--target", "leader", "--times", "2"]),
@@ -48,7 +51,7 @@ fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
         ("kill", &["--target", "majority", "--times", "1"]),
     ];
     for (name, args) in faults {
-        let output = run(&cluster, name, args);
+        let output = run_script(&cluster, name, args);
         assert!(output.status.success(), "{name} {args:?}: {output:?}");
     }
     load.stop_and_check();
@@ -57,16 +60,16 @@ fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
 
 #[test]
 fn delayed_replication_traffic_leaves_the_cluster_healthy() {
-    let cluster = LocalCluster::start(false);
-    let setup = run(&cluster, "net", &["setup"]);
-    if setup.status.code() == Some(2) {
+    let cluster = LocalCluster::start();
+    let setup = run_script(&cluster, "net", &["setup"]);
+    if setup.status.code() == Some(CANNOT_INJECT) {
         let error = String::from_utf8_lossy(&setup.stderr).into_owned();
         assert!(error.contains("needs root and a kernel with nftables"), "{setup:?}");
         tests::skipped::report_skip(&error);
         return;
     }
     assert!(setup.status.success(), "{setup:?}");
-    let delayed = run(&cluster, "delay", &["--ms", "30", "--secs", "3"]);
+    let delayed = run_script(&cluster, "delay", &["--ms", "30", "--secs", "3"]);
     let summary: serde_json::Value =
         serde_json::from_slice(&delayed.stdout).expect("parse the summary");
     assert!(delayed.status.success(), "{delayed:?}");
@@ -74,19 +77,20 @@ fn delayed_replication_traffic_leaves_the_cluster_healthy() {
         summary["chunks"].as_u64().is_some_and(|chunks| chunks > 20),
         "heartbeats must pass through the proxies: {summary}"
     );
-    let killed = run(&cluster, "kill", &["--target", "1", "--times", "1"]);
+    let killed = run_script(&cluster, "kill", &["--target", "1", "--times", "1"]);
     assert!(killed.status.success(), "{killed:?}");
+    // The firewall rules identify a node by its Unix group id, which `net setup` has assigned.
     let status = std::fs::read_to_string(format!(
         "/proc/{}/status",
         cluster.cluster_file()["queue"][0]["pid"]
     ));
     let status = status.expect("the node was restarted");
-    assert!(status.contains("Gid:\t97001\t"), "a restarted node must keep its group id: {status}");
-    let teardown = run(&cluster, "net", &["teardown"]);
+    assert!(status.contains("Gid:\t97001\t"), "a restarted node must keep its gid: {status}");
+    let teardown = run_script(&cluster, "net", &["teardown"]);
     assert!(teardown.status.success(), "{teardown:?}");
-    let refused = run(&cluster, "net", &["ring"]);
+    let refused = run_script(&cluster, "net", &["ring"]);
     assert!(
-        refused.status.code() == Some(2)
+        refused.status.code() == Some(CANNOT_INJECT)
             && refused.stderr.starts_with(b"error: node 1 has no group id"),
         "{refused:?}"
     );

@@ -1,15 +1,20 @@
-//! `tercet-bench check messages` in the background, as the load during a fault.
+//! Runs `tercet-bench check messages` in the background while a test injects faults. That command
+//! sends and consumes messages, and checks that none is lost or duplicated.
 
 use std::io::Read as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
 use tests::local::{LocalCluster, binary, signal};
 
+use crate::fixtures::KillOnDrop;
+
 /// A running load. Dropping it kills the process.
-pub(crate) struct CheckedLoad(Child);
+pub(crate) struct CheckedLoad {
+    process: KillOnDrop,
+}
 
 impl CheckedLoad {
     /// Starts the load. Returns once it has sent messages, so that a fault cannot precede it.
@@ -17,7 +22,7 @@ impl CheckedLoad {
         let mut command = Command::new(binary("tercet-bench"));
         command.args("check messages --secs 600 --messages 1001 --rate 2000 -o json".split(' '));
         command.arg("--dir").arg(cluster.path()).stdout(Stdio::piped());
-        let load = Self(command.spawn().expect("start the load"));
+        let load = Self { process: KillOnDrop(command.spawn().expect("start the load")) };
         let has_sent = || {
             let queues = cluster.run_json(&["queue", "list", "check-"]);
             let Some(queue) = queues[0]["queue"].as_str() else { return false };
@@ -33,23 +38,17 @@ impl CheckedLoad {
 
     /// Stops the load and checks that no message was lost, duplicated or delivered after its ack.
     pub(crate) fn stop_and_check(mut self) {
-        signal(self.0.id(), Signal::INT);
+        let child = &mut self.process.0;
+        signal(child.id(), Signal::INT);
         let mut output = String::new();
-        let mut stdout = self.0.stdout.take().expect("stdout is piped");
+        let mut stdout = child.stdout.take().expect("stdout is piped");
         stdout.read_to_string(&mut output).expect("read the report");
-        assert!(self.0.wait().expect("wait for the load").success(), "{output}");
+        assert!(child.wait().expect("wait for the load").success(), "{output}");
         let report: Value = serde_json::from_str(&output).expect("parse the report");
         assert!(report["acknowledged"].as_u64() > Some(1_000), "{report}");
+        // "doubled" counts duplicates, and "returned" counts deliveries after an ack.
         for violation in ["lost", "doubled", "returned"] {
             assert_eq!(report[violation], 0, "{report}");
         }
-    }
-}
-
-impl Drop for CheckedLoad {
-    fn drop(&mut self) {
-        // Fails if the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }

@@ -1,5 +1,8 @@
-//! Tencent's unmodified Python SDK against a real cluster: each action through each node, and
-//! leader failover.
+//! The unmodified Python SDK for CMQ, Tencent's cloud message queue, against a real cluster: each
+//! action through each node, and leader failover.
+//!
+//! The scenarios are in `tests/cmq/drive.py`. Each prints the results of its steps as JSON, and the
+//! tests here compare them with the expected results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Command, Stdio};
@@ -9,7 +12,8 @@ use serde_json::{Value, json};
 use tests::local::LocalCluster;
 use tests::repository::{python_program, root};
 
-/// Limit for a failover and the calls that wait for it. Generous, because the machine may be busy.
+/// The timeout of a failover and of the calls that wait for it. It is generous, because the machine
+/// may be busy.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn cmq_path(name: &str) -> std::path::PathBuf {
@@ -27,6 +31,7 @@ fn python() -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
+/// The HTTP URLs of all queue nodes, separated by commas.
 fn urls(cluster: &LocalCluster) -> String {
     let cluster_file = cluster.cluster_file();
     let nodes = cluster_file["queue"].as_array().expect("list of nodes");
@@ -42,8 +47,9 @@ fn key_command(cluster: &LocalCluster, args: &[&str]) -> String {
     cluster.run_ok(&[&["key"], args].concat()).trim().to_owned()
 }
 
-/// Tries the key on each node until all results are `expected`. Changes to keys reach the nodes at
-/// slightly different times.
+/// Tries to send, to receive and to delete the queue with `key`, which is an id and a secret.
+/// Repeats that until each node returns the three `expected` results, because a change to a key
+/// reaches the nodes at slightly different times.
 fn wait_for_access(cluster: &LocalCluster, key: (&str, &str), expected: [&str; 3]) {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
@@ -85,7 +91,8 @@ fn finish(mut child: Child) -> Value {
     serde_json::from_slice(&output.stdout).expect("parse JSON")
 }
 
-/// The expected result of each step of the scenarios.
+/// The expected result of each step of the scenarios. The error texts are CMQ's own, including
+/// their spelling.
 fn expected_results() -> Vec<(&'static str, Value)> {
     let ok = json!("ok");
     let missing = "4440 (10100)queue is not existed, or deleted";
@@ -160,16 +167,16 @@ fn expected_results() -> Vec<(&'static str, Value)> {
 
 #[test]
 fn each_node_serves_each_sdk_action() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let results = finish(start_scenario(&cluster, "all", "orders"));
     for (step, expected) in &expected_results() {
         assert_eq!(&results[*step], expected, "{step}: {results}");
     }
-    quick_start_example_runs(&cluster);
+    check_quick_start_example(&cluster);
 }
 
 /// Runs the example of the quick start with only its address replaced.
-fn quick_start_example_runs(cluster: &LocalCluster) {
+fn check_quick_start_example(cluster: &LocalCluster) {
     const ADDRESS: &str = "http://127.0.0.1:7101";
     let program = python_program("docs/quick-start.md", "from cmq.");
     assert!(program.contains(ADDRESS), "{program}");
@@ -202,11 +209,11 @@ fn partitioned_queue_behaves_like_a_plain_queue() {
     let steps = results.as_object().expect("JSON object");
     assert!(steps.len() > 25, "{results}");
     for (step, value) in steps {
-        let overrides =
+        let overridden =
             overrides.iter().find(|(name, _)| name == step).map(|(_, expected)| expected);
         assert_eq!(
             Some(value),
-            overrides.or_else(|| expected_results.get(step.as_str())),
+            overridden.or_else(|| expected_results.get(step.as_str())),
             "{step}: {results}"
         );
     }
@@ -214,7 +221,7 @@ fn partitioned_queue_behaves_like_a_plain_queue() {
 
 #[test]
 fn topics_deliver_to_queues() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let results = finish(start_scenario(&cluster, "topics", "news"));
     let steps = results.as_object().expect("JSON object");
     let starts_with =
@@ -233,7 +240,7 @@ fn topics_deliver_to_queues() {
 
 #[test]
 fn acknowledged_sends_survive_a_leader_failover() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let urls = urls(&cluster);
     let node = urls.split(',').next().expect("at least one node").to_owned();
     let created = create_queue(&cluster, &node);
@@ -267,12 +274,12 @@ fn check_failover(cluster: &LocalCluster) {
     assert!(started.elapsed() < FAILOVER_TIMEOUT, "a call hung");
     let drained = finish(start_scenario(cluster, "drain", "orders"));
 
-    let set = |value: &Value| -> BTreeSet<u64> {
+    let to_set = |value: &Value| -> BTreeSet<u64> {
         value.as_array().expect("JSON array").iter().filter_map(Value::as_u64).collect()
     };
     let (sent, refused, unknown) =
-        (set(&outcomes["sent"]), set(&outcomes["refused"]), set(&outcomes["unknown"]));
-    let drained_set = set(&drained);
+        (to_set(&outcomes["sent"]), to_set(&outcomes["refused"]), to_set(&outcomes["unknown"]));
+    let drained_set = to_set(&drained);
     assert!(sent.len() > 100, "too few sends were acknowledged: {}", sent.len());
     let lost: Vec<_> = sent.difference(&drained_set).collect();
     assert!(lost.is_empty(), "acknowledged but lost: {lost:?}");
@@ -287,30 +294,30 @@ fn check_failover(cluster: &LocalCluster) {
 
 #[test]
 fn key_permissions_apply_on_each_node_until_revoked() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let urls = urls(&cluster);
     create_queue(&cluster, urls.split(',').next().expect("at least one node"));
     let created = key_command(&cluster, &["create", "--grant", "ord*=send"]);
     let (id, secret) = created.split_once(' ').expect("id and secret");
-    let (denied, wrong) =
+    let (denied, wrong_secret) =
         ("4000 (10461)no cam authentication", "4100 (10030)authentication failed");
     wait_for_access(&cluster, (id, secret), ["ok", denied, denied]);
 
-    let rotated = key_command(&cluster, &["rotate", id, "--overlap", "10m"]);
-    wait_for_access(&cluster, (id, &rotated), ["ok", denied, denied]);
+    let second_secret = key_command(&cluster, &["rotate", id, "--overlap", "10m"]);
+    wait_for_access(&cluster, (id, &second_secret), ["ok", denied, denied]);
     wait_for_access(&cluster, (id, secret), ["ok", denied, denied]);
-    let newest = key_command(&cluster, &["rotate", id]);
-    wait_for_access(&cluster, (id, &rotated), [wrong; 3]);
+    let third_secret = key_command(&cluster, &["rotate", id]);
+    wait_for_access(&cluster, (id, &second_secret), [wrong_secret; 3]);
 
     key_command(&cluster, &["grant", id, "--grant", "ord*=", "--grant", "orders=receive"]);
-    wait_for_access(&cluster, (id, &newest), [denied, "ok", denied]);
+    wait_for_access(&cluster, (id, &third_secret), [denied, "ok", denied]);
     let list = key_command(&cluster, &["list"]);
     assert!(
-        list.contains(id) && list.contains("orders=receive") && !list.contains(&newest),
+        list.contains(id) && list.contains("orders=receive") && !list.contains(&third_secret),
         "{list}"
     );
     key_command(&cluster, &["revoke", id, "--yes"]);
-    wait_for_access(&cluster, (id, &newest), ["4100 (10270)secret id is not existed"; 3]);
+    wait_for_access(&cluster, (id, &third_secret), ["4100 (10270)secret id is not existed"; 3]);
 }
 
 /// Creates the queue `orders` through the SDK.

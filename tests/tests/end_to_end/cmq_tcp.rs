@@ -1,4 +1,6 @@
-//! CMQ's TCP protocol against a real cluster, with a client written from the frame description.
+//! The TCP protocol of CMQ, Tencent's cloud message queue, against a real cluster. The client is
+//! `tests/cmq/tcp.py`, which was written from the description of the frames. It prints the result
+//! of each step.
 
 use std::process::Command;
 
@@ -8,7 +10,7 @@ use tests::local::LocalCluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_and_transactions_work_over_tcp() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("plain", QueueAttributes::default()).await.expect("create the queue");
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 5 });
@@ -26,6 +28,7 @@ async fn messages_and_transactions_work_over_tcp() {
     let output = output.expect("run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let results: Value = serde_json::from_slice(&output.stdout).expect("parse JSON");
+    let no_message = 10_200;
     let expected = json!({
         "not logged in": true,
         "wrong key": true,
@@ -33,11 +36,11 @@ async fn messages_and_transactions_work_over_tcp() {
         "pipelined": true,
         "deleted": true,
         "pulled": true,
-        "empty": 10200,
-        "invisible": 10200,
+        "empty": no_message,
+        "invisible": no_message,
         "queried": true,
         "committed": "yes",
-        "rolled back": 10200,
+        "rolled back": no_message,
     });
     assert_eq!(results, expected);
 }

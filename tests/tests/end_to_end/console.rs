@@ -1,4 +1,5 @@
-//! The console: the page in a real browser, and the access control of its API.
+//! The console, which is the operators' web page: the page in a real browser, and the access
+//! control of its API.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,10 +11,10 @@ use tests::local::{LocalCluster, binary, output_text};
 use tests::repository::root;
 use tests::single_node::SingleNode;
 
-use crate::hostile::{cmq, signed};
+use crate::hostile::{post_cmq, sign_cmq};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PURGE: &str = r#"{"queue": "q", "confirmation": "q"}"#;
+const PURGE_BODY: &str = r#"{"queue": "q", "confirmation": "q"}"#;
 
 /// The steps and their checks are in `tests/console/console.js`.
 #[test]
@@ -21,7 +22,7 @@ fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
     let installed =
         Command::new(root().join("tests/web/install")).output().expect("run the install script");
     assert!(installed.status.success(), "{}", output_text(&installed));
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let mut node = Command::new("node");
     node.arg(root().join("tests/console/console.js")).arg(binary("tercet")).arg(cluster.path());
     let output = node.output().expect("run Node.js");
@@ -29,10 +30,11 @@ fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
 }
 
 /// Sends a raw request, and returns the status code of the response.
-fn status(address: &str, request: &str) -> String {
+fn request_status(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connect");
     stream.set_read_timeout(Some(TIMEOUT)).expect("set the read timeout");
     stream.write_all(request.as_bytes()).expect("write the request");
+    // A response starts like "HTTP/1.1 200".
     let mut head = [0; 12];
     stream.read_exact(&mut head).expect("a response");
     String::from_utf8_lossy(&head[9..]).into_owned()
@@ -52,30 +54,38 @@ fn cross_site_requests_can_neither_read_nor_change_anything() {
     let get = |host: &str| {
         format!("GET /console/api/cluster HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n")
     };
-    assert_eq!(status(&address, &get(&address)), "200");
-    assert_eq!(status(&address, &get("rebound.example.org")), "403");
-    let post = |origin: &str, content: &str| {
-        let length = PURGE.len();
+    assert_eq!(request_status(&address, &get(&address)), "200");
+    // A foreign host name indicates DNS rebinding.
+    assert_eq!(request_status(&address, &get("rebound.example.org")), "403");
+    let post = |origin: &str, content_type: &str| {
+        let length = PURGE_BODY.len();
         format!(
             "POST /console/api/queue/purge HTTP/1.1\r\nhost: {address}\r\norigin: {origin}\r\n\
-             content-type: {content}\r\ncontent-length: {length}\r\n\
-             connection: close\r\n\r\n{PURGE}"
+             content-type: {content_type}\r\ncontent-length: {length}\r\n\
+             connection: close\r\n\r\n{PURGE_BODY}"
         )
     };
-    assert_eq!(status(&address, &post("https://elsewhere.example", "application/json")), "403");
-    assert_eq!(status(&address, &post(&format!("http://{address}"), "text/plain")), "403");
+    assert_eq!(
+        request_status(&address, &post("https://elsewhere.example", "application/json")),
+        "403"
+    );
+    assert_eq!(request_status(&address, &post(&format!("http://{address}"), "text/plain")), "403");
     assert!(
         tercet(&["queue", "peek", "q"]).contains("still-there"),
         "a cross-site request purged the queue"
     );
-    assert_eq!(status(&address, &post(&format!("http://{address}"), "application/json")), "200");
+    assert_eq!(
+        request_status(&address, &post(&format!("http://{address}"), "application/json")),
+        "200"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_console_uses_the_key_pair_of_the_operator_and_the_audit_log_names_it() {
     let node = SingleNode::with_local_key(&[]).wait_until_ready();
     let created =
-        cmq(&node.http, signed(&node.http, "Action=CreateQueue&queueName=q").as_bytes()).await;
+        post_cmq(&node.http, sign_cmq(&node.http, "Action=CreateQueue&queueName=q").as_bytes())
+            .await;
     assert!(created.contains("\"code\":0"), "{created}");
     let anonymous = node.http_get("/console/api/cluster").expect("a response");
     assert!(anonymous.starts_with("HTTP/1.1 401"), "{anonymous}");
@@ -95,10 +105,10 @@ async fn the_console_uses_the_key_pair_of_the_operator_and_the_audit_log_names_i
     let purge = format!(
         "POST /console/api/queue/purge HTTP/1.1\r\nhost: {address}\r\n{authorization}\
          origin: http://{address}\r\ncontent-type: application/json\r\n\
-         content-length: {}\r\nconnection: close\r\n\r\n{PURGE}",
-        PURGE.len()
+         content-length: {}\r\nconnection: close\r\n\r\n{PURGE_BODY}",
+        PURGE_BODY.len()
     );
-    assert_eq!(status(address, &purge), "200");
+    assert_eq!(request_status(address, &purge), "200");
     let log = node.log();
     for line in [
         "audit: caller=\"AKIDlocal\" operation=\"CreateQueue\" subject=\"q\" outcome=\"done\"",

@@ -1,5 +1,5 @@
-//! A consume stream delivers as many messages as it has credits. Undelivered messages return to the
-//! queue.
+//! Flow control of a consume stream. The consumer grants credits, and each credit allows the server
+//! to deliver one message. Messages that a closed stream did not deliver return to the queue.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ async fn receive_exactly(deliveries: &mut Deliveries, count: usize) -> Vec<u64> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_delivers_no_more_than_its_credits() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("stream", QueueAttributes::default()).await.expect("create the queue");
     let messages = (0..50)
@@ -29,12 +29,14 @@ async fn stream_delivers_no_more_than_its_credits() {
     client.send("stream", messages).await.expect("send");
 
     let mut deliveries = client.consume("stream", 10, None).await.expect("open the stream");
-    let first = receive_exactly(&mut deliveries, 10).await;
-    let more = tokio::time::timeout(Duration::from_millis(1_500), deliveries.next()).await;
-    assert!(more.is_err(), "delivered without a credit: {more:?}");
+    let first_receipts = receive_exactly(&mut deliveries, 10).await;
+    let extra_delivery =
+        tokio::time::timeout(Duration::from_millis(1_500), deliveries.next()).await;
+    assert!(extra_delivery.is_err(), "delivered without a credit: {extra_delivery:?}");
     deliveries.grant(5).await.expect("the stream is open");
-    let second = receive_exactly(&mut deliveries, 5).await;
-    let results = client.ack("stream", &[first, second].concat()).await.expect("ack");
+    let second_receipts = receive_exactly(&mut deliveries, 5).await;
+    let results =
+        client.ack("stream", &[first_receipts, second_receipts].concat()).await.expect("ack");
     assert!(
         results.iter().all(|result| result.refusal == 0),
         "an ack of a streamed message failed: {results:?}"
@@ -51,6 +53,7 @@ async fn stream_delivers_no_more_than_its_credits() {
     loop {
         let counters =
             client.get_queue("stream").await.expect("get the queue").counters.expect("counters");
+        // The 35 messages without an ack stay leased. The last message must be visible.
         if (counters.visible, counters.leased) == (1, 35) {
             break;
         }

@@ -1,4 +1,5 @@
-//! The request and message counters of queues and topics, as in CMQ's monitoring.
+//! The request and message counters of queues and topics. They correspond to those in the
+//! monitoring of CMQ, Tencent's cloud message queue.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,7 +13,7 @@ use tests::local::LocalCluster;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The sum over all nodes of the metric `name` with `label`.
-fn sum(cluster: &LocalCluster, name: &str, label: &str) -> u64 {
+fn sum_metric(cluster: &LocalCluster, name: &str, label: &str) -> u64 {
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
     let addresses = nodes.iter().filter_map(|node| node["http"].as_str());
@@ -37,11 +38,11 @@ async fn make_counted_calls(client: &Client, queue: &str, topic: &str) {
     let message = || NewMessage { body: Bytes::from_static(b"12345"), ..NewMessage::default() };
     client.send(queue, vec![message()]).await.expect("send");
     client.send(queue, vec![message(), message()]).await.expect("send");
-    let one = Receive { max_messages: 1, ..Receive::default() };
-    let messages = client.receive(queue, one.clone()).await.expect("receive");
+    let single_receive = Receive { max_messages: 1, ..Receive::default() };
+    let messages = client.receive(queue, single_receive.clone()).await.expect("receive");
     client.ack(queue, &[messages[0].receipt]).await.expect("ack");
     client.receive(queue, Receive::default()).await.expect("receive");
-    client.receive(queue, one).await.expect("receive");
+    client.receive(queue, single_receive).await.expect("receive");
     client.receive(queue, Receive::default()).await.expect("receive");
 
     client
@@ -59,7 +60,7 @@ async fn make_counted_calls(client: &Client, queue: &str, topic: &str) {
 }
 
 /// The counters after [`make_counted_calls`].
-const COUNTS: [(&str, u64); 9] = [
+const EXPECTED_COUNTS: [(&str, u64); 9] = [
     ("tercet_queue_send_requests_total", 1),
     ("tercet_queue_send_batch_requests_total", 1),
     ("tercet_queue_receive_requests_total", 2),
@@ -73,7 +74,7 @@ const COUNTS: [(&str, u64); 9] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_and_messages_are_counted() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     let deadline = Instant::now() + TIMEOUT;
     let mut round = 1;
@@ -82,20 +83,24 @@ async fn requests_and_messages_are_counted() {
         make_counted_calls(&client, &queue, &topic).await;
         let (queue, topic) = (format!("queue=\"{queue}\""), format!("topic=\"{topic}\""));
         let label = |name: &str| if name.starts_with("tercet_topic") { &topic } else { &queue };
-        let found = COUNTS.map(|(name, _)| (name, sum(&cluster, name, label(name))));
-        if found == COUNTS {
+        let counts =
+            EXPECTED_COUNTS.map(|(name, _)| (name, sum_metric(&cluster, name, label(name))));
+        if counts == EXPECTED_COUNTS {
             break queue;
         }
         // A call that the client retried, after a leader change or on a busy machine, counts twice.
         // Try again with a new queue.
-        let has_retries =
-            found.iter().zip(COUNTS).all(|((_, found), (_, expected))| *found >= expected);
-        assert!(has_retries && Instant::now() < deadline, "{found:?}");
+        let is_explained_by_retries = counts
+            .iter()
+            .zip(EXPECTED_COUNTS)
+            .all(|((_, count), (_, expected))| *count >= expected);
+        assert!(is_explained_by_retries && Instant::now() < deadline, "{counts:?}");
         round += 1;
     };
     // Each replica reports the state machine's counters. A follower may lag.
     let deadline = Instant::now() + TIMEOUT;
-    while sum(&cluster, "tercet_queue_sent_bytes_total", &queue) != 3 * 15 {
+    // Each of the three replicas reports the 15 bytes that were sent. A follower may lag.
+    while sum_metric(&cluster, "tercet_queue_sent_bytes_total", &queue) != 3 * 15 {
         assert!(Instant::now() < deadline, "the replicas report different counters");
         tokio::task::yield_now().await;
     }

@@ -12,7 +12,7 @@ use tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_that_failed_twice_is_dead_lettered_with_its_origin() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("dead", QueueAttributes::default()).await.expect("create the queue");
     let policy = DeadLetterPolicy {
@@ -74,43 +74,46 @@ async fn dead_letters_above_the_size_limit_of_their_queue_can_be_received() {
         let failed = Release { failed: true, ..Release::default() };
         client.release("work", &receipts(&messages), failed).await.expect("release");
     }
-    let mut taken = 0;
-    while taken < BATCHES * BATCH {
+    let mut received_count = 0;
+    while received_count < BATCHES * BATCH {
         let messages = client.receive("dead", options()).await.expect("receive");
-        assert!(!messages.is_empty(), "only {taken} dead letters were received");
+        assert!(!messages.is_empty(), "only {received_count} dead letters were received");
         client.ack("dead", &receipts(&messages)).await.expect("ack");
-        taken += messages.len();
+        received_count += messages.len();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_are_refused_and_change_nothing() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("q", QueueAttributes::default()).await.expect("create the queue");
-    let body = |bytes: usize| {
+    let message_of_size = |bytes: usize| {
         vec![NewMessage { body: Bytes::from(vec![b'x'; bytes]), ..NewMessage::default() }]
     };
-    let refused = |result: Result<(), Error>, what: &str| match result {
+    let assert_refused = |result: Result<(), Error>, what: &str| match result {
         Err(Error::Refused { text, .. }) => {
             assert!(!text.is_empty(), "{what}: the error has no text");
         }
         other => panic!("{what}: expected a refusal, got {other:?}"),
     };
-    refused(
+    assert_refused(
         client.create_queue("q", QueueAttributes::default()).await.map(drop),
         "a name that is taken",
     );
-    refused(
+    assert_refused(
         client.create_queue("a q", QueueAttributes::default()).await.map(drop),
         "an invalid name",
     );
-    refused(client.send("none", body(1)).await.map(drop), "an unknown queue");
-    refused(client.send("q", body(0)).await.map(drop), "an empty body");
-    refused(client.send("q", body(65_537)).await.map(drop), "a body that is too large");
-    refused(client.send("q", Vec::new()).await.map(drop), "an empty batch");
-    let stale = client.ack("q", &[1]).await.expect("ack");
-    assert!(stale.iter().all(|result| result.refusal != 0), "an unknown receipt was accepted");
+    assert_refused(client.send("none", message_of_size(1)).await.map(drop), "an unknown queue");
+    assert_refused(client.send("q", message_of_size(0)).await.map(drop), "an empty body");
+    assert_refused(
+        client.send("q", message_of_size(65_537)).await.map(drop),
+        "a body that is too large",
+    );
+    assert_refused(client.send("q", Vec::new()).await.map(drop), "an empty batch");
+    let results = client.ack("q", &[1]).await.expect("ack");
+    assert!(results.iter().all(|result| result.refusal != 0), "an unknown receipt was accepted");
     let counters = client.get_queue("q").await.expect("get the queue").counters.expect("counters");
     assert_eq!(
         (counters.visible, counters.sent, counters.received),

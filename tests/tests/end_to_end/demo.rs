@@ -1,4 +1,5 @@
-//! The demo: payments wait in the queue while a ledger group accepts no writes, and arrive once.
+//! `tercet-bench demo`, which shows the payment app during faults. Payments wait in the queue while
+//! a Raft group of the ledger accepts no writes, and each arrives exactly once afterwards.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -37,22 +38,28 @@ fn demo_credits_queued_payments_exactly_once() {
     assert_eq!(results["killed"].as_array().map(Vec::len), Some(2), "{results}");
     assert!(results["paused_ms"].as_u64() >= Some(5000), "{results}");
 
-    let page = text.lines().next().and_then(|line| line.strip_prefix("Phone's page: http://"));
-    let page = page.expect("the first line has the page's address").trim_end_matches('/');
-    assert!(is_up(page), "the page is down despite --keep");
+    let page_address =
+        text.lines().next().and_then(|line| line.strip_prefix("Phone's page: http://"));
+    let page_address =
+        page_address.expect("the first line has the page's address").trim_end_matches('/');
+    assert!(is_up(page_address), "the page is down despite --keep");
 
     // The shop's home page lists the merchant's orders, so it works only with a valid key.
-    let shop = text.lines().nth(1).and_then(|line| line.strip_prefix("Tea shop: http://"));
-    let shop = shop.unwrap_or_else(|| panic!("the shop's address is missing: {text}{stderr}"));
-    let shop = shop.trim_end_matches('/');
-    assert!(is_up(shop), "the shop is down despite --keep");
+    let shop_address = text.lines().nth(1).and_then(|line| line.strip_prefix("Tea shop: http://"));
+    let shop_address =
+        shop_address.unwrap_or_else(|| panic!("the shop's address is missing: {text}{stderr}"));
+    let shop_address = shop_address.trim_end_matches('/');
+    assert!(is_up(shop_address), "the shop is down despite --keep");
     cluster.run_ok(&["dev", "down"]);
-    assert!(TcpStream::connect(shop).is_err(), "the shop runs after the cluster has stopped");
+    assert!(
+        TcpStream::connect(shop_address).is_err(),
+        "the shop runs after the cluster has stopped"
+    );
 }
 
 #[test]
 fn demo_refuses_to_use_a_running_cluster() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let refused = cluster.bench(&["demo"]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(3) && text.contains("already running"), "{text}");

@@ -1,4 +1,4 @@
-//! `tercet dev`: the test server of one process.
+//! `tercet dev`, which runs a queue server as a single process for the tests of applications.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
@@ -19,6 +19,7 @@ fn tercet(args: &[&str]) -> Command {
 /// A running test server on free ports.
 struct DevServer {
     process: Child,
+    /// The first line that the server prints, with its addresses and its data directory.
     banner: Value,
 }
 
@@ -33,32 +34,34 @@ impl DevServer {
         server
     }
 
-    fn field(&self, name: &str) -> &str {
+    fn banner_field(&self, name: &str) -> &str {
         self.banner[name].as_str().expect("the banner has the field")
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        tercet(args).args(["--server", self.field("grpc")]).output().expect("tercet runs")
+        tercet(args).args(["--server", self.banner_field("grpc")]).output().expect("tercet runs")
     }
 
     /// Makes an HTTP request with curl, and returns the body and the status code.
     fn curl(&self, path: &str, args: &[&str]) -> String {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--noproxy", "*", "--write-out", " %{http_code}"]).args(args);
-        output_text(&curl.arg(format!("{}{path}", self.field("http"))).output().expect("curl runs"))
+        output_text(
+            &curl.arg(format!("{}{path}", self.banner_field("http"))).output().expect("curl runs"),
+        )
     }
 
     /// Calls an action of SQS, signed with `key`, which is `ID:SECRET`.
     fn sqs(&self, key: &str, action: &str, body: &str) -> String {
         let target = format!("X-Amz-Target: AmazonSQS.{action}");
         let headers = ["-H", "Content-Type: application/x-amz-json-1.0", "-H", &target];
-        let signed = ["--aws-sigv4", "aws:amz:us-east-1:sqs", "--user", key, "--data", body];
-        self.curl("/", &[&headers[..], &signed[..]].concat())
+        let signing_args = ["--aws-sigv4", "aws:amz:us-east-1:sqs", "--user", key, "--data", body];
+        self.curl("/", &[&headers[..], &signing_args[..]].concat())
     }
 
     /// Sends a signal, and returns the exit code.
-    fn stop(&mut self, with: Signal) -> Option<i32> {
-        signal(self.process.id(), with);
+    fn stop(&mut self, stop_signal: Signal) -> Option<i32> {
+        signal(self.process.id(), stop_signal);
         self.process.wait().expect("the server ends").code()
     }
 }
@@ -71,6 +74,7 @@ impl Drop for DevServer {
     }
 }
 
+/// A send over the HTTP API of Tencent's CMQ, with an unknown key and a wrong signature.
 const CMQ_SEND: &str = "/v2/index.php?Action=SendMessage&queueName=orders&msgBody=by-cmq\
                         &SecretId=AKIDany&Signature=wrong&Timestamp=1";
 
@@ -79,15 +83,15 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
     let mut killed = DevServer::start(&[]);
     killed.stop(Signal::KILL);
     let mut server = DevServer::start(&["--queue", "orders", "--queue", "jobs.fifo"]);
-    assert!(server.field("about").contains("for tests"));
-    assert!(!Path::new(killed.field("data")).exists(), "abandoned data was not deleted");
+    assert!(server.banner_field("about").contains("for tests"));
+    assert!(!Path::new(killed.banner_field("data")).exists(), "abandoned data was not deleted");
     let program = std::fs::read_link(format!("/proc/{}/exe", server.process.id()));
     assert!(
         program.expect("the server is running").ends_with("queue-server"),
         "tercet must exec the server"
     );
 
-    let url = |queue: &str| format!("{}/000000000000/{queue}", server.field("http"));
+    let url = |queue: &str| format!("{}/000000000000/{queue}", server.banner_field("http"));
     let body = format!(r#"{{"QueueUrl": "{}", "MessageBody": "by-sqs"}}"#, url("orders"));
     let sent = server.sqs("any:thing", "SendMessage", &body);
     assert!(sent.ends_with(" 200"), "{sent}");
@@ -101,9 +105,9 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
     let console = server.curl("/console/api/queues", &["-H", "Host: some-container:9324"]);
     assert!(console.contains("jobs.fifo") && console.ends_with(" 200"), "{console}");
 
-    assert!(Path::new(server.field("data")).exists());
+    assert!(Path::new(server.banner_field("data")).exists());
     assert_eq!(server.stop(Signal::INT), Some(0));
-    assert!(!Path::new(server.field("data")).exists());
+    assert!(!Path::new(server.banner_field("data")).exists());
 }
 
 #[test]
@@ -129,17 +133,21 @@ fn a_data_directory_keeps_messages_across_a_kill() {
     let mut second = DevServer::start(&args);
     // A message that cannot be printed is not acknowledged.
     for format in ["--raw", "--output=json"] {
-        let full = std::fs::File::create("/dev/full").expect("/dev/full opens");
+        let full_device = std::fs::File::create("/dev/full").expect("/dev/full opens");
         let mut receive = tercet(&["queue", "receive", "orders", "--ack", "--lease=0s", format]);
-        receive.args(["--wait=10s", "--server", second.field("grpc")]).stdout(full);
+        receive.args(["--wait=10s", "--server", second.banner_field("grpc")]).stdout(full_device);
         let failed = output_text(&receive.output().expect("tercet runs"));
         assert!(failed.contains("error: standard output"), "{failed}");
     }
     assert_eq!(output_text(&second.run(&["queue", "receive", "orders", "--raw"])), "kept\n");
     assert_eq!(second.stop(Signal::TERM), Some(0));
-    let moved = tercet(&["dev", "--port", "0", "--advertise", "other"]).args(args).output();
-    let moved = output_text(&moved.expect("tercet runs"));
-    assert!(moved.contains(&format!("belongs to the gRPC address {}", first.field("grpc"))));
+    let with_other_address =
+        tercet(&["dev", "--port", "0", "--advertise", "other"]).args(args).output();
+    let with_other_address = output_text(&with_other_address.expect("tercet runs"));
+    assert!(
+        with_other_address
+            .contains(&format!("belongs to the gRPC address {}", first.banner_field("grpc")))
+    );
 }
 
 #[test]
@@ -158,8 +166,9 @@ fn a_port_in_use_and_an_invalid_queue_name_are_errors() {
     }
 }
 
-/// Runs in a network namespace, where the default ports are free.
-const DEFAULT_PORTS: &str = r#"
+/// A shell script that runs in a network namespace, where the default ports are free. `$0` is the
+/// path of `tercet`.
+const DEFAULT_PORTS_SCRIPT: &str = r#"
     set -eu
     ip link set lo up
     ip address add 192.0.2.1/32 dev lo
@@ -186,11 +195,11 @@ fn the_command_finds_the_server_on_its_default_ports() {
         tests::skipped::report_skip("this machine allows no network namespace");
         return;
     }
-    let output = run(DEFAULT_PORTS).expect("unshare runs");
-    let all = output_text(&output);
-    assert!(output.status.success(), "{all}");
-    assert!(all.starts_with("Tercet for tests"), "{all}");
+    let output = run(DEFAULT_PORTS_SCRIPT).expect("unshare runs");
+    let text = output_text(&output);
+    assert!(output.status.success(), "{text}");
+    assert!(text.starts_with("Tercet for tests"), "{text}");
     for part in ["127.0.0.1:9324/000000000000/orders", "by-sqs\nby-command\n", "`tercet dev`"] {
-        assert!(all.contains(part), "{part} is missing in: {all}");
+        assert!(text.contains(part), "{part} is missing in: {text}");
     }
 }

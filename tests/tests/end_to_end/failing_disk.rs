@@ -1,7 +1,7 @@
 //! A node that cannot write to its disk exits at once with code 70. The other nodes keep serving.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,24 +11,18 @@ use queue_client::{NewMessage, QueueAttributes};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tests::local::LocalCluster;
 
+use crate::fixtures::KillOnDrop;
+
 const QUEUE: &str = "kept";
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A node started by the test itself. Dropping it kills the process.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Fails if the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Restarts a node with the same command line. `SIGXFSZ` is ignored, so that a write beyond the
 /// file size limit fails instead of killing the process. The log goes to a pipe, because the limit
 /// would also stop a log file.
-fn restart_with_piped_log(cluster: &LocalCluster, name: &str) -> (Node, BufReader<ChildStderr>) {
+fn restart_with_piped_log(
+    cluster: &LocalCluster,
+    name: &str,
+) -> (KillOnDrop, BufReader<ChildStderr>) {
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
     let node = nodes.iter().find(|node| node["node"] == name).expect("the node is in the file");
@@ -43,17 +37,18 @@ fn restart_with_piped_log(cluster: &LocalCluster, name: &str) -> (Node, BufReade
     let mut child =
         command.current_dir(cluster.path()).stderr(Stdio::piped()).spawn().expect("start the node");
     let log = child.stderr.take().expect("stderr is piped");
-    (Node(child), BufReader::new(log))
+    (KillOnDrop(child), BufReader::new(log))
 }
 
-/// Reads the log up to a line that contains `text`. `None` if the log ends first.
+/// Reads the log up to a line that contains `text`, and returns that line. Returns `None` if the
+/// log ends first.
 fn read_until(log: &mut BufReader<ChildStderr>, text: &str) -> Option<String> {
     log.lines().map_while(Result::ok).find(|line| line.contains(text))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_exits_with_code_70_when_writes_fail() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     let stop = Arc::new(AtomicBool::new(false));
@@ -71,6 +66,7 @@ async fn node_exits_with_code_70_when_writes_fail() {
         let (mut node, mut log) = restart_with_piped_log(&cluster, "2");
         read_until(&mut log, "serving").expect("the node starts serving");
         let pid = i32::try_from(node.0.id()).ok().and_then(Pid::from_raw).expect("valid pid");
+        // With a file size limit of one byte, each further write to a file fails.
         let limit = Rlimit { current: Some(1), maximum: Some(1) };
         prlimit(Some(pid), Resource::Fsize, limit).expect("set the file size limit");
         let line = read_until(&mut log, "the replica has failed")

@@ -18,19 +18,22 @@ const TRIALS: usize = 5;
 /// `tercet dev kill leader` kills the leader of this group.
 const FIRST_GROUP: u32 = 1;
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Process states in `/proc/PID/stat`.
+const ZOMBIE: char = 'Z';
+const STOPPED: char = 'T';
 
 fn message() -> NewMessage {
     NewMessage { body: Bytes::from_static(b"a body of some length"), ..NewMessage::default() }
 }
 
 /// Producers that send continuously, and the time of each acknowledgement.
-struct Traffic {
+struct TimedProducers {
     ack_times: Arc<Mutex<Vec<Instant>>>,
     stop: Arc<AtomicBool>,
     producers: Vec<JoinHandle<()>>,
 }
 
-impl Traffic {
+impl TimedProducers {
     fn start(client: &Client, queue: &str) -> Self {
         let (ack_times, stop) =
             (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
@@ -58,10 +61,10 @@ impl Traffic {
     }
 
     /// The longest time without an acknowledgement since `since`.
-    fn gap(&self, since: Instant) -> Duration {
+    fn longest_gap(&self, since: Instant) -> Duration {
         let ack_times = self.ack_times.lock();
-        let after: Vec<_> = ack_times.iter().filter(|at| **at >= since).collect();
-        after.windows(2).map(|pair| pair[1].duration_since(*pair[0])).max().unwrap_or_default()
+        let recent: Vec<_> = ack_times.iter().filter(|at| **at >= since).collect();
+        recent.windows(2).map(|pair| pair[1].duration_since(*pair[0])).max().unwrap_or_default()
     }
 
     async fn stop(self) {
@@ -74,7 +77,7 @@ impl Traffic {
 
 /// A cluster, a client, and a queue in the first group.
 async fn start_cluster() -> (LocalCluster, Client, String) {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     for number in 0..16 {
         let queue = format!("failover-{number}");
@@ -91,14 +94,15 @@ async fn start_cluster() -> (LocalCluster, Client, String) {
 fn nodes(cluster: &LocalCluster) -> Vec<(String, u64)> {
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
-    let read =
+    let name_and_pid =
         |node: &serde_json::Value| Some((node["node"].as_str()?.to_owned(), node["pid"].as_u64()?));
-    nodes.iter().filter_map(read).collect()
+    nodes.iter().filter_map(name_and_pid).collect()
 }
 
-/// Waits for a node with no process, or with a process in one of the `/proc` states.
-fn node_in_state(cluster: &LocalCluster, states: &[char]) -> String {
-    let matches = |pid: u64| {
+/// Waits until the process of a node is gone or is in one of the `states` of `/proc/PID/stat`.
+/// Returns the node's name.
+fn wait_for_node_in_state(cluster: &LocalCluster, states: &[char]) -> String {
+    let is_in_state = |pid: u64| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         stat.rsplit_once(") ")
             .and_then(|(_, rest)| rest.chars().next())
@@ -106,7 +110,7 @@ fn node_in_state(cluster: &LocalCluster, states: &[char]) -> String {
     };
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        if let Some((node, _)) = nodes(cluster).into_iter().find(|(_, pid)| matches(*pid)) {
+        if let Some((node, _)) = nodes(cluster).into_iter().find(|(_, pid)| is_in_state(*pid)) {
             return node;
         }
         assert!(Instant::now() < deadline, "no node received the signal");
@@ -115,7 +119,7 @@ fn node_in_state(cluster: &LocalCluster, states: &[char]) -> String {
 }
 
 /// Prints the gaps and returns their median.
-fn median(what: &str, mut gaps: Vec<Duration>) -> Duration {
+fn report_median(what: &str, mut gaps: Vec<Duration>) -> Duration {
     gaps.sort_unstable();
     let median = gaps[gaps.len() / 2];
     let texts: Vec<String> = gaps.iter().map(|gap| gap.as_millis().to_string()).collect();
@@ -126,47 +130,47 @@ fn median(what: &str, mut gaps: Vec<Duration>) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn gap_is_short_when_the_leader_is_killed() {
     let (cluster, client, queue) = start_cluster().await;
-    let traffic = Traffic::start(&client, &queue);
+    let producers = TimedProducers::start(&client, &queue);
     let mut gaps = Vec::new();
     for _ in 0..TRIALS {
-        traffic.wait_for_progress(Instant::now()).await;
+        producers.wait_for_progress(Instant::now()).await;
         let since = Instant::now();
         cluster.run_ok(&["dev", "kill", "leader", "--signal", "9"]);
-        traffic.wait_for_progress(Instant::now()).await;
-        gaps.push(traffic.gap(since));
-        cluster.run_ok(&["dev", "start", &node_in_state(&cluster, &['Z'])]);
+        producers.wait_for_progress(Instant::now()).await;
+        gaps.push(producers.longest_gap(since));
+        cluster.run_ok(&["dev", "start", &wait_for_node_in_state(&cluster, &[ZOMBIE])]);
     }
-    traffic.stop().await;
-    let median = median("gap after SIGKILL of the leader", gaps);
+    producers.stop().await;
+    let median = report_median("gap after SIGKILL of the leader", gaps);
     assert!(median < Duration::from_millis(600), "a closed connection must start an election");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gap_is_about_a_second_when_the_leader_hangs() {
     let (cluster, client, queue) = start_cluster().await;
-    let traffic = Traffic::start(&client, &queue);
+    let producers = TimedProducers::start(&client, &queue);
     let mut gaps = Vec::new();
     for _ in 0..TRIALS {
-        traffic.wait_for_progress(Instant::now()).await;
+        producers.wait_for_progress(Instant::now()).await;
         let since = Instant::now();
         cluster.run_ok(&["dev", "kill", "leader", "--signal", "STOP"]);
-        let hanging = node_in_state(&cluster, &['T']);
-        traffic.wait_for_progress(Instant::now()).await;
-        gaps.push(traffic.gap(since));
+        let hanging = wait_for_node_in_state(&cluster, &[STOPPED]);
+        producers.wait_for_progress(Instant::now()).await;
+        gaps.push(producers.longest_gap(since));
         cluster.run_ok(&["dev", "kill", &hanging, "--signal", "CONT"]);
     }
-    traffic.stop().await;
-    let median = median("gap after SIGSTOP of the leader", gaps);
+    producers.stop().await;
+    let median = report_median("gap after SIGSTOP of the leader", gaps);
     assert!(median < Duration::from_millis(1500), "missed heartbeats must start an election");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gap_is_short_when_the_leader_shuts_down() {
     let (cluster, client, queue) = start_cluster().await;
-    let traffic = Traffic::start(&client, &queue);
+    let producers = TimedProducers::start(&client, &queue);
     let mut gaps = Vec::new();
     for _ in 0..TRIALS {
-        traffic.wait_for_progress(Instant::now()).await;
+        producers.wait_for_progress(Instant::now()).await;
         let since = Instant::now();
         cluster.run_ok(&["dev", "kill", "leader", "--signal", "TERM"]);
         let deadline = Instant::now() + TIMEOUT;
@@ -177,11 +181,11 @@ async fn gap_is_short_when_the_leader_shuts_down() {
             assert!(Instant::now() < deadline, "the node did not stop");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        traffic.wait_for_progress(Instant::now()).await;
-        gaps.push(traffic.gap(since));
-        cluster.run_ok(&["dev", "start", &node_in_state(&cluster, &['Z'])]);
+        producers.wait_for_progress(Instant::now()).await;
+        gaps.push(producers.longest_gap(since));
+        cluster.run_ok(&["dev", "start", &wait_for_node_in_state(&cluster, &[ZOMBIE])]);
     }
-    traffic.stop().await;
-    let median = median("gap of a clean stop of the leader", gaps);
+    producers.stop().await;
+    let median = report_median("gap of a clean stop of the leader", gaps);
     assert!(median < Duration::from_millis(500), "a stopping leader must transfer leadership");
 }

@@ -1,5 +1,6 @@
 //! Small helpers that several tests share.
 
+use std::process::Child;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,11 @@ use queue_client::{Message, NewMessage};
 /// A message with a text body.
 pub(crate) fn message(body: &str) -> NewMessage {
     NewMessage { body: Bytes::copy_from_slice(body.as_bytes()), ..NewMessage::default() }
+}
+
+/// A message with a decimal number as its body.
+pub(crate) fn numbered_message(number: u64) -> NewMessage {
+    message(&number.to_string())
 }
 
 /// The bodies of messages as text.
@@ -21,12 +27,23 @@ pub(crate) fn id(number: u128) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// Waits until a load has advanced its counter by `amount`.
+/// Waits until background tasks have increased `counter` by `amount`.
 pub(crate) async fn wait_for_increase(counter: &AtomicU64, amount: u64) {
     let target = counter.load(Ordering::Relaxed) + amount;
     let deadline = Instant::now() + Duration::from_secs(60);
     while counter.load(Ordering::Relaxed) < target {
         assert!(Instant::now() < deadline, "the load makes no progress");
         tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// A child process that is killed when this value is dropped.
+pub(crate) struct KillOnDrop(pub(crate) Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // `kill` fails if the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }

@@ -1,5 +1,9 @@
-//! Forged messages in the app's queues. The permission to send there moves no money and blocks no
-//! payment.
+//! Forged messages in the queues of the payment app. An attacker with the permission to send there
+//! can neither move money nor block a payment.
+//!
+//! A red packet is money that is split into shares, and a user claims a share by opening the
+//! packet. The app's queues trigger the creation of a paid packet, the credit of a share to its
+//! owner's account, and a packet's expiry. Amounts are in fen (1/100 yuan).
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +19,14 @@ use queue_client::{Client, NewMessage};
 use tests::local::LocalCluster;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::fixtures::id;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SENDER: u128 = 1;
 const OWNER: u128 = 2;
 const THIEF: u128 = 3;
-/// The initial balance of each user.
-const FUND_FEN: i64 = 50_000;
+const INITIAL_BALANCE_FEN: i64 = 50_000;
 const SHARE_FEN: i64 = 20_000;
-
-fn id(number: u128) -> Bytes {
-    Bytes::copy_from_slice(&number.to_be_bytes())
-}
 
 async fn balance(phone: &mut RedPacketClient<Channel>, user: u128) -> i64 {
     phone
@@ -37,10 +38,10 @@ async fn balance(phone: &mut RedPacketClient<Channel>, user: u128) -> i64 {
 }
 
 /// Waits until the queue is empty. The app drops invalid messages.
-async fn wait_until_empty(queues: &Client, queue: &str) {
+async fn wait_until_empty(queue_client: &Client, queue: &str) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let counters = queues.get_queue(queue).await.expect("get the queue").counters;
+        let counters = queue_client.get_queue(queue).await.expect("get the queue").counters;
         let counters = counters.expect("counters");
         if (counters.visible, counters.leased, counters.delayed) == (0, 0, 0) {
             return;
@@ -51,12 +52,12 @@ async fn wait_until_empty(queues: &Client, queue: &str) {
 }
 
 /// Forged messages about the packet's first share and its payment, by queue.
-fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
+fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
     let share = |packet: PacketId, share: u32| {
         ShareId { packet: ledger::PacketId(packet.bits()), share }.to_bytes()
     };
     // A complete credit of the owner's share, with the thief as payee.
-    let stolen = Credit {
+    let stolen_credit = Credit {
         packet,
         share: 1,
         fen: Fen(SHARE_FEN),
@@ -65,51 +66,52 @@ fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
         user: UserId(OWNER),
         payee: AccountId(THIEF),
     };
-    let unknown = PacketId::new(0x7700);
-    let paid = |group: u32, packet: PacketId| {
+    let unknown_packet = PacketId::new(0x7700);
+    let payment_record = |group: u32, packet: PacketId| {
         let packet = ledger::PacketId(packet.bits());
         LedgerRecord::PacketPaid { group: GroupId(group), packet }.to_bytes()
     };
     // A payment record followed by invalid terms. It must not cause a refund of a live packet.
-    let invalid_terms = Bytes::from([paid(1, packet).as_ref(), &[0; 64]].concat());
+    let invalid_terms = Bytes::from([payment_record(1, packet).as_ref(), &[0; 64]].concat());
     [
         (
             "credits",
             vec![
                 share(packet, 1),
-                stolen.to_bytes(),
+                stolen_credit.to_bytes(),
                 share(packet, 70_000),
-                share(unknown, 1),
+                share(unknown_packet, 1),
                 id(5),
             ],
         ),
         (
             "packet-paid",
             vec![
-                paid(1, packet),
-                paid(2, packet),
-                paid(9, packet),
-                paid(1, unknown),
+                payment_record(1, packet),
+                payment_record(2, packet),
+                payment_record(9, packet),
+                payment_record(1, unknown_packet),
                 invalid_terms,
                 id(5),
             ],
         ),
-        ("packet-expiry", vec![unknown.to_bytes(), Bytes::from_static(b"now")]),
+        ("packet-expiry", vec![unknown_packet.to_bytes(), Bytes::from_static(b"now")]),
     ]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_messages_move_no_money_and_are_dropped() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
+    // Make all credits pass through the queue.
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
     let file = cluster.cluster_file();
     let address = format!("http://{}", file["app"][0]["grpc"].as_str().expect("address"));
     let channel = Endpoint::try_from(address).expect("address").connect_lazy();
     let mut phone = RedPacketClient::new(channel);
-    let queues = cluster.client().await;
+    let queue_client = cluster.client().await;
     for user in [SENDER, OWNER, THIEF] {
         let name = format!("user {user}");
-        let request = RegisterUserRequest { user: id(user), name, fund_fen: FUND_FEN };
+        let request = RegisterUserRequest { user: id(user), name, fund_fen: INITIAL_BALANCE_FEN };
         phone.register_user(request).await.expect("register");
     }
     let packet = SendPacketRequest {
@@ -122,29 +124,35 @@ async fn forged_messages_move_no_money_and_are_dropped() {
         ..SendPacketRequest::default()
     };
     let packet = phone.send_packet(packet).await.expect("send").into_inner().packet;
-    let forged = forged(PacketId::from_bytes(&packet).expect("an id"));
-    let forge = async || {
+    let forged = forged_messages(PacketId::from_bytes(&packet).expect("an id"));
+    let send_forged = async || {
         for (queue, bodies) in &forged {
             let message = |body: &Bytes| NewMessage { body: body.clone(), ..NewMessage::default() };
-            queues.send(queue, bodies.iter().map(message).collect()).await.expect("send");
+            queue_client.send(queue, bodies.iter().map(message).collect()).await.expect("send");
         }
-        wait_until_empty(&queues, "credits").await;
-        wait_until_empty(&queues, "packet-paid").await;
+        wait_until_empty(&queue_client, "credits").await;
+        wait_until_empty(&queue_client, "packet-paid").await;
     };
 
-    forge().await;
-    for (user, expected) in [(SENDER, FUND_FEN - SHARE_FEN), (OWNER, FUND_FEN), (THIEF, FUND_FEN)] {
+    send_forged().await;
+    for (user, expected) in [
+        (SENDER, INITIAL_BALANCE_FEN - SHARE_FEN),
+        (OWNER, INITIAL_BALANCE_FEN),
+        (THIEF, INITIAL_BALANCE_FEN),
+    ] {
         assert_eq!(balance(&mut phone, user).await, expected, "user {user}, before the open");
     }
     let open = OpenRequest { user: id(OWNER), packet, password: String::new() };
     phone.open(open).await.expect("open the packet");
-    forge().await;
+    send_forged().await;
     let deadline = Instant::now() + TIMEOUT;
-    while balance(&mut phone, OWNER).await != FUND_FEN + SHARE_FEN {
+    while balance(&mut phone, OWNER).await != INITIAL_BALANCE_FEN + SHARE_FEN {
         assert!(Instant::now() < deadline, "the owner was not credited");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    for (user, expected) in [(SENDER, FUND_FEN - SHARE_FEN), (THIEF, FUND_FEN)] {
+    for (user, expected) in
+        [(SENDER, INITIAL_BALANCE_FEN - SHARE_FEN), (THIEF, INITIAL_BALANCE_FEN)]
+    {
         assert_eq!(balance(&mut phone, user).await, expected, "user {user}, after the open");
     }
     tokio::task::block_in_place(|| cluster.run_ok(&["audit"]));

@@ -40,8 +40,8 @@ pub(crate) async fn send_until_closed(address: &str, bytes: &[u8]) -> String {
     String::from_utf8_lossy(&response).into_owned()
 }
 
-/// Posts a body to CMQ's HTTP API on a new connection and returns the response.
-pub(crate) async fn cmq(address: &str, body: &[u8]) -> String {
+/// Posts a body to the HTTP API of Tencent's CMQ on a new connection, and returns the response.
+pub(crate) async fn post_cmq(address: &str, body: &[u8]) -> String {
     let head = format!(
         "POST / HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
         body.len()
@@ -49,8 +49,9 @@ pub(crate) async fn cmq(address: &str, body: &[u8]) -> String {
     send_until_closed(address, &[head.as_bytes(), body].concat()).await
 }
 
-/// Signs a CMQ request with the local key pair. The values must need no percent-encoding.
-pub(crate) fn signed(host: &str, pairs: &str) -> String {
+/// Appends a signature with the local key pair to the parameters of a CMQ request. `pairs` has the
+/// form `a=1&b=2`, and its values must not need percent-encoding.
+pub(crate) fn sign_cmq(host: &str, pairs: &str) -> String {
     static NONCE: AtomicU64 = AtomicU64::new(1);
     let nonce = NONCE.fetch_add(1, Ordering::Relaxed);
     let now = SystemTime::now()
@@ -73,7 +74,7 @@ pub(crate) fn signed(host: &str, pairs: &str) -> String {
 }
 
 /// Checks that the node serves gRPC and HTTP, and that its memory is within the limit.
-async fn assert_serving(node: &SingleNode, before: u64) {
+async fn assert_serving(node: &SingleNode, initial_memory: u64) {
     let client = node.client().await;
     // The queue exists after the first check.
     let _ = client.create_queue("fine", QueueAttributes::default()).await;
@@ -81,28 +82,29 @@ async fn assert_serving(node: &SingleNode, before: u64) {
     client.send("fine", vec![message]).await.expect("send");
     let received = client.receive("fine", Receive::default()).await.expect("receive");
     client.ack("fine", &[received[0].receipt]).await.expect("ack");
-    let response = cmq(&node.http, signed(&node.http, "Action=ListQueue").as_bytes()).await;
+    let response = post_cmq(&node.http, sign_cmq(&node.http, "Action=ListQueue").as_bytes()).await;
     assert!(response.contains("\"code\":0"), "{response}");
     let resident = node.resident_bytes();
     assert!(
-        resident < before + MAX_MEMORY_GROWTH_BYTES,
-        "memory grew from {before} to {resident} bytes"
+        resident < initial_memory + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {initial_memory} to {resident} bytes"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_requests_get_the_documented_error() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
-    let before = node.resident_bytes();
-    assert_serving(&node, before).await;
-    let valid = |pairs: &str| signed(&node.http, pairs).into_bytes();
-    let many = (0..300).map(|number| format!("a{number}=1&")).collect::<String>();
-    let body = "x".repeat(70_000);
+    let initial_memory = node.resident_bytes();
+    assert_serving(&node, initial_memory).await;
+    let valid = |pairs: &str| sign_cmq(&node.http, pairs).into_bytes();
+    let too_many_parameters = (0..300).map(|number| format!("a{number}=1&")).collect::<String>();
+    let oversized_body = "x".repeat(70_000);
     let truncated = |mut bytes: Vec<u8>| {
         bytes.truncate(bytes.len() - 3);
         bytes
     };
-    // An `Action` without a `SecretId` would be a request to the SQS API.
+    // Each row has a description, a body, and a part of the expected response. The numbers are
+    // CMQ's error codes. An `Action` without a `SecretId` would be a request to the SQS API.
     let table: [(&str, Vec<u8>, &str); 14] = [
         ("empty body", Vec::new(), "(10280)"),
         ("no pairs", b"hello".to_vec(), "(10280)"),
@@ -110,7 +112,7 @@ async fn malformed_requests_get_the_documented_error() {
         ("incomplete percent escape", valid("Action=ListQueue&x=%"), "\"code\":"),
         ("NUL bytes", b"SecretId=AKIDlocal&Action=\0\0\0".to_vec(), "(10430)"),
         ("parameter name too long", format!("{}=1", "n".repeat(200)).into_bytes(), "(10420)"),
-        ("too many parameters", many.into_bytes(), "(10420)"),
+        ("too many parameters", too_many_parameters.into_bytes(), "(10420)"),
         ("too large", vec![b'x'; 4_000_000], "(10420)"),
         ("a wrong signature", truncated(valid("Action=ListQueue")), "\"code\":4"),
         (
@@ -130,7 +132,7 @@ async fn malformed_requests_get_the_documented_error() {
         ),
         (
             "body above the queue's limit",
-            valid(&format!("Action=SendMessage&queueName=fine&msgBody={body}")),
+            valid(&format!("Action=SendMessage&queueName=fine&msgBody={oversized_body}")),
             "(10230)",
         ),
         (
@@ -140,7 +142,7 @@ async fn malformed_requests_get_the_documented_error() {
         ),
     ];
     for (what, body, expected) in table {
-        let response = cmq(&node.http, &body).await;
+        let response = post_cmq(&node.http, &body).await;
         assert!(
             response.starts_with("HTTP/1.1 200 ") && response.contains(expected),
             "{what}: {response}"
@@ -149,22 +151,22 @@ async fn malformed_requests_get_the_documented_error() {
     let repeated = valid("Action=SendMessage&queueName=fine&msgBody=twice");
     for _ in 0..2 {
         assert!(
-            cmq(&node.http, &repeated).await.contains("\"code\":0"),
+            post_cmq(&node.http, &repeated).await.contains("\"code\":0"),
             "a repeated request with a small nonce must succeed"
         );
     }
     send_invalid_grpc(&node).await;
-    assert_serving(&node, before).await;
+    assert_serving(&node, initial_memory).await;
 }
 
 /// Sends invalid gRPC requests.
 async fn send_invalid_grpc(node: &SingleNode) {
     let mut raw = RawClient::connect(&node.grpc, None).await;
-    let long =
+    let long_name_request =
         SendRequest { queue: "q".repeat(1_000_000), ..SendRequest::default() }.encode_to_vec();
     let table = [
         ("invalid protobuf", "/tercet.queue.v1.Queue/Send", Bytes::from_static(&[0xff; 64])),
-        ("queue name too long", "/tercet.queue.v1.Queue/Send", Bytes::from(long)),
+        ("queue name too long", "/tercet.queue.v1.Queue/Send", Bytes::from(long_name_request)),
         (
             "request too large",
             "/tercet.queue.v1.Queue/Send",
@@ -182,13 +184,14 @@ async fn send_invalid_grpc(node: &SingleNode) {
 #[tokio::test(flavor = "multi_thread")]
 async fn incomplete_requests_and_clients_that_never_read_time_out() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
-    let before = node.resident_bytes();
+    let initial_memory = node.resident_bytes();
     let (http, tcp, grpc) = (node.http.clone(), node.tcp.clone(), node.grpc.clone());
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    // The HTTP/2 preface, followed by an empty SETTINGS frame.
     let settings = [&preface[..], &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
-    // A frame that is never completed, and one with an excessive length.
-    let login = [&[0_u8, 0][..], &70_u32.to_le_bytes(), &[8, 1]].concat();
-    let huge = [&[0_u8, 0][..], &u32::MAX.to_le_bytes(), &[8, 1]].concat();
+    // Two frames of CMQ's TCP protocol: one is never completed, and one has an excessive length.
+    let incomplete_frame = [&[0_u8, 0][..], &70_u32.to_le_bytes(), &[8, 1]].concat();
+    let oversized_frame = [&[0_u8, 0][..], &u32::MAX.to_le_bytes(), &[8, 1]].concat();
     let headers =
         format!("GET / HTTP/1.1\r\nhost: localhost\r\nlong: {}", "x".repeat(400_000)).into_bytes();
     let table = [
@@ -219,8 +222,8 @@ async fn incomplete_requests_and_clients_that_never_read_time_out() {
         ("http: noise", &http, vec![0xfe; 3_000]),
         ("tcp: nothing", &tcp, Vec::new()),
         ("tcp: half a header", &tcp, vec![0, 0, 9]),
-        ("tcp: half a frame", &tcp, login),
-        ("tcp: excessive length", &tcp, huge),
+        ("tcp: half a frame", &tcp, incomplete_frame),
+        ("tcp: excessive length", &tcp, oversized_frame),
         ("tcp: noise", &tcp, vec![0xfe; 3_000]),
         ("tcp: another protocol", &tcp, b"GET / HTTP/1.1\r\n\r\n".to_vec()),
         ("grpc: nothing", &grpc, Vec::new()),
@@ -247,7 +250,7 @@ async fn incomplete_requests_and_clients_that_never_read_time_out() {
     while let Some(result) = tasks.join_next().await {
         result.expect("the connection is closed in time");
     }
-    assert_serving(&node, before).await;
+    assert_serving(&node, initial_memory).await;
 }
 
 /// Sends requests without reading responses until the node closes the connection.
@@ -264,20 +267,20 @@ async fn send_without_reading(address: &str, request: &[u8]) -> String {
 async fn connection_and_request_floods_leave_room_for_other_clients() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    let all = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    setrlimit(Resource::Nofile, all).expect("raise the limit of open files");
+    let highest_limit = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    setrlimit(Resource::Nofile, highest_limit).expect("raise the limit of open files");
     let node = SingleNode::keyless(&[]).wait_until_ready();
-    let before = node.resident_bytes();
+    let initial_memory = node.resident_bytes();
     drop(open_connections(&node.tcp, ClosePolicy::Newest).await);
     let http = open_connections(&node.http, ClosePolicy::Newest).await;
     let grpc = open_connections(&node.grpc, ClosePolicy::Oldest).await;
     // A client from another address is served while the connections stay open.
-    let other = get_readyz_from("127.0.0.2", &node.http).await;
-    assert!(other.contains("ready"), "{other}");
+    let readiness = get_readyz_from("127.0.0.2", &node.http).await;
+    assert!(readiness.contains("ready"), "{readiness}");
     let resident = node.resident_bytes();
     assert!(
-        resident < before + MAX_MEMORY_GROWTH_BYTES,
-        "memory grew from {before} to {resident} bytes"
+        resident < initial_memory + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {initial_memory} to {resident} bytes"
     );
     drop((http, grpc));
     let mut flood = JoinSet::new();
@@ -288,7 +291,7 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
             for _ in 0..50 {
                 // The node may still count the dropped connections and close this one. Retry.
                 let response = loop {
-                    match cmq(&http, unknown_key.as_bytes()).await {
+                    match post_cmq(&http, unknown_key.as_bytes()).await {
                         closed if closed.is_empty() => {}
                         response => break response,
                     }
@@ -300,41 +303,43 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
     while let Some(result) = flood.join_next().await {
         result.expect("join the task");
     }
-    assert_serving(&node, before).await;
+    assert_serving(&node, initial_memory).await;
 }
 
 /// Which connections of an address are closed when it has too many.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ClosePolicy {
     Newest,
-    /// Applies to connections without an authenticated call.
+    /// The oldest of the connections that have made no authenticated call.
     Oldest,
 }
 
 /// Opens more connections than one address may have. The excess must be closed at once.
 async fn open_connections(address: &str, policy: ClosePolicy) -> Vec<TcpStream> {
+    const EXCESS: usize = 100;
+    const CHECKED: usize = 90;
     let mut streams = Vec::new();
-    for _ in 0..MAX_CONNECTIONS_PER_ADDRESS + 100 {
+    for _ in 0..MAX_CONNECTIONS_PER_ADDRESS + EXCESS {
         streams.push(TcpStream::connect(address).await.expect("connect"));
     }
     let mut closed_count = 0;
     if policy == ClosePolicy::Newest {
         streams.reverse();
     }
-    for stream in streams.iter_mut().take(90) {
+    for stream in streams.iter_mut().take(CHECKED) {
         // A gRPC server sends its settings first. It closes any silent connection after 10 s.
         let closed = timeout(Duration::from_secs(5), stream.read_to_end(&mut Vec::new())).await;
         closed_count += usize::from(closed.is_ok());
     }
-    assert_eq!(closed_count, 90, "{address}: excess connections must be closed at once");
+    assert_eq!(closed_count, CHECKED, "{address}: excess connections must be closed at once");
     streams
 }
 
 /// Gets `/readyz` from another loopback address.
-async fn get_readyz_from(from: &str, address: &str) -> String {
+async fn get_readyz_from(source_ip: &str, address: &str) -> String {
     let socket = TcpSocket::new_v4().expect("create a socket");
     socket
-        .bind(SocketAddr::new(from.parse().expect("address"), 0))
+        .bind(SocketAddr::new(source_ip.parse().expect("address"), 0))
         .expect("bind the source address");
     let mut stream = socket.connect(address.parse().expect("address")).await.expect("connect");
     stream
@@ -355,13 +360,13 @@ async fn cross_site_requests_are_refused_and_data_files_are_private() {
     let get = |host: &str, headers: &str| {
         format!("GET /readyz HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{headers}\r\n")
     };
-    let own = node.http.as_str();
+    let own_address = node.http.as_str();
     for (host, headers, status) in [
-        (own, "", "200"),
-        (own, "sec-fetch-site: cross-site\r\n", "403"),
+        (own_address, "", "200"),
+        (own_address, "sec-fetch-site: cross-site\r\n", "403"),
         ("evil.example", "", "403"),
     ] {
-        let response = send_until_closed(own, get(host, headers).as_bytes()).await;
+        let response = send_until_closed(own_address, get(host, headers).as_bytes()).await;
         assert!(
             response.starts_with(&format!("HTTP/1.1 {status}")),
             "{host} {headers}: {response}"

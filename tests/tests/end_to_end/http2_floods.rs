@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
-/// Limit of each wait. Generous, because the machine may be busy.
+/// The timeout of each wait. It is generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The most memory that clients may add: buffered responses, the rows read for them, and pages that
 /// the allocator has not yet returned.
@@ -25,15 +25,18 @@ const MAX_MEMORY_GROWTH_BYTES: u64 = 768 * 1024 * 1024;
 /// The server's limit of streams per connection.
 const MAX_STREAMS_PER_CONNECTION: u32 = 1_024;
 const BODY_BYTES: usize = 60_000;
-/// Together larger than the server's budget for buffered responses.
+/// This many bodies together exceed the server's budget for buffered responses.
 const BODIES: usize = 1_280;
 
+// Frame types of HTTP/2.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
-const RESET: u8 = 3;
+const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
+
+// Frame flags of HTTP/2.
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -44,6 +47,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 /// The preface and settings of a client with a receive window of zero.
 fn preface() -> Vec<u8> {
+    // SETTINGS_INITIAL_WINDOW_SIZE (4) is 0.
     let no_window = [0, 4, 0, 0, 0, 0];
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &no_window)].concat()
 }
@@ -53,10 +57,12 @@ fn header_block(path: &str) -> Vec<u8> {
     let text = |text: &str| {
         [&[u8::try_from(text.len()).expect("fits the length field")], text.as_bytes()].concat()
     };
-    let named = |name: &str, value: &str| [&[0_u8][..], &text(name), &text(value)].concat();
+    let header = |name: &str, value: &str| [&[0_u8][..], &text(name), &text(value)].concat();
+    // Indexes into HPACK's static table: 0x83 is `:method: POST`, 0x86 is `:scheme: http`, 0x04 is
+    // the name `:path`, and 0x01 is the name `:authority`.
     let mut block = vec![0x83, 0x86];
     block.extend([&[0x04][..], &text(path), &[0x01], &text("node")].concat());
-    block.extend([named("content-type", "application/grpc"), named("te", "trailers")].concat());
+    block.extend([header("content-type", "application/grpc"), header("te", "trailers")].concat());
     block
 }
 
@@ -66,60 +72,65 @@ fn grpc_message(request: &impl prost::Message) -> Vec<u8> {
     [&[0][..], &length, &bytes].concat()
 }
 
-fn streams(count: u32) -> impl Iterator<Item = u32> {
+/// The first `count` stream ids of a client, which are the odd numbers.
+fn stream_ids(count: u32) -> impl Iterator<Item = u32> {
     (0..count).map(|number| number * 2 + 1)
 }
 
-async fn connect(address: &str, first: &[u8]) -> TcpStream {
+async fn connect_and_write(address: &str, initial_bytes: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("connect");
-    stream.write_all(first).await.expect("write the request");
+    stream.write_all(initial_bytes).await.expect("write the request");
     stream
 }
 
 /// Checks that the node serves and that its memory is within the limit.
-async fn assert_serving(node: &SingleNode, before: u64) {
+async fn assert_serving(node: &SingleNode, initial_memory: u64) {
     let client = node.client().await;
     // The queue exists after the first check.
     let _ = client.create_queue("fine", QueueAttributes::default()).await;
-    let new = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
-    client.send("fine", vec![new]).await.expect("send");
-    let taken = client.receive("fine", Receive::default()).await.expect("receive");
-    client.ack("fine", &[taken[0].receipt]).await.expect("ack");
+    let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
+    client.send("fine", vec![message]).await.expect("send");
+    let received = client.receive("fine", Receive::default()).await.expect("receive");
+    client.ack("fine", &[received[0].receipt]).await.expect("ack");
     let resident = node.resident_bytes();
-    eprintln!("resident: {} MiB, before: {} MiB", resident >> 20, before >> 20);
+    eprintln!("resident: {} MiB, before: {} MiB", resident >> 20, initial_memory >> 20);
     assert!(
-        resident < before + MAX_MEMORY_GROWTH_BYTES,
-        "memory grew from {before} to {resident} bytes"
+        resident < initial_memory + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {initial_memory} to {resident} bytes"
     );
 }
 
 /// Fills the queue `deep` beyond the server's budget for buffered responses.
-async fn fill(node: &SingleNode) {
+async fn fill_queue(node: &SingleNode) {
     let client = node.client().await;
     client.create_queue("deep", QueueAttributes::default()).await.expect("create");
     let body = Bytes::from(vec![7; BODY_BYTES]);
     for _ in 0..BODIES / 64 {
-        let new = NewMessage { body: body.clone(), ..NewMessage::default() };
-        client.send("deep", vec![new; 64]).await.expect("send");
+        let message = NewMessage { body: body.clone(), ..NewMessage::default() };
+        client.send("deep", vec![message; 64]).await.expect("send");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_of_resets_is_tolerated_and_endless_frames_close_the_connection() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
-    let before = node.resident_bytes();
-    assert_serving(&node, before).await;
+    let initial_memory = node.resident_bytes();
+    assert_serving(&node, initial_memory).await;
     // A client resets all its calls at once if they share a deadline and the node was slow.
-    let reset_streams = |from: u32, count: u32| -> Vec<u8> {
+    let reset_streams = |count: u32| -> Vec<u8> {
         let block = header_block("/tercet.queue.v1.Queue/Receive");
         let open_and_reset = |stream| {
-            [frame(HEADERS, END_HEADERS, stream, &block), frame(RESET, 0, stream, &[0, 0, 0, 8])]
-                .concat()
+            [
+                frame(HEADERS, END_HEADERS, stream, &block),
+                frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]),
+            ]
+            .concat()
         };
-        streams(from + count).skip(from as usize).flat_map(open_and_reset).collect()
+        stream_ids(count).flat_map(open_and_reset).collect()
     };
     let ping = frame(PING, 0, 0, b"12345678");
-    let mut stream = connect(&node.grpc, &[preface(), reset_streams(0, 300), ping].concat()).await;
+    let mut stream =
+        connect_and_write(&node.grpc, &[preface(), reset_streams(300), ping].concat()).await;
     let mut response = Vec::new();
     let pong = timeout(TIMEOUT, async {
         let mut buffer = [0; 4096];
@@ -133,7 +144,9 @@ async fn burst_of_resets_is_tolerated_and_endless_frames_close_the_connection() 
     drop(stream);
 
     let mut floods = JoinSet::new();
-    let endless = |first: Vec<u8>, more: Vec<u8>| (first, more.repeat(1 + 65_536 / more.len()));
+    // A flood is a prefix that is sent once, and a chunk of 64 KiB that is sent again and again.
+    let endless =
+        |prefix: Vec<u8>, repeated: Vec<u8>| (prefix, repeated.repeat(1 + 65_536 / repeated.len()));
     let partial = frame(HEADERS, 0, 1, &header_block("/tercet.queue.v1.Queue/Send"));
     let oversized = frame(
         HEADERS,
@@ -155,19 +168,20 @@ async fn burst_of_resets_is_tolerated_and_endless_frames_close_the_connection() 
         ),
         ("endless pings, no response read", endless(Vec::new(), frame(PING, 0, 0, b"12345678"))),
     ];
-    for (what, (first, more)) in table {
-        let mut stream = connect(&node.grpc, &[preface(), first].concat()).await;
+    for (what, (prefix, repeated)) in table {
+        let mut stream = connect_and_write(&node.grpc, &[preface(), prefix].concat()).await;
         floods.spawn(async move {
             let closed =
-                timeout(TIMEOUT, async { while stream.write_all(&more).await.is_ok() {} }).await;
+                timeout(TIMEOUT, async { while stream.write_all(&repeated).await.is_ok() {} })
+                    .await;
             assert!(closed.is_ok(), "{what}: the connection was not closed");
         });
     }
     for _ in 0..8 {
         let address = node.grpc.clone();
-        let flood: Vec<u8> = reset_streams(0, 20_000);
+        let flood: Vec<u8> = reset_streams(20_000);
         floods.spawn(async move {
-            let mut stream = connect(&address, &preface()).await;
+            let mut stream = connect_and_write(&address, &preface()).await;
             // The node may close the connection first.
             let _ = timeout(TIMEOUT, stream.write_all(&flood)).await;
         });
@@ -175,15 +189,15 @@ async fn burst_of_resets_is_tolerated_and_endless_frames_close_the_connection() 
     while let Some(result) = floods.join_next().await {
         result.expect("join the task");
     }
-    assert_serving(&node, before).await;
+    assert_serving(&node, initial_memory).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_responses_use_bounded_memory_and_their_messages_return() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
-    let before = node.resident_bytes();
-    assert_serving(&node, before).await;
-    fill(&node).await;
+    let initial_memory = node.resident_bytes();
+    assert_serving(&node, initial_memory).await;
+    fill_queue(&node).await;
     // Ten connections request gigabytes, stay open, and read nothing.
     let peek = PeekRequest {
         queue: "deep".to_owned(),
@@ -198,23 +212,28 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
         ("/tercet.queue.v1.Queue/Consume", grpc_message(&consume), 0),
     ];
     let mut stalled = Vec::new();
-    for (path, body, end) in requests.iter().cycle().take(10) {
+    for (path, body, flags) in requests.iter().cycle().take(10) {
         let block = header_block(path);
         let request = |stream| {
-            [frame(HEADERS, END_HEADERS, stream, &block), frame(DATA, *end, stream, body)].concat()
+            [frame(HEADERS, END_HEADERS, stream, &block), frame(DATA, *flags, stream, body)]
+                .concat()
         };
-        let frames: Vec<u8> = streams(MAX_STREAMS_PER_CONNECTION / 8).flat_map(request).collect();
-        stalled.push(connect(&node.grpc, &[preface(), frames].concat()).await);
+        let frames: Vec<u8> =
+            stream_ids(MAX_STREAMS_PER_CONNECTION / 8).flat_map(request).collect();
+        stalled.push(connect_and_write(&node.grpc, &[preface(), frames].concat()).await);
     }
     let mut peak = 0;
     for _ in 0..40 {
         peak = peak.max(node.resident_bytes());
         sleep(Duration::from_millis(200)).await;
     }
-    eprintln!("peak: {} MiB, before: {} MiB", peak >> 20, before >> 20);
-    assert!(peak < before + MAX_MEMORY_GROWTH_BYTES, "memory grew from {before} to {peak} bytes");
+    eprintln!("peak: {} MiB, before: {} MiB", peak >> 20, initial_memory >> 20);
+    assert!(
+        peak < initial_memory + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {initial_memory} to {peak} bytes"
+    );
     // Other clients are still served, because small responses bypass the budget.
-    assert_serving(&node, before).await;
+    assert_serving(&node, initial_memory).await;
     drop(stalled);
     // The messages leased to the closed connections go to a consumer that reads.
     let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc)).expect("address");
@@ -224,7 +243,7 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
     let requests = tokio_stream::once(request);
     let requests = tokio_stream::StreamExt::chain(requests, tokio_stream::pending());
     let mut replies = client.consume(requests).await.expect("open the stream").into_inner();
-    let all = timeout(TIMEOUT, async {
+    let all_received = timeout(TIMEOUT, async {
         let mut seen = std::collections::BTreeSet::new();
         while seen.len() < BODIES {
             let reply =
@@ -232,8 +251,8 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
             seen.extend(reply.messages.into_iter().map(|delivery| delivery.id));
         }
     });
-    all.await.expect("all messages arrive");
-    assert_serving(&node, before).await;
+    all_received.await.expect("all messages arrive");
+    assert_serving(&node, initial_memory).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -253,21 +272,21 @@ async fn undelivered_messages_of_a_closed_connection_return_at_once_and_count_as
         max_times: 1,
     };
     let attributes = QueueAttributes { dead_letter: Some(policy), ..QueueAttributes::default() };
-    client.create_queue("left", attributes).await.expect("create the queue");
-    let new = NewMessage { body: Bytes::from(vec![7; 1_024]), ..NewMessage::default() };
+    client.create_queue("abandoned", attributes).await.expect("create the queue");
+    let message = NewMessage { body: Bytes::from(vec![7; 1_024]), ..NewMessage::default() };
     for _ in 0..BATCHES {
-        client.send("left", vec![new.clone(); BATCH]).await.expect("send");
+        client.send("abandoned", vec![message.clone(); BATCH]).await.expect("send");
     }
     let lease_ms = u64::try_from(LEASE.as_millis()).ok();
     let consume =
-        grpc_message(&ConsumeRequest { queue: "left".to_owned(), credits: 10_000, lease_ms });
+        grpc_message(&ConsumeRequest { queue: "abandoned".to_owned(), credits: 10_000, lease_ms });
     let block = header_block("/tercet.queue.v1.Queue/Consume");
     let request =
         [preface(), frame(HEADERS, END_HEADERS, 1, &block), frame(DATA, 0, 1, &consume)].concat();
-    let stalled = connect(&node.grpc, &request).await;
-    let taken = timeout(TIMEOUT, async {
+    let stalled = connect_and_write(&node.grpc, &request).await;
+    let all_leased = timeout(TIMEOUT, async {
         while client
-            .get_queue("left")
+            .get_queue("abandoned")
             .await
             .expect("get the queue")
             .counters
@@ -278,14 +297,14 @@ async fn undelivered_messages_of_a_closed_connection_return_at_once_and_count_as
             sleep(Duration::from_millis(20)).await;
         }
     });
-    taken.await.expect("all messages are leased to the stalled consumer");
+    all_leased.await.expect("all messages are leased to the stalled consumer");
     drop(stalled);
     let returned = timeout(TIMEOUT, async {
         let mut count = 0;
         while count < (BATCHES - 1) * BATCH {
             let options =
                 Receive { wait: Duration::from_secs(5), lease: Some(LEASE), ..Receive::default() };
-            count += client.receive("left", options).await.expect("receive").len();
+            count += client.receive("abandoned", options).await.expect("receive").len();
         }
     });
     returned.await.expect("the messages return before their lease ends and are not dead-lettered");

@@ -1,4 +1,5 @@
-//! The commands of docs/install.md, run on hosts that are namespaces of this machine.
+//! Runs the commands of `docs/install.md`. Linux namespaces on this machine take the place of the
+//! guide's hosts.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use tests::repository::root;
 use tests::skipped::report_skip;
 
 /// Exit code of the script on a machine that allows no such namespaces.
-const SKIPPED: i32 = 77;
+const EXIT_SKIPPED: i32 = 77;
 
 #[test]
 fn the_install_guide_works_as_written() {
@@ -21,7 +22,7 @@ fn the_install_guide_works_as_written() {
     let mut guide = Command::new(root().join("tests/deploy/install-guide"));
     guide.arg(String::from_utf8_lossy(&built.stdout).trim()).arg(directory.path());
     let status = guide.status().expect("the script runs");
-    if status.code() == Some(SKIPPED) {
+    if status.code() == Some(EXIT_SKIPPED) {
         report_skip("docs/install.md needs root, and namespaces with overlays and bridges");
         return;
     }

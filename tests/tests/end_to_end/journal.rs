@@ -1,5 +1,9 @@
-//! A ledger group's journal is published to a topic completely and in order, also across a leader
-//! failover.
+//! The journal of a ledger group is published to a topic completely and in order, also across a
+//! leader failover.
+//!
+//! The ledger's accounts are spread over several Raft groups. Each group has a journal, which is
+//! the numbered list of its postings. A hash chain covers the journal, and some postings carry the
+//! hash of the chain so far in their field `link`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -51,26 +55,30 @@ fn run_transfers(cluster: &LocalCluster) {
 
 /// Receives journal pages until the last posting has arrived.
 async fn drain(client: &Client) -> BTreeMap<u64, Posting> {
-    let (mut postings, mut next, mut last) = (BTreeMap::<u64, Posting>::new(), 1, 1);
+    let (mut postings, mut next_number, mut last_number) = (BTreeMap::<u64, Posting>::new(), 1, 1);
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let options =
             Receive { max_messages: 64, wait: Duration::from_secs(3), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
-        if messages.is_empty() && next > last {
+        if messages.is_empty() && next_number > last_number {
             return postings;
         }
         assert!(Instant::now() < deadline, "the journal did not end in time");
         for message in &messages {
             let page = JournalReply::decode(message.body.clone()).expect("decode a journal page");
-            last = last.max(page.last);
+            last_number = last_number.max(page.last);
             for posting in page.postings {
-                assert!(posting.number <= next, "posting {} arrived before {next}", posting.number);
-                next = next.max(posting.number + 1);
+                assert!(
+                    posting.number <= next_number,
+                    "posting {} arrived before {next_number}",
+                    posting.number
+                );
+                next_number = next_number.max(posting.number + 1);
                 let link = posting.link.clone();
                 let previous = postings.insert(posting.number, posting.clone());
-                // Only the last posting of a page has its hash link, and pages may be cut
-                // differently.
+                // A posting may be published twice, in pages with different boundaries. Only the
+                // last posting of a page has its hash link, so the comparison ignores the link.
                 let is_same = |previous: Posting| Posting { link, ..previous } == posting;
                 assert!(
                     previous.is_none_or(is_same),
@@ -131,10 +139,10 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
         .expect("list of nodes")
         .iter()
         .filter_map(|node| node["node"].as_str());
-    let log = |node| {
+    let read_log = |node| {
         std::fs::read_to_string(cluster.path().join(format!("{node}.log"))).expect("read the log")
     };
-    let log: String = nodes.map(log).collect();
+    let log: String = nodes.map(read_log).collect();
     for (operation, outcome, count) in
         [("RestrictAccount", "done", 2), ("CloseAccount", "refused", 1)]
     {
@@ -146,7 +154,7 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn published_journal_has_no_gap_across_a_leader_failover() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let client = cluster.client().await;
     // Postings from before the subscription are published too.
     run_transfers(&cluster);
@@ -158,11 +166,11 @@ async fn published_journal_has_no_gap_across_a_leader_failover() {
     run_transfers(&cluster);
     let postings = drain(&client).await;
     let numbers: Vec<u64> = postings.keys().copied().collect();
-    let last = u64::try_from(numbers.len()).expect("fits");
-    assert_eq!(numbers, (1..=last).collect::<Vec<_>>(), "the journal has a gap");
+    let posting_count = u64::try_from(numbers.len()).expect("fits");
+    assert_eq!(numbers, (1..=posting_count).collect::<Vec<_>>(), "the journal has a gap");
     // At least the three runs that did not overlap the kill have funded their accounts and made
     // transfers.
-    assert!(last > 3 * ACCOUNTS, "{last} postings");
+    assert!(posting_count > 3 * ACCOUNTS, "{posting_count} postings");
     let links = postings.values().filter(|posting| !posting.link.is_empty()).count();
     assert!(links > 0, "no posting has a hash link");
     let audit = cluster.run(&["audit", "-o", "json"]);
@@ -170,6 +178,7 @@ async fn published_journal_has_no_gap_across_a_leader_failover() {
     assert!(audit.status.success(), "{text}");
     let audit: Value = serde_json::from_str(&text).expect("parse JSON");
     assert_eq!(audit["items"].as_array().map(Vec::len), Some(12), "{audit}");
+    // This command lists the credits that an account could not accept. It only has to succeed.
     cluster.run_ok(&["ledger", "suspense", "list"]);
     check_account_commands(&cluster, &postings[&1]);
 }

@@ -5,37 +5,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use queue_client::{Client, NewMessage, QueueAttributes, Receive};
+use queue_client::{Client, QueueAttributes, Receive};
 use tests::local::LocalCluster;
 
-use crate::fixtures::wait_for_increase;
+use crate::fixtures::{numbered_message, wait_for_increase};
 
 const PRODUCERS: u64 = 4;
 const QUEUE: &str = "orders";
 
-fn message(number: u64) -> NewMessage {
-    NewMessage { body: Bytes::from(number.to_string()), ..NewMessage::default() }
-}
-
-/// Sends numbers until `stop` is set. Returns the acknowledged ones.
+/// Sends numbered messages until `stop` is set, and returns the acknowledged numbers. Each producer
+/// starts at its own number and steps by [`PRODUCERS`], so no number is sent twice.
 async fn produce(
     client: Client,
-    first: u64,
+    first_number: u64,
     stop: Arc<AtomicBool>,
-    count: Arc<AtomicU64>,
+    acknowledged_count: Arc<AtomicU64>,
 ) -> BTreeSet<u64> {
     let mut acknowledged = BTreeSet::new();
-    for number in (first..).step_by(usize::try_from(PRODUCERS).expect("fits")) {
+    for number in (first_number..).step_by(usize::try_from(PRODUCERS).expect("fits")) {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        match client.send(QUEUE, vec![message(number)]).await {
+        match client.send(QUEUE, vec![numbered_message(number)]).await {
             Ok(reply) => {
                 let replicas = reply.durability.map_or(0, |durability| durability.replicas);
                 assert!(replicas >= 2, "acknowledged with only {replicas} replicas");
                 assert!(acknowledged.insert(number), "{number} was sent twice");
-                count.fetch_add(1, Ordering::Relaxed);
+                acknowledged_count.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => panic!("send failed despite retries: {error}"),
         }
@@ -65,20 +61,26 @@ async fn drain(client: &Client) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_messages_survive_killed_leaders_without_duplicates() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
 
-    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (stop, acknowledged_count) =
+        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let producers: Vec<_> = (0..PRODUCERS)
-        .map(|first| {
-            tokio::spawn(produce(client.clone(), first, Arc::clone(&stop), Arc::clone(&count)))
+        .map(|first_number| {
+            tokio::spawn(produce(
+                client.clone(),
+                first_number,
+                Arc::clone(&stop),
+                Arc::clone(&acknowledged_count),
+            ))
         })
         .collect();
     for _ in 0..2 {
-        wait_for_increase(&count, 200).await;
+        wait_for_increase(&acknowledged_count, 200).await;
         let victim = cluster.kill_leader();
-        wait_for_increase(&count, 200).await;
+        wait_for_increase(&acknowledged_count, 200).await;
         cluster.run_ok(&["dev", "start", &victim]);
     }
     stop.store(true, Ordering::Relaxed);

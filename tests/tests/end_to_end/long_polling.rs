@@ -21,7 +21,7 @@ const POLL_WAIT: Duration = Duration::from_secs(28);
 /// A woken receive returns within this time, even on a busy machine.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(14);
 
-type Waiting = JoinSet<Result<Vec<Message>, Error>>;
+type WaitingReceives = JoinSet<Result<Vec<Message>, Error>>;
 
 async fn start_node() -> (SingleNode, Client) {
     let node = SingleNode::keyless(&[]).wait_until_ready();
@@ -44,8 +44,8 @@ async fn start_receives(
     client: &Client,
     count: usize,
     lease: Option<Duration>,
-) -> Waiting {
-    let (before, mut waiting) = (receive_count(node), Waiting::new());
+) -> WaitingReceives {
+    let (before, mut waiting) = (receive_count(node), WaitingReceives::new());
     for _ in 0..count {
         let client = client.clone();
         let receive = Receive { max_messages: 1, wait: POLL_WAIT, lease, cancel: None };
@@ -77,13 +77,13 @@ async fn call<T: prost::Message + Default>(
     T::decode(reply).expect("decode the reply")
 }
 
-async fn next_result(waiting: &mut Waiting) -> Result<Vec<Message>, Error> {
+async fn next_result(waiting: &mut WaitingReceives) -> Result<Vec<Message>, Error> {
     let result =
         timeout(WAKE_TIMEOUT, waiting.join_next()).await.expect("a receive returns in time");
     result.expect("a receive is waiting").expect("join the task")
 }
 
-fn message(delay_ms: u64) -> NewMessage {
+fn message_with_delay(delay_ms: u64) -> NewMessage {
     NewMessage { body: Bytes::from_static(b"x"), delay_ms: Some(delay_ms), ..NewMessage::default() }
 }
 
@@ -127,9 +127,9 @@ async fn message_wakes_exactly_one_waiting_receive() {
     let (node, client) = start_node().await;
     let mut waiting = start_receives(&node, &client, WAITING, None).await;
     for _ in 0..WAITING {
-        client.send(QUEUE, vec![message(0)]).await.expect("send");
-        let taken = next_result(&mut waiting).await.expect("receive");
-        let receipts: Vec<u64> = taken.iter().map(|message| message.receipt).collect();
+        client.send(QUEUE, vec![message_with_delay(0)]).await.expect("send");
+        let received = next_result(&mut waiting).await.expect("receive");
+        let receipts: Vec<u64> = received.iter().map(|message| message.receipt).collect();
         assert_eq!(receipts.len(), 1, "a receive was woken without a message");
         client.ack(QUEUE, &receipts).await.expect("ack");
     }
@@ -140,19 +140,19 @@ async fn message_wakes_exactly_one_waiting_receive() {
 async fn expired_delays_and_leases_wake_receives_and_deleting_the_queue_ends_them() {
     let (node, client) = start_node().await;
     let mut waiting = start_receives(&node, &client, 5, Some(Duration::from_millis(500))).await;
-    let sent = client.send(QUEUE, vec![message(300)]).await.expect("send").ids;
+    let sent = client.send(QUEUE, vec![message_with_delay(300)]).await.expect("send").ids;
     // Without an ack, the message is delivered after its delay and again after each lease.
     for _ in 0..3 {
-        let taken = next_result(&mut waiting).await.expect("receive");
-        assert_eq!(taken.iter().map(|message| message.id).collect::<Vec<_>>(), sent);
+        let received = next_result(&mut waiting).await.expect("receive");
+        assert_eq!(received.iter().map(|message| message.id).collect::<Vec<_>>(), sent);
     }
     client.purge_queue(QUEUE).await.expect("purge");
     client.delete_queue(QUEUE).await.expect("delete");
     while !waiting.is_empty() {
         match next_result(&mut waiting).await {
             Err(Error::Refused { .. }) => {}
-            // Its last lease may have expired before the purge.
-            Ok(taken) => assert_eq!(taken.len(), 1, "a receive returned empty"),
+            // The message may have been delivered once more before the purge.
+            Ok(received) => assert_eq!(received.len(), 1, "a receive returned empty"),
             Err(other) => panic!("{other}"),
         }
     }
@@ -167,6 +167,7 @@ async fn retry_during_a_waiting_first_attempt_gets_the_same_message() {
     let OpenSessionReply { session, .. } =
         call(&mut raw, "/tercet.queue.v1.Queue/OpenSession", &OpenSessionRequest { group }).await;
     let mut waiting = JoinSet::new();
+    // The first attempt and its retry have the same request id.
     for count in 1..=2 {
         let receive = ReceiveRequest {
             request: Some(RequestId { session, sequence: 1, group, ..RequestId::default() }),
@@ -181,10 +182,10 @@ async fn retry_during_a_waiting_first_attempt_gets_the_same_message() {
         });
         wait_for_receive_count(&node, count).await;
     }
-    client.send(QUEUE, vec![message(0)]).await.expect("send");
-    let mut taken = Vec::new();
+    client.send(QUEUE, vec![message_with_delay(0)]).await.expect("send");
+    let mut receipts_per_attempt = Vec::new();
     while let Some(reply) = waiting.join_next().await {
-        taken.push(
+        receipts_per_attempt.push(
             reply
                 .expect("join the task")
                 .messages
@@ -193,6 +194,6 @@ async fn retry_during_a_waiting_first_attempt_gets_the_same_message() {
                 .collect::<Vec<_>>(),
         );
     }
-    assert_eq!(taken[0].len(), 1);
-    assert_eq!(taken[0], taken[1]);
+    assert_eq!(receipts_per_attempt[0].len(), 1);
+    assert_eq!(receipts_per_attempt[0], receipts_per_attempt[1]);
 }

@@ -1,4 +1,5 @@
-//! Without a majority, a node returns no possibly stale balance unless the caller allows it.
+//! A node without a majority cannot confirm that its data is current. It refuses to read a balance,
+//! unless the caller allows a stale result with `max_stale_ms`.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +18,11 @@ use crate::fixtures::id;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node returns a result or an error within this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Enough users that each ledger group has some.
+/// There are enough users that each Raft group of the ledger has some.
 const USERS: u128 = 8;
+const BALANCE_FEN: i64 = 500;
+/// The `max_stale_ms` of a linearizable read.
+const LINEARIZABLE: u64 = 0;
 const HOUR_MS: u64 = 3_600_000;
 
 async fn balance(node: &Channel, user: u128, max_stale_ms: u64) -> Result<i64, Status> {
@@ -31,7 +35,7 @@ async fn balance(node: &Channel, user: u128, max_stale_ms: u64) -> Result<i64, S
 
 #[tokio::test]
 async fn without_a_majority_only_stale_reads_succeed() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let file = cluster.cluster_file();
     let address = file["app"][0]["grpc"].as_str().expect("address").to_owned();
     let node = Endpoint::try_from(format!("http://{address}"))
@@ -39,39 +43,45 @@ async fn without_a_majority_only_stale_reads_succeed() {
         .timeout(CALL_TIMEOUT)
         .connect_lazy();
     for user in 1..=USERS {
-        let request =
-            RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen: 500 };
+        let request = RegisterUserRequest {
+            user: id(user),
+            name: format!("user {user}"),
+            fund_fen: BALANCE_FEN,
+        };
         let deadline = Instant::now() + TIMEOUT;
         while let Err(status) =
             RedPacketClient::new(node.clone()).register_user(request.clone()).await
         {
             assert!(Instant::now() < deadline, "cannot register the user: {status}");
         }
-        assert_eq!(balance(&node, user, 0).await.expect("read with a majority"), 500);
+        assert_eq!(
+            balance(&node, user, LINEARIZABLE).await.expect("read with a majority"),
+            BALANCE_FEN
+        );
     }
-    for dead in ["a2", "a3"] {
-        cluster.run_ok(&["dev", "kill", dead]);
+    for app_node in ["a2", "a3"] {
+        cluster.run_ok(&["dev", "kill", app_node]);
     }
     for user in 1..=USERS {
         let stale = balance(&node, user, HOUR_MS).await.expect("stale read");
-        assert_eq!(stale, 500, "user {user}");
+        assert_eq!(stale, BALANCE_FEN, "user {user}");
     }
-    // Concurrently, because each read waits for a majority until its deadline.
+    // The reads run concurrently, because each waits for a majority until its deadline.
     let mut reads = JoinSet::new();
     for user in 1..=USERS {
         let node = node.clone();
-        reads.spawn(async move { (user, balance(&node, user, 0).await) });
+        reads.spawn(async move { (user, balance(&node, user, LINEARIZABLE).await) });
     }
     for (user, result) in reads.join_all().await {
         let status = result.expect_err("a linearizable read needs a majority");
         assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "user {user}: {status}");
     }
-    let recent = balance(&node, 1, 1).await.expect_err("the data is older than 1 ms");
-    assert!(matches!(outcome_of(&recent), Outcome::NotApplied(_)), "{recent}");
+    let status = balance(&node, 1, 1).await.expect_err("the data is older than 1 ms");
+    assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "{status}");
     cluster.run_ok(&["dev", "start", "a2"]);
     let deadline = Instant::now() + TIMEOUT;
     for user in 1..=USERS {
-        while !matches!(balance(&node, user, 0).await, Ok(500)) {
+        while !matches!(balance(&node, user, LINEARIZABLE).await, Ok(BALANCE_FEN)) {
             assert!(Instant::now() < deadline, "reads still fail with two of three nodes");
         }
     }

@@ -19,8 +19,8 @@ const MESSAGES_PER_FILL: usize = 60_000;
 const MAX_GROWTH_BYTES: u64 = 12 * 1024 * 1024;
 /// The sum of the budgets in `replica/src/limits.rs`, plus the runtime and the connections.
 const MAX_ANONYMOUS_BYTES: u64 = 112 * 1024 * 1024;
-/// The allocator returns unused pages after a second.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for the memory to shrink. The allocator returns unused pages after a second.
+const SAMPLING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The largest anonymous resident memory of any queue node.
 fn anonymous_bytes(cluster: &LocalCluster) -> u64 {
@@ -38,8 +38,8 @@ fn anonymous_bytes(cluster: &LocalCluster) -> u64 {
 }
 
 /// Samples the memory until it is at most `target` or the time is up. Returns the minimum.
-async fn settled_bytes(cluster: &LocalCluster, target: u64) -> u64 {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+async fn lowest_anonymous_bytes(cluster: &LocalCluster, target: u64) -> u64 {
+    let deadline = Instant::now() + SAMPLING_TIMEOUT;
     let mut minimum = anonymous_bytes(cluster);
     while minimum > target && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -48,7 +48,7 @@ async fn settled_bytes(cluster: &LocalCluster, target: u64) -> u64 {
     minimum
 }
 
-async fn fill(client: &Client) {
+async fn fill_queue(client: &Client) {
     let senders = (0..SENDERS).map(|_| {
         let client = client.clone();
         tokio::spawn(async move {
@@ -66,14 +66,15 @@ async fn fill(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_does_not_grow_with_the_backlog() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("deep", QueueAttributes::default()).await.expect("create the queue");
-    fill(&client).await;
-    let before = settled_bytes(&cluster, 0).await;
-    fill(&client).await;
+    fill_queue(&client).await;
+    // A target of 0 is never reached, so this samples for the whole timeout.
+    let before = lowest_anonymous_bytes(&cluster, 0).await;
+    fill_queue(&client).await;
     let target = MAX_ANONYMOUS_BYTES.min(before + MAX_GROWTH_BYTES);
-    let after = settled_bytes(&cluster, target).await;
+    let after = lowest_anonymous_bytes(&cluster, target).await;
     eprintln!("{} KiB after one fill, {} KiB after another", before / 1024, after / 1024);
     assert!(
         after <= before + MAX_GROWTH_BYTES,

@@ -1,5 +1,8 @@
 //! Merchant orders across two ledger groups: payments, refunds, webhooks to an endpoint that fails
 //! and recovers, and a leader failover. All balances are exact at the end.
+//!
+//! The ledger's accounts are spread over Raft groups. Each of the two groups gets one user and one
+//! merchant, so half of the payments cross groups. Amounts are in fen (1/100 yuan).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -32,18 +35,30 @@ use crate::fixtures::id;
 use crate::topics::WebhookReceiver;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const FUND_FEN: i64 = 100_000;
+const INITIAL_BALANCE_FEN: i64 = 100_000;
 const PASSWORD: &str = "135790";
 const OLD_PASSWORD: &str = "738205";
 /// The payment API adds this offset to the ledger's error numbers.
 const LEDGER_ERRORS: u16 = 21_000;
+const ID_REUSED: u16 = LEDGER_ERRORS + 4;
+const ORDER_PAID: u16 = LEDGER_ERRORS + 47;
+const ORDER_CLOSED: u16 = LEDGER_ERRORS + 48;
+const ORDER_UNPAID: u16 = LEDGER_ERRORS + 49;
+const REFUND_TOO_LARGE: u16 = LEDGER_ERRORS + 50;
+// Error numbers of the payment API itself.
+const BAD_TOKEN: u16 = 20_004;
+const PASSWORD_MISSING: u16 = 20_024;
+const PASSWORD_WRONG: u16 = 20_025;
+const PASSWORD_WEAK: u16 = 20_026;
+/// A `lifetime_ms` of 0 gives an order the default lifetime.
+const DEFAULT_LIFETIME: u64 = 0;
 
 /// Connections to all app nodes.
-struct App {
+struct AppConnections {
     nodes: Vec<Channel>,
 }
 
-impl App {
+impl AppConnections {
     fn new(cluster: &LocalCluster) -> Self {
         let file = cluster.cluster_file();
         let nodes = file["app"].as_array().expect("list of nodes");
@@ -77,7 +92,8 @@ impl App {
         unreachable!("there are nodes")
     }
 
-    async fn group_of(&self, account: u128, kind: AccountKind) -> u32 {
+    /// Opens an account and returns the ledger group in which the server has placed it.
+    async fn open_account_in_any_group(&self, account: u128, kind: AccountKind) -> u32 {
         let request = OpenAccountRequest { account: id(account), kind: kind.into(), currency: 0 };
         let reply = self.call(|node| {
             let request = request.clone();
@@ -86,12 +102,15 @@ impl App {
         reply.await.expect("open the account").group
     }
 
-    /// One account in each of the two ledger groups, with ids from `first` on.
-    async fn account_per_group(&self, first: u128, kind: AccountKind) -> [u128; 2] {
-        let mut found = BTreeMap::new();
-        for account in first.. {
-            found.entry(self.group_of(account, kind).await).or_insert(account);
-            if let [one, two] = found.values().copied().collect::<Vec<_>>()[..] {
+    /// Opens accounts with ids from `first_id` on, until it has one in each of the two ledger
+    /// groups.
+    async fn open_account_per_group(&self, first_id: u128, kind: AccountKind) -> [u128; 2] {
+        let mut account_by_group = BTreeMap::new();
+        for account in first_id.. {
+            account_by_group
+                .entry(self.open_account_in_any_group(account, kind).await)
+                .or_insert(account);
+            if let [one, two] = account_by_group.values().copied().collect::<Vec<_>>()[..] {
                 return [one, two];
             }
         }
@@ -109,7 +128,7 @@ impl App {
         let request = RegisterUserRequest {
             user: id(user),
             name: format!("user {user}"),
-            fund_fen: FUND_FEN,
+            fund_fen: INITIAL_BALANCE_FEN,
         };
         let reply = self.call(|node| {
             let request = request.clone();
@@ -153,14 +172,14 @@ fn account_request(account: u128) -> GetAccountRequest {
 
 /// A merchant with its keys.
 struct Shop<'a> {
-    app: &'a App,
+    app: &'a AppConnections,
     merchant: u128,
     key: String,
     webhook_secret: String,
 }
 
 impl<'a> Shop<'a> {
-    async fn open(app: &'a App, merchant: u128, webhook_url: &str) -> Self {
+    async fn open(app: &'a AppConnections, merchant: u128, webhook_url: &str) -> Self {
         let request = RegisterMerchantRequest {
             merchant: id(merchant),
             webhook_url: webhook_url.to_owned(),
@@ -181,7 +200,12 @@ impl<'a> Shop<'a> {
         request
     }
 
-    async fn place(&self, number: &str, amount_fen: i64, lifetime_ms: u64) -> Result<Order, u16> {
+    async fn place_order(
+        &self,
+        number: &str,
+        amount_fen: i64,
+        lifetime_ms: u64,
+    ) -> Result<Order, u16> {
         let request = PlaceOrderRequest {
             merchant: id(self.merchant),
             number: number.to_owned(),
@@ -196,7 +220,7 @@ impl<'a> Shop<'a> {
         self.app.call(attempt).await
     }
 
-    async fn get(&self, number: &str) -> Order {
+    async fn order(&self, number: &str) -> Order {
         let request = GetOrderRequest {
             merchant: id(self.merchant),
             number: number.to_owned(),
@@ -238,7 +262,7 @@ impl<'a> Shop<'a> {
     }
 
     /// Polls a refund until it has arrived.
-    async fn refund_arrives(&self, number: &str, refund: &str) {
+    async fn wait_for_refund(&self, number: &str, refund: &str) {
         let request = GetRefundRequest {
             merchant: id(self.merchant),
             number: number.to_owned(),
@@ -261,8 +285,8 @@ impl<'a> Shop<'a> {
     }
 
     /// The event in a webhook request, if it is signed with this merchant's secret.
-    fn event(&self, post: &str) -> Option<Value> {
-        let (_, body) = post.split_once("\r\n\r\n")?;
+    fn verified_event(&self, webhook_request: &str) -> Option<Value> {
+        let (_, body) = webhook_request.split_once("\r\n\r\n")?;
         let body: Value = serde_json::from_str(body).ok()?;
         let (id, payload) = (body["id"].as_str()?, body["payload"].as_str()?);
         let key = STANDARD.decode(self.webhook_secret.strip_prefix("whsec_")?).ok()?;
@@ -274,17 +298,21 @@ impl<'a> Shop<'a> {
     }
 }
 
-async fn check_wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
-    assert_eq!(app.pay(ann, order, PASSWORD).await, Err(20_024), "no password is set yet");
-    assert_eq!(app.set_password(ann, "", "12345").await, Err(20_026));
+async fn check_wallets(app: &AppConnections, [ann, ben]: [u128; 2], order: &Bytes) {
+    assert_eq!(
+        app.pay(ann, order, PASSWORD).await,
+        Err(PASSWORD_MISSING),
+        "no password is set yet"
+    );
+    assert_eq!(app.set_password(ann, "", "12345").await, Err(PASSWORD_WEAK));
     for user in [ann, ben] {
         assert_eq!(app.set_password(user, "", OLD_PASSWORD).await, Ok(()));
-        assert_eq!(app.set_password(user, "111111", PASSWORD).await, Err(20_025));
+        assert_eq!(app.set_password(user, "111111", PASSWORD).await, Err(PASSWORD_WRONG));
         assert_eq!(app.set_password(user, OLD_PASSWORD, PASSWORD).await, Ok(()));
     }
     assert_eq!(
         app.pay(ann, order, OLD_PASSWORD).await,
-        Err(20_025),
+        Err(PASSWORD_WRONG),
         "the old password still works"
     );
     let top_up = TopUpRequest { user: id(ann), id: id(77), amount_fen: 500 };
@@ -306,20 +334,24 @@ async fn check_wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
         });
         withdrawn.await.expect("withdraw");
     }
-    assert_eq!(app.balance(ann).await, FUND_FEN, "a repeated request was booked twice");
+    assert_eq!(app.balance(ann).await, INITIAL_BALANCE_FEN, "a repeated request was booked twice");
 }
 
-async fn check_orders(app: &App, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
+async fn check_orders(app: &AppConnections, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
     for shop in shops {
         for (number, user, other) in [("A", ann, ben), ("B", ben, ann)] {
-            let order = shop.place(number, 300, 0).await.expect("place the order").order;
+            let order = shop
+                .place_order(number, 300, DEFAULT_LIFETIME)
+                .await
+                .expect("place the order")
+                .order;
             assert_eq!(
-                shop.place(number, 300, 0).await.map(|again| again.order),
+                shop.place_order(number, 300, DEFAULT_LIFETIME).await.map(|again| again.order),
                 Ok(order.clone())
             );
             assert_eq!(
-                shop.place(number, 301, 0).await,
-                Err(LEDGER_ERRORS + 4),
+                shop.place_order(number, 301, DEFAULT_LIFETIME).await,
+                Err(ID_REUSED),
                 "order number reused"
             );
             for _ in 0..2 {
@@ -329,47 +361,44 @@ async fn check_orders(app: &App, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
                     "{number}"
                 );
             }
-            assert_eq!(
-                app.pay(other, &order, PASSWORD).await,
-                Err(LEDGER_ERRORS + 47),
-                "already paid"
-            );
-            assert_eq!(shop.close(number).await, Err(LEDGER_ERRORS + 47));
-            let paid = shop.get(number).await;
+            assert_eq!(app.pay(other, &order, PASSWORD).await, Err(ORDER_PAID), "already paid");
+            assert_eq!(shop.close(number).await, Err(ORDER_PAID));
+            let paid = shop.order(number).await;
             assert_eq!((paid.state(), paid.payer), (OrderState::Paid, id(user)));
         }
-        let closed = shop.place("C", 300, 0).await.expect("place the order").order;
+        let closed_order =
+            shop.place_order("C", 300, DEFAULT_LIFETIME).await.expect("place the order").order;
         assert_eq!(shop.close("C").await.map(|order| order.state()), Ok(OrderState::Closed));
-        assert_eq!(app.pay(ann, &closed, PASSWORD).await, Err(LEDGER_ERRORS + 48));
-        let short = shop.place("D", 300, 1).await.expect("place the order").order;
-        assert_eq!(app.pay(ann, &short, PASSWORD).await, Err(LEDGER_ERRORS + 48), "order expired");
-        assert_eq!(shop.get("D").await.state(), OrderState::Closed);
+        assert_eq!(app.pay(ann, &closed_order, PASSWORD).await, Err(ORDER_CLOSED));
+        let expired_order = shop.place_order("D", 300, 1).await.expect("place the order").order;
+        assert_eq!(
+            app.pay(ann, &expired_order, PASSWORD).await,
+            Err(ORDER_CLOSED),
+            "order expired"
+        );
+        assert_eq!(shop.order("D").await.state(), OrderState::Closed);
         for _ in 0..2 {
             shop.refund("A", "one", 100).await.expect("partial refund");
         }
-        assert_eq!(
-            shop.refund("A", "one", 99).await,
-            Err(LEDGER_ERRORS + 4),
-            "refund number reused"
-        );
-        assert_eq!(
-            shop.refund("A", "two", 201).await,
-            Err(LEDGER_ERRORS + 50),
-            "more than was paid"
-        );
+        assert_eq!(shop.refund("A", "one", 99).await, Err(ID_REUSED), "refund number reused");
+        assert_eq!(shop.refund("A", "two", 201).await, Err(REFUND_TOO_LARGE), "more than was paid");
         shop.refund("A", "two", 200).await.expect("refund the rest");
-        assert_eq!(shop.refund("C", "one", 1).await, Err(LEDGER_ERRORS + 49), "not paid");
-        shop.refund_arrives("A", "two").await;
+        assert_eq!(shop.refund("C", "one", 1).await, Err(ORDER_UNPAID), "not paid");
+        shop.wait_for_refund("A", "two").await;
     }
-    let forged = Shop {
+    let impostor = Shop {
         app,
         merchant: shops[0].merchant,
         key: shops[1].key.clone(),
         webhook_secret: String::new(),
     };
-    assert_eq!(forged.place("X", 1, 0).await, Err(20_004), "key of another merchant");
-    assert_eq!(app.balance(ann).await, FUND_FEN);
-    assert_eq!(app.balance(ben).await, FUND_FEN - 600);
+    assert_eq!(
+        impostor.place_order("X", 1, DEFAULT_LIFETIME).await,
+        Err(BAD_TOKEN),
+        "key of another merchant"
+    );
+    assert_eq!(app.balance(ann).await, INITIAL_BALANCE_FEN);
+    assert_eq!(app.balance(ben).await, INITIAL_BALANCE_FEN - 600);
 }
 
 /// Receives webhooks until each (event, merchant, order number) of `expected` has arrived with a
@@ -380,35 +409,36 @@ async fn expect_webhooks(
     mut expected: BTreeSet<(String, u128, String)>,
 ) {
     while !expected.is_empty() {
-        let post = endpoint.next().await;
+        let webhook_request = endpoint.next().await;
         let (shop, event) = shops
             .iter()
-            .find_map(|shop| Some((shop, shop.event(&post)?)))
-            .unwrap_or_else(|| panic!("invalid webhook signature: {post}"));
+            .find_map(|shop| Some((shop, shop.verified_event(&webhook_request)?)))
+            .unwrap_or_else(|| panic!("invalid webhook signature: {webhook_request}"));
         assert_eq!(event["merchant"], format!("{:032x}", shop.merchant));
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
         expected.remove(&(text("event"), shop.merchant, text("number")));
     }
 }
 
-fn events(
+/// The (event, merchant, order number) of each of the order `numbers` at each shop.
+fn expected_events(
     shops: &[Shop<'_>; 2],
     event: &str,
     numbers: &[&str],
 ) -> BTreeSet<(String, u128, String)> {
-    let of = |shop: &Shop<'_>| {
+    let of_shop = |shop: &Shop<'_>| {
         numbers
             .iter()
             .map(|number| (event.to_owned(), shop.merchant, (*number).to_owned()))
             .collect::<Vec<_>>()
     };
-    shops.iter().flat_map(of).collect()
+    shops.iter().flat_map(of_shop).collect()
 }
 
 /// Pays and refunds repeatedly while the ledger's leader is killed.
 async fn check_failover(
     cluster: &LocalCluster,
-    app: &App,
+    app: &AppConnections,
     shops: &[Shop<'_>; 2],
     users: [u128; 2],
 ) {
@@ -420,12 +450,16 @@ async fn check_failover(
             }
             for (shop, user) in shops.iter().flat_map(|shop| users.map(|user| (shop, user))) {
                 let number = format!("kill {round} {user}");
-                let order = shop.place(&number, 50, 0).await.expect("place the order").order;
+                let order = shop
+                    .place_order(&number, 50, DEFAULT_LIFETIME)
+                    .await
+                    .expect("place the order")
+                    .order;
                 let state = app.pay(user, &order, PASSWORD).await.expect("pay");
                 // During a failover the merchant's group may get the payment after the reply.
                 let deadline = Instant::now() + TIMEOUT;
                 while state == MoneyState::InTransit
-                    && shop.get(&number).await.state() != OrderState::Paid
+                    && shop.order(&number).await.state() != OrderState::Paid
                 {
                     assert!(Instant::now() < deadline, "the payment of {number} did not arrive");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -444,8 +478,8 @@ async fn check_failover(
     for (shop, user) in shops.iter().flat_map(|shop| users.map(|user| (shop, user))) {
         for round in 0..6 {
             let number = format!("kill {round} {user}");
-            shop.refund_arrives(&number, "part").await;
-            let order = shop.get(&number).await;
+            shop.wait_for_refund(&number, "part").await;
+            let order = shop.order(&number).await;
             assert_eq!((order.state(), order.refunded_fen), (OrderState::Paid, 10), "{number}");
         }
     }
@@ -453,33 +487,38 @@ async fn check_failover(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
-    let cluster = LocalCluster::start(true);
-    let app = App::new(&cluster);
+    let cluster = LocalCluster::start_with_app();
+    let app = AppConnections::new(&cluster);
     let mut endpoint = WebhookReceiver::listen(500).await;
-    let users = app.account_per_group(100, AccountKind::User).await;
+    let users = app.open_account_per_group(100, AccountKind::User).await;
     for user in users {
         app.register(user).await;
     }
-    let [one, two] = app.account_per_group(200, AccountKind::Merchant).await;
-    let shops =
-        [Shop::open(&app, one, &endpoint.url).await, Shop::open(&app, two, &endpoint.url).await];
-    let first = shops[0].place("A", 300, 0).await.expect("place the order").order;
-    check_wallets(&app, users, &first).await;
+    let [first_merchant, second_merchant] =
+        app.open_account_per_group(200, AccountKind::Merchant).await;
+    let shops = [
+        Shop::open(&app, first_merchant, &endpoint.url).await,
+        Shop::open(&app, second_merchant, &endpoint.url).await,
+    ];
+    let first_order =
+        shops[0].place_order("A", 300, DEFAULT_LIFETIME).await.expect("place the order").order;
+    check_wallets(&app, users, &first_order).await;
     check_orders(&app, &shops, users).await;
-    // The endpoint has failed each webhook so far.
+    // The endpoint has answered each webhook with status 500 so far.
     assert!(endpoint.next().await.contains("order."));
     endpoint.status.store(200, Ordering::Relaxed);
-    let mut expected = events(&shops, "order.paid", &["A", "B"]);
-    expected.append(&mut events(&shops, "order.refunded", &["A"]));
+    let mut expected = expected_events(&shops, "order.paid", &["A", "B"]);
+    expected.append(&mut expected_events(&shops, "order.refunded", &["A"]));
     expect_webhooks(&mut endpoint, &shops, expected).await;
 
     check_failover(&cluster, &app, &shops, users).await;
     let mut total = 0;
-    for account in users.into_iter().chain([one, two]) {
+    for account in users.into_iter().chain([first_merchant, second_merchant]) {
         total += app.balance(account).await;
     }
-    assert_eq!(total, 2 * FUND_FEN);
-    // Order B, plus six rounds of 40 fen from each of the two users.
-    assert_eq!((app.balance(one).await, app.balance(two).await), (780, 780));
+    assert_eq!(total, 2 * INITIAL_BALANCE_FEN);
+    // Each merchant has 300 fen of order B, and from each of the two users six payments of 50 fen
+    // less a refund of 10.
+    assert_eq!((app.balance(first_merchant).await, app.balance(second_merchant).await), (780, 780));
     tokio::task::block_in_place(|| cluster.run_ok(&["audit"]));
 }

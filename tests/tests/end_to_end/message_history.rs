@@ -1,4 +1,9 @@
 //! Half messages, rewinds, redrives of dead letters, and the timeline of a message.
+//!
+//! A half message is invisible until its producer commits it, and the server hands out transaction
+//! checks for those that stay undecided. A rewind makes acknowledged messages visible again. A
+//! redrive moves dead letters back to their source queue. A timeline lists the events of one
+//! message.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +30,7 @@ async fn half_messages_wait_for_a_commit(client: &Client) {
     client.create_queue("transactional", attributes).await.expect("create the queue");
     let half = |body: &str| NewMessage { half: true, ..message(body) };
     let ids = client.send("transactional", vec![half("yes"), half("no")]).await.expect("send").ids;
-    let [yes, no] = ids[..] else { panic!("two ids for two messages") };
+    let [commit_id, rollback_id] = ids[..] else { panic!("two ids for two messages") };
     assert!(
         receive(client, "transactional", Duration::ZERO).await.is_empty(),
         "a half message was delivered"
@@ -33,8 +38,10 @@ async fn half_messages_wait_for_a_commit(client: &Client) {
     let checked =
         client.take_transaction_checks("transactional", 10, WAIT).await.expect("take the checks");
     assert_eq!(checked.len(), 2, "both half messages must be checked: {:?}", bodies(&checked));
-    let committed = client.confirm_half("transactional", &[yes], true).await.expect("confirm");
-    let rolled_back = client.confirm_half("transactional", &[no], false).await.expect("confirm");
+    let committed =
+        client.confirm_half("transactional", &[commit_id], true).await.expect("confirm");
+    let rolled_back =
+        client.confirm_half("transactional", &[rollback_id], false).await.expect("confirm");
     assert!(
         committed.iter().chain(&rolled_back).all(|result| result.refusal == 0),
         "{committed:?} {rolled_back:?}"
@@ -46,26 +53,27 @@ async fn rewind_restores_acknowledged_messages(client: &Client) {
     let attributes = QueueAttributes { rewind_s: Some(600), ..QueueAttributes::default() };
     client.create_queue("rewindable", attributes).await.expect("create the queue");
     client.send("rewindable", vec![message("one"), message("two")]).await.expect("send");
-    let taken = receive(client, "rewindable", WAIT).await;
-    let (start, receipts): (u64, Vec<u64>) =
-        (taken[0].enqueued_ms, taken.iter().map(|message| message.receipt).collect());
+    let received = receive(client, "rewindable", WAIT).await;
+    let (first_enqueued_ms, receipts): (u64, Vec<u64>) =
+        (received[0].enqueued_ms, received.iter().map(|message| message.receipt).collect());
     client.ack("rewindable", &receipts).await.expect("ack");
     assert!(
         receive(client, "rewindable", Duration::ZERO).await.is_empty(),
         "acknowledged, but delivered again"
     );
-    assert_eq!(client.rewind("rewindable", start).await.expect("rewind"), 2);
+    assert_eq!(client.rewind("rewindable", first_enqueued_ms).await.expect("rewind"), 2);
     assert_eq!(bodies(&receive(client, "rewindable", WAIT).await), ["one", "two"]);
     client.create_queue("plain", QueueAttributes::default()).await.expect("create the queue");
-    let refused = client.rewind("plain", start).await;
+    let refused = client.rewind("plain", first_enqueued_ms).await;
     assert!(
         matches!(refused, Err(Error::Refused { .. })),
         "a queue without a rewind window was rewound: {refused:?}"
     );
 }
 
-/// Starts four consumers. Each returns its message count after two idle seconds.
-fn consumers(client: &Client, queue: &'static str) -> JoinSet<usize> {
+/// Starts four consumers. Each stops after two seconds without a message and returns how many it
+/// has consumed.
+fn start_consumers(client: &Client, queue: &'static str) -> JoinSet<usize> {
     let mut consumers = JoinSet::new();
     for _ in 0..4 {
         let client = client.clone();
@@ -92,12 +100,13 @@ async fn rewind_with_running_consumers_delivers_each_message_once_more(client: &
     for _ in 0..MESSAGES / 100 {
         client.send("busy", vec![message("x"); 100]).await.expect("send");
     }
-    let first = consumers(client, "busy").join_all().await;
-    assert_eq!(first.iter().sum::<usize>(), MESSAGES);
-    let second = consumers(client, "busy");
+    let counts_before_rewind = start_consumers(client, "busy").join_all().await;
+    assert_eq!(counts_before_rewind.iter().sum::<usize>(), MESSAGES);
+    let running_consumers = start_consumers(client, "busy");
+    // The timestamp of 1 ms is before all sends.
     assert_eq!(client.rewind("busy", 1).await.expect("rewind"), MESSAGES as u64);
     assert_eq!(
-        second.join_all().await.iter().sum::<usize>(),
+        running_consumers.join_all().await.iter().sum::<usize>(),
         MESSAGES,
         "each message must be delivered exactly once more"
     );
@@ -137,15 +146,15 @@ async fn dead_letter_is_found_and_redriven(client: &Client) {
         ..SearchRequest::default()
     };
     let deadline = Instant::now() + WAIT * 6;
-    let found = loop {
+    let dead_letter = loop {
         let page = client.search(search.clone()).await.expect("search");
-        if let Some(found) = page.messages.into_iter().next() {
-            break found.message.expect("search result has a message");
+        if let Some(result) = page.messages.into_iter().next() {
+            break result.message.expect("search result has a message");
         }
         assert!(Instant::now() < deadline, "the dead letter did not arrive");
         tokio::task::yield_now().await;
     };
-    assert_eq!(found.id, id);
+    assert_eq!(dead_letter.id, id);
 
     let redrive = StartRedriveRequest {
         queue: "dead".into(),
@@ -171,7 +180,7 @@ async fn dead_letter_is_found_and_redriven(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn half_messages_rewinds_redrives_and_timelines_work() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     half_messages_wait_for_a_commit(&client).await;
     rewind_restores_acknowledged_messages(&client).await;

@@ -1,5 +1,8 @@
-//! The metrics pages of both servers match `docs/metrics.md`, and the dashboards and alerts use
-//! only documented metrics. The test of traces calls this with its cluster.
+//! Checks that the metrics pages of both servers match `docs/metrics.md`, and that the dashboards
+//! and alerts use only documented metrics.
+//!
+//! The first check needs a cluster that exports traces, so the test in `traces.rs` calls
+//! [`assert_documented`] with its own cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +10,11 @@ use tests::repository::read;
 
 const APP_PREFIX: &str = "tercet_app_";
 
-/// The names and types of metrics.
+/// The type of each metric, such as "counter", by name.
 type MetricTypes = BTreeMap<String, String>;
 
-/// The documented metrics. Those of both servers are included under both prefixes.
+/// The documented metrics. A metric that both servers have is included twice: with the queue's
+/// prefix and with the app's.
 fn documented() -> MetricTypes {
     let (mut metrics, mut is_shared) = (MetricTypes::new(), false);
     for line in read("docs/metrics.md").lines() {
@@ -30,8 +34,8 @@ fn documented() -> MetricTypes {
     metrics
 }
 
-/// Compares the pages of a queue node and of an app node, both with `--otlp` and without TLS, with
-/// the documentation.
+/// Compares the metrics pages of a queue node and of an app node with the documentation. Both nodes
+/// must run with `--otlp` and without TLS.
 pub(crate) fn assert_documented(queue_page: &str, app_page: &str) {
     let mut served = MetricTypes::new();
     for (page, is_app) in [(queue_page, false), (app_page, true)] {
@@ -63,9 +67,11 @@ fn dashboards_and_alerts_use_documented_metrics() {
         let names: BTreeSet<&str> = words.filter(|word| word.starts_with("tercet_")).collect();
         assert!(names.len() > 15, "{file}: {names:?}");
         for name in names {
-            let histogram = name.strip_suffix("_bucket").or_else(|| name.strip_suffix("_count"));
-            let kind = documented.get(histogram.unwrap_or(name));
-            let is_valid = kind.is_some_and(|kind| (kind == "histogram") == histogram.is_some());
+            let histogram_name =
+                name.strip_suffix("_bucket").or_else(|| name.strip_suffix("_count"));
+            let kind = documented.get(histogram_name.unwrap_or(name));
+            let is_valid =
+                kind.is_some_and(|kind| (kind == "histogram") == histogram_name.is_some());
             assert!(is_valid, "{file} uses {name}, which is not in docs/metrics.md");
         }
     }

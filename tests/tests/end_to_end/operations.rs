@@ -20,6 +20,8 @@ use tokio::time::timeout;
 use crate::traffic::{QUEUES, Traffic, drain};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The exit code of `tercet` after an error, such as a denied permission.
+const EXIT_ERROR: i32 = 3;
 
 fn node_names(cluster: &LocalCluster) -> Vec<String> {
     let file = cluster.cluster_file();
@@ -27,7 +29,7 @@ fn node_names(cluster: &LocalCluster) -> Vec<String> {
     nodes.iter().filter_map(|node| node["node"].as_str().map(str::to_owned)).collect()
 }
 
-/// The number of groups that each node leads.
+/// The name of each node, and the number of Raft groups that it leads.
 fn leader_counts(cluster: &LocalCluster) -> Vec<(String, usize)> {
     let status = cluster.run_json(&["cluster", "status"]);
     let nodes = status["nodes"].as_array().expect("list of nodes");
@@ -41,7 +43,7 @@ fn leader_counts(cluster: &LocalCluster) -> Vec<(String, usize)> {
         .collect()
 }
 
-/// Runs `tercet` without blocking the tasks of the traffic.
+/// Runs `tercet` on a separate thread, so that the test's background producers keep running.
 pub(crate) async fn run_blocking(cluster: &Arc<LocalCluster>, args: &'static [&'static str]) {
     let cluster = Arc::clone(cluster);
     tokio::task::spawn_blocking(move || cluster.run_ok(args)).await.expect("run tercet");
@@ -49,7 +51,7 @@ pub(crate) async fn run_blocking(cluster: &Arc<LocalCluster>, args: &'static [&'
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_replacing_and_restarting_nodes_under_load_loses_nothing() {
-    let cluster = Arc::new(LocalCluster::start(false));
+    let cluster = Arc::new(LocalCluster::start());
     let client = cluster.client().await;
     for queue in QUEUES {
         client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
@@ -90,8 +92,8 @@ async fn adding_replacing_and_restarting_nodes_under_load_loses_nothing() {
     run_blocking(&cluster, &["node", "check-stop", "1", "--wait", "60s"]).await;
 
     let sent = traffic.stop().await;
-    let found = drain(&client).await;
-    let lost: Vec<_> = sent.difference(&found).take(10).collect();
+    let received = drain(&client).await;
+    let lost: Vec<_> = sent.difference(&received).take(10).collect();
     assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
 }
 
@@ -108,7 +110,7 @@ fn restart(cluster: &LocalCluster, node: &str) {
 
 #[test]
 fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     cluster.run_ok(&["node", "check-stop", "2"]);
     assert!(
         !cluster.run(&["node", "remove", "3", "--yes"]).status.success(),
@@ -117,6 +119,7 @@ fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
     assert!(!cluster.run(&["node", "promote", "9"]).status.success(), "promoted an unknown node");
     assert_eq!(node_names(&cluster).len(), 3);
 
+    // Draining a node moves all leaderships away from it.
     cluster.run_ok(&["node", "drain", "1"]);
     assert!(
         leader_counts(&cluster).iter().all(|(node, count)| node != "1" || *count == 0),
@@ -145,7 +148,7 @@ fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
 
 /// Reads up to a line that starts with `prefix`.
 async fn wait_for_line(lines: &mut Lines<BufReader<ChildStdout>>, prefix: &str) {
-    let found = async {
+    let line_found = async {
         while !lines
             .next_line()
             .await
@@ -155,12 +158,12 @@ async fn wait_for_line(lines: &mut Lines<BufReader<ChildStdout>>, prefix: &str) 
             .starts_with(prefix)
         {}
     };
-    timeout(TIMEOUT, found).await.unwrap_or_else(|_| panic!("no line starts with {prefix:?}"));
+    timeout(TIMEOUT, line_found).await.unwrap_or_else(|_| panic!("no line starts with {prefix:?}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_watch_follows_the_cluster_until_interrupted() {
-    let cluster = Arc::new(LocalCluster::start(false));
+    let cluster = Arc::new(LocalCluster::start());
     let mut watch = Command::new(binary("tercet"));
     watch
         .args(["cluster", "status", "--watch", "--dir"])
@@ -200,6 +203,7 @@ async fn check_topic_commands(cluster: &LocalCluster, client: &Client) {
         created.expect("create the topic");
     }
     let listed = cluster.run_ok(&["topic", "list"]);
+    // The list has a header line and 51 topics.
     assert!(listed.lines().count() == 52 && listed.contains("news"), "{listed}");
     let updated = cluster.run_ok(&["topic", "update", "news", "--retention", "10m"]);
     assert!(updated.contains("10m"), "{updated}");
@@ -226,7 +230,7 @@ async fn check_topic_commands(cluster: &LocalCluster, client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_topic_and_cluster_commands_work() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     cluster.run_ok(&[
         "queue",
         "create",
@@ -278,13 +282,13 @@ async fn queue_topic_and_cluster_commands_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn low_disk_space_refuses_sends_but_allows_receives() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("full", QueueAttributes::default()).await.expect("create the queue");
     let message = NewMessage { body: Bytes::from_static(b"before"), ..NewMessage::default() };
     client.send("full", vec![message.clone()]).await.expect("send");
     cluster.run_ok(&["dev", "down"]);
-    // More than any disk has.
+    // Require more free space than any disk has.
     cluster
         .run_ok_with_env(&["dev", "up"], &[("TERCET_MIN_DISK_FREE_BYTES", "9000000000000000000")]);
 
@@ -332,6 +336,6 @@ fn key_without_grants_can_only_read_the_node_status() {
         &["check", "replicas"],
         &["node", "drain", "2"],
     ] {
-        assert_eq!(run(args), Some(3), "{args:?}");
+        assert_eq!(run(args), Some(EXIT_ERROR), "{args:?}");
     }
 }

@@ -1,19 +1,18 @@
-//! A queue with partitions in three groups: leader failover, scaling under load, and clients that
-//! are not aware of partitions.
+//! A queue with partitions in three Raft groups: leader failover, scaling under load, and clients
+//! that are not aware of partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use proto::queue::v1::queue_client::QueueClient;
 use proto::queue::v1::{AckRequest, LocateRequest, MessageState, ReceiveRequest, SendRequest};
-use queue_client::{Client, NewMessage, QueueAttributes, Receive};
+use queue_client::{Client, QueueAttributes, Receive};
 use tests::local::LocalCluster;
 use tonic::transport::Endpoint;
 
-use crate::fixtures::wait_for_increase;
+use crate::fixtures::{numbered_message, wait_for_increase};
 
 const QUEUE: &str = "orders";
 const PARTITIONS: u32 = 3;
@@ -25,16 +24,12 @@ fn start_cluster() -> LocalCluster {
     cluster
 }
 
-fn message(number: u64) -> NewMessage {
-    NewMessage { body: Bytes::from(number.to_string()), ..NewMessage::default() }
-}
-
 /// Sends numbers until `stop` is set. Returns the acknowledged ones.
-async fn produce(client: Client, first: u64, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
+async fn produce(client: Client, first_number: u64, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
     let mut sent = BTreeSet::new();
-    let mut number = first;
+    let mut number = first_number;
     while !stop.load(Ordering::Relaxed) {
-        client.send(QUEUE, vec![message(number)]).await.expect("send");
+        client.send(QUEUE, vec![numbered_message(number)]).await.expect("send");
         sent.insert(number);
         number += WORKERS;
     }
@@ -42,19 +37,19 @@ async fn produce(client: Client, first: u64, stop: Arc<AtomicBool>) -> BTreeSet<
 }
 
 /// How often each number was delivered.
-type Deliveries = BTreeMap<u64, u32>;
+type DeliveryCounts = BTreeMap<u64, u32>;
 
 /// Consumes until `stop` is set and the queue is empty.
-async fn consume(client: Client, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -> Deliveries {
-    let mut seen = Deliveries::new();
+async fn consume(client: Client, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -> DeliveryCounts {
+    let mut deliveries = DeliveryCounts::new();
     loop {
-        let is_last = stop.load(Ordering::Relaxed);
+        let is_stopping = stop.load(Ordering::Relaxed);
         let options =
             Receive { max_messages: 8, wait: Duration::from_secs(1), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() {
-            if is_last {
-                return seen;
+            if is_stopping {
+                return deliveries;
             }
             continue;
         }
@@ -67,43 +62,48 @@ async fn consume(client: Client, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -
         count.fetch_add(messages.len() as u64, Ordering::Relaxed);
         for message in messages {
             let text = std::str::from_utf8(&message.body).expect("valid body");
-            *seen.entry(text.parse().expect("number")).or_default() += 1;
+            *deliveries.entry(text.parse().expect("number")).or_default() += 1;
         }
     }
 }
 
-/// Runs producers and consumers while `disturb` acts on the cluster. It gets the count of consumed
-/// messages. Each message must be delivered once.
+/// Runs producers and consumers while `disturb` acts on the cluster, and checks that each message
+/// is delivered once. `disturb` gets the counter of consumed messages, so it can wait for progress.
 async fn run_load(cluster: &LocalCluster, disturb: impl AsyncFnOnce(&AtomicU64)) {
-    let (stop, drained, count) = (Arc::default(), Arc::default(), Arc::new(AtomicU64::new(0)));
+    let (stop_producers, stop_consumers, count) =
+        (Arc::default(), Arc::default(), Arc::new(AtomicU64::new(0)));
     let (mut producers, mut consumers) = (Vec::new(), Vec::new());
-    for first in 0..WORKERS {
-        producers.push(tokio::spawn(produce(cluster.client().await, first, Arc::clone(&stop))));
+    for first_number in 0..WORKERS {
+        producers.push(tokio::spawn(produce(
+            cluster.client().await,
+            first_number,
+            Arc::clone(&stop_producers),
+        )));
         consumers.push(tokio::spawn(consume(
             cluster.client().await,
-            Arc::clone(&drained),
+            Arc::clone(&stop_consumers),
             Arc::clone(&count),
         )));
     }
     wait_for_increase(&count, 300).await;
     disturb(&count).await;
     wait_for_increase(&count, 300).await;
-    stop.store(true, Ordering::Relaxed);
+    stop_producers.store(true, Ordering::Relaxed);
     let mut sent = BTreeSet::new();
     for producer in producers {
         sent.append(&mut producer.await.expect("join the producer"));
     }
-    drained.store(true, Ordering::Relaxed);
-    let mut seen = Deliveries::new();
+    stop_consumers.store(true, Ordering::Relaxed);
+    let mut deliveries = DeliveryCounts::new();
     for consumer in consumers {
         for (number, count) in consumer.await.expect("join the consumer") {
-            *seen.entry(number).or_default() += count;
+            *deliveries.entry(number).or_default() += count;
         }
     }
-    let duplicates: Vec<_> = seen.iter().filter(|(_, count)| **count > 1).collect();
+    let duplicates: Vec<_> = deliveries.iter().filter(|(_, count)| **count > 1).collect();
     assert!(duplicates.is_empty(), "delivered more than once: {duplicates:?}");
     assert_eq!(
-        seen.into_keys().collect::<BTreeSet<_>>(),
+        deliveries.into_keys().collect::<BTreeSet<_>>(),
         sent,
         "delivered and sent messages differ"
     );
@@ -135,12 +135,9 @@ async fn partitioned_queue_loses_nothing_in_a_leader_failover() {
         .partitions
         .iter()
         .filter_map(|partition| partition.counters)
-        .map(|partition| partition.sent)
+        .map(|counters| counters.sent)
         .collect();
-    assert!(
-        sent.iter().all(|partition| *partition > counters.sent / 10),
-        "uneven partitions: {sent:?}"
-    );
+    assert!(sent.iter().all(|count| *count > counters.sent / 10), "uneven partitions: {sent:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,9 +151,9 @@ async fn running_clients_find_the_partitions_of_a_scaled_queue() {
         loop {
             let partitions = client.get_queue(QUEUE).await.expect("get the queue").partitions;
             if partitions.len() == 3
-                && partitions.iter().all(|partition| {
-                    partition.counters.is_some_and(|partition| partition.acked > 50)
-                })
+                && partitions
+                    .iter()
+                    .all(|partition| partition.counters.is_some_and(|counters| counters.acked > 50))
             {
                 return;
             }
@@ -198,22 +195,23 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
             assert!(Instant::now() < deadline, "{address} does not report the partitions");
         }
         for number in 0..6 {
-            let messages = vec![message(number)];
+            let messages = vec![numbered_message(number)];
             node.send(SendRequest { queue: queue(), messages, ..Default::default() })
                 .await
                 .expect("send");
         }
         let partitions = client.get_queue(QUEUE).await.expect("get the queue").partitions;
         assert!(
-            partitions.iter().all(|partition| partition
-                .counters
-                .is_some_and(|partition| partition.visible == 2)),
+            partitions
+                .iter()
+                .all(|partition| partition.counters.is_some_and(|counters| counters.visible == 2)),
             "{partitions:?}"
         );
-        let peeked = client.peek(QUEUE, MessageState::Visible, &[], 4).await.expect("peek");
-        let rest = client.peek(QUEUE, MessageState::Visible, &peeked.next, 4).await.expect("peek");
+        let first_page = client.peek(QUEUE, MessageState::Visible, &[], 4).await.expect("peek");
+        let second_page =
+            client.peek(QUEUE, MessageState::Visible, &first_page.next, 4).await.expect("peek");
         assert_eq!(
-            (peeked.messages.len(), rest.messages.len(), rest.next.is_empty()),
+            (first_page.messages.len(), second_page.messages.len(), second_page.next.is_empty()),
             (4, 2, true)
         );
         let mut receipts = Vec::new();
@@ -224,9 +222,9 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
                 wait_ms: Some(5_000),
                 ..Default::default()
             };
-            let taken = node.receive(call).await.expect("call").into_inner().messages;
-            assert!(!taken.is_empty(), "a long poll must cover all partitions");
-            receipts.extend(taken.iter().map(|message| message.receipt));
+            let received = node.receive(call).await.expect("call").into_inner().messages;
+            assert!(!received.is_empty(), "a long poll must cover all partitions");
+            receipts.extend(received.iter().map(|message| message.receipt));
         }
         let ack = AckRequest { queue: queue(), receipts, request: None };
         let results = node
@@ -243,7 +241,7 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
         assert_eq!(client.purge_queue(QUEUE).await, Ok(6));
     }
     for number in 0..6 {
-        client.send(QUEUE, vec![message(number)]).await.expect("send");
+        client.send(QUEUE, vec![numbered_message(number)]).await.expect("send");
     }
     let mut stream = client.consume(QUEUE, 6, None).await.expect("open the stream");
     let mut streamed = 0;

@@ -1,5 +1,5 @@
-//! Key pairs on the gRPC API: each method checks its permission, and a revoked key stops working at
-//! once.
+//! Key pairs (API credentials of an id and a secret) on the gRPC API. Each method checks its
+//! permission, and a revoked key stops working at once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,10 +21,13 @@ use tests::single_node::{OPERATOR, SingleNode};
 const KEY_NEEDED: u16 = API_REFUSALS + 25;
 const KEY_WRONG: u16 = API_REFUSALS + 27;
 
-/// A method, a request, and the keys that may call it: `s`end, `r`eceive or `m`anage on `orders`,
-/// or `o` with all permissions on other queues. The operator may call all methods.
-type Row = (&'static str, Bytes, &'static str);
+/// The path of a method, a request for it, and one letter for each key that may call it.
+///
+/// The keys `s`, `r` and `m` may send to, receive from and manage the queue `orders`, respectively.
+/// The key `o` has all permissions, but only on other queues. The operator may call all methods.
+type MethodCase = (&'static str, Bytes, &'static str);
 
+/// Builds a list of [`MethodCase`]s from lines of the form `"Method" "letters" request;`.
 macro_rules! rows {
     ($([$service:literal] $($rpc:literal $allowed:literal $message:expr;)*)*) => {
         vec![$($((
@@ -36,11 +39,11 @@ macro_rules! rows {
 }
 
 /// All methods, with requests for the queue or topic `orders`.
-fn methods() -> Vec<Row> {
+fn methods() -> Vec<MethodCase> {
     [queue_methods(), admin_methods()].concat()
 }
 
-fn queue_methods() -> Vec<Row> {
+fn queue_methods() -> Vec<MethodCase> {
     let name = || "orders".to_owned();
     rows! {
         ["queue.v1.Queue"]
@@ -106,7 +109,7 @@ fn queue_methods() -> Vec<Row> {
     }
 }
 
-fn admin_methods() -> Vec<Row> {
+fn admin_methods() -> Vec<MethodCase> {
     rows! {
         ["admin.v1.Admin"]
         "Status" "srmo" StatusRequest {};
@@ -173,7 +176,7 @@ fn config(node: &SingleNode, credentials: &Credentials) -> ClientConfig {
 }
 
 /// Creates a key with `tercet key create`.
-fn key(node: &SingleNode, grant: &str) -> Credentials {
+fn create_key(node: &SingleNode, grant: &str) -> Credentials {
     let created = node.run(&["key", "create", "--grant", grant], Some(&node.operator_key()));
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
     let text = String::from_utf8(created.stdout).expect("UTF-8");
@@ -181,7 +184,7 @@ fn key(node: &SingleNode, grant: &str) -> Credentials {
     Credentials::new(id, secret)
 }
 
-fn id(key: &Credentials) -> String {
+fn key_id(key: &Credentials) -> String {
     // The debug output of credentials shows the id and hides the secret.
     let debug = format!("{key:?}");
     debug.split('"').nth(1).expect("quoted id").to_owned()
@@ -194,10 +197,10 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
     let listed: BTreeSet<String> = methods.iter().map(|(rpc, ..)| (*rpc).to_owned()).collect();
     assert_eq!(listed, published_methods(), "each method needs a row in the table");
     let keys = [
-        ('s', key(&node, "orders=send")),
-        ('r', key(&node, "orders=receive")),
-        ('m', key(&node, "ord*=manage")),
-        ('o', key(&node, "other*=send,receive,manage")),
+        ('s', create_key(&node, "orders=send")),
+        ('r', create_key(&node, "orders=receive")),
+        ('m', create_key(&node, "ord*=manage")),
+        ('o', create_key(&node, "other*=send,receive,manage")),
     ];
     let mut anonymous = RawClient::connect(&node.grpc, None).await;
     let mut wrong_secret =
@@ -231,7 +234,7 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
         );
     }
     check_audit_log(&node, &methods, &mut admin).await;
-    let [sender, _, manager, _] = keys.map(|(_, key)| id(&key));
+    let [sender, _, manager, _] = keys.map(|(_, key)| key_id(&key));
     let audit_entries = audit_entries(&node);
     for (caller, outcome) in [(sender, "refused"), (manager, "done")] {
         let create = [caller.as_str(), "CreateQueue", "orders", outcome].map(str::to_owned);
@@ -240,9 +243,9 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
 }
 
 /// The audit log has exactly the management calls that change something, each with its caller.
-async fn check_audit_log(node: &SingleNode, methods: &[Row], admin: &mut RawClient) {
+async fn check_audit_log(node: &SingleNode, methods: &[MethodCase], admin: &mut RawClient) {
     const CREATE: &str = "/tercet.admin.v1.Keys/CreateKey";
-    let reads = [
+    let read_only_prefixes = [
         "Get",
         "List",
         "Search",
@@ -253,10 +256,10 @@ async fn check_audit_log(node: &SingleNode, methods: &[Row], admin: &mut RawClie
         "OutboxStatus",
         "Queues",
     ];
-    let managing = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
-    let operations = managing.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
+    let management_methods = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
+    let operations = management_methods.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
     let expected: BTreeSet<&str> = operations
-        .filter(|operation| !reads.iter().any(|read| operation.starts_with(read)))
+        .filter(|operation| !read_only_prefixes.iter().any(|read| operation.starts_with(read)))
         .collect();
     let audit_entries = audit_entries(node);
     let logged = audit_entries
@@ -276,10 +279,10 @@ fn audit_entries(node: &SingleNode) -> Vec<[String; 4]> {
     let log = node.log();
     // The last line may be incomplete.
     let complete = log.rsplit_once('\n').map_or("", |(complete, _)| complete);
-    let read = |line: &str| {
+    let parse_line = |line: &str| {
         serde_json::from_str::<Value>(line).unwrap_or_else(|error| panic!("{error}: {line}"))
     };
-    let audit_entries = complete.lines().map(read).filter(|line| line["target"] == "audit");
+    let audit_entries = complete.lines().map(parse_line).filter(|line| line["target"] == "audit");
     let text =
         |line: &Value, field: &str| line["fields"][field].as_str().unwrap_or_default().to_owned();
     audit_entries
@@ -290,7 +293,7 @@ fn audit_entries(node: &SingleNode) -> Vec<[String; 4]> {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_call_on_a_multiplexed_stream_is_authorized() {
     let node = SingleNode::with_keys(&[]).wait_until_ready();
-    let sender = key(&node, "orders=send");
+    let sender = create_key(&node, "orders=send");
     let mut raw = RawClient::connect(&node.grpc, Some(&sender)).await;
     let queue = || "orders".to_owned();
     let methods = [
@@ -324,14 +327,14 @@ async fn revoked_key_is_refused_at_once_even_on_open_streams() {
     let node = SingleNode::with_keys(&[]).wait_until_ready();
     let admin = Client::connect(config(&node, &operator())).await.expect("connect");
     admin.create_queue("orders", QueueAttributes::default()).await.expect("create the queue");
-    let worker = key(&node, "orders=send,receive");
+    let worker = create_key(&node, "orders=send,receive");
     let client = Client::connect(config(&node, &worker))
         .await
         .expect("connect without the permission to list queues");
     let message = || vec![NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() }];
     client.send("orders", message()).await.expect("send");
-    let taken = client.receive("orders", Receive::default()).await.expect("receive");
-    client.ack("orders", &[taken[0].receipt]).await.expect("ack");
+    let messages = client.receive("orders", Receive::default()).await.expect("receive");
+    client.ack("orders", &[messages[0].receipt]).await.expect("ack");
     let refused = client.create_queue("bills", QueueAttributes::default()).await;
     assert!(
         matches!(refused, Err(Error::Refused { number: PERMISSION_DENIED, .. })),
@@ -339,7 +342,8 @@ async fn revoked_key_is_refused_at_once_even_on_open_streams() {
     );
     let mut deliveries = client.consume("orders", 10, None).await.expect("open the stream");
 
-    let revoked = node.run(&["key", "revoke", &id(&worker), "--yes"], Some(&node.operator_key()));
+    let revoked =
+        node.run(&["key", "revoke", &key_id(&worker), "--yes"], Some(&node.operator_key()));
     assert!(revoked.status.success(), "{}", String::from_utf8_lossy(&revoked.stderr));
     // The very next call must be refused.
     let sent = client.send("orders", message()).await;
@@ -371,7 +375,7 @@ async fn manager_of_one_queue_cannot_trace_messages_of_another() {
         ids.extend(admin.send(queue, vec![message]).await.expect("send").ids);
     }
     let manager =
-        Client::connect(config(&node, &key(&node, "orders=manage"))).await.expect("connect");
+        Client::connect(config(&node, &create_key(&node, "orders=manage"))).await.expect("connect");
     for (id, is_visible) in [(ids[0], true), (ids[1], false)] {
         let timeline = manager.explain("orders", id).await.expect("get the timeline");
         assert_eq!(
@@ -382,15 +386,17 @@ async fn manager_of_one_queue_cannot_trace_messages_of_another() {
     }
 }
 
-/// Makes calls with one key pair and request ids of any session.
-struct Requests {
+/// Makes calls with one key pair, under the request ids of a session that may belong to another key
+/// pair. A request id is a session and a sequence number, and the server answers a repeated id with
+/// the memoized reply.
+struct SessionCaller {
     raw: RawClient,
     queue: String,
     session: u64,
     group: u32,
 }
 
-impl Requests {
+impl SessionCaller {
     async fn call(&mut self, rpc: &'static str, call: impl prost::Message) -> Result<Bytes, u16> {
         let reply = self.raw.call(rpc, call.encode_to_vec().into()).await;
         match error_number(&reply) {
@@ -399,8 +405,8 @@ impl Requests {
         }
     }
 
-    /// A client may write anything into the fields that the server sets.
-    fn id(&self, sequence: u64) -> Option<RequestId> {
+    /// The server must overwrite `owner` and `digest`, so they get arbitrary values here.
+    fn request_id(&self, sequence: u64) -> Option<RequestId> {
         let (session, group) = (self.session, self.group);
         Some(RequestId { session, sequence, group, owner: 1, digest: 1 })
     }
@@ -408,7 +414,7 @@ impl Requests {
     /// Returns the message ids, or the error number.
     async fn send(&mut self, sequence: u64, body: &'static [u8]) -> Result<Vec<u64>, u16> {
         let message = NewMessage { body: body.into(), ..NewMessage::default() };
-        let (request, queue) = (self.id(sequence), self.queue.clone());
+        let (request, queue) = (self.request_id(sequence), self.queue.clone());
         let send = SendRequest { request, queue, messages: vec![message], ..Default::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Send", send).await?;
         Ok(SendReply::decode(reply).expect("decode the reply").ids)
@@ -416,7 +422,7 @@ impl Requests {
 
     /// Returns the received bodies, or the error number.
     async fn receive(&mut self, sequence: u64) -> Result<Vec<Bytes>, u16> {
-        let (request, queue) = (self.id(sequence), self.queue.clone());
+        let (request, queue) = (self.request_id(sequence), self.queue.clone());
         let receive =
             ReceiveRequest { request, queue, max_messages: 9, ..ReceiveRequest::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Receive", receive).await?;
@@ -429,31 +435,31 @@ impl Requests {
 async fn session_cannot_be_used_with_another_key_pair() {
     let node = SingleNode::with_keys(&[]).wait_until_ready();
     let operator = Client::connect(config(&node, &operator())).await.expect("connect");
-    let group_of = async |queue: &str| {
+    let create_and_get_group = async |queue: &str| {
         let created = operator.create_queue(queue, QueueAttributes::default()).await;
         created.expect("create the queue").group
     };
-    let group = group_of("shop").await;
+    let group = create_and_get_group("shop").await;
     // Sessions belong to a group, so the other queue must be in the same one.
-    let mut other = String::new();
+    let mut attacker_queue = String::new();
     for number in 0..100 {
-        other = format!("evil-{number}");
-        if group_of(&other).await == group {
+        attacker_queue = format!("evil-{number}");
+        if create_and_get_group(&attacker_queue).await == group {
             break;
         }
     }
-    let raw = RawClient::connect(&node.grpc, Some(&key(&node, "shop=send,receive"))).await;
-    let mut shop = Requests { raw, queue: "shop".to_owned(), session: 0, group };
+    let raw = RawClient::connect(&node.grpc, Some(&create_key(&node, "shop=send,receive"))).await;
+    let mut shop = SessionCaller { raw, queue: "shop".to_owned(), session: 0, group };
     let opened =
         shop.call("/tercet.queue.v1.Queue/OpenSession", OpenSessionRequest { group }).await;
     let opened =
         OpenSessionReply::decode(opened.expect("open a session")).expect("decode the reply");
     shop.session = opened.session;
-    let raw = RawClient::connect(&node.grpc, Some(&key(&node, "evil*=send,receive"))).await;
-    let mut attacker = Requests { raw, queue: other, session: shop.session, group };
+    let raw = RawClient::connect(&node.grpc, Some(&create_key(&node, "evil*=send,receive"))).await;
+    let mut attacker = SessionCaller { raw, queue: attacker_queue, session: shop.session, group };
 
-    let first = shop.send(1, b"order 1").await;
-    assert_eq!(first.as_ref().map(Vec::len), Ok(1));
+    let first_reply = shop.send(1, b"order 1").await;
+    assert_eq!(first_reply.as_ref().map(Vec::len), Ok(1));
     assert_eq!(shop.receive(2).await, Ok(vec![Bytes::from_static(b"order 1")]));
     // The attacker cannot read a memoized reply, plant one for the next call, or expire the
     // session.
@@ -466,10 +472,10 @@ async fn session_cannot_be_used_with_another_key_pair() {
     assert_eq!(
         shop.receive(4).await,
         Ok(vec![Bytes::from_static(b"order 2")]),
-        "the send was applied"
+        "the shop's own send must be applied"
     );
 
-    assert_eq!(shop.send(1, b"order 1").await, first, "a retry must get the first reply");
+    assert_eq!(shop.send(1, b"order 1").await, first_reply, "a retry must get the first reply");
     assert_eq!(shop.send(1, b"order 3").await, Err(REQUEST_ID_REUSED));
     assert_eq!(shop.receive(1).await, Err(REQUEST_ID_REUSED));
 }

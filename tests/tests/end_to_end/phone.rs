@@ -1,4 +1,5 @@
-//! The phone page and the example shop in Chromium. The steps are listed in `tests/phone/run.js`.
+//! Runs the payment app's web page for phones and the example shop in Chromium. The steps are
+//! listed in `tests/phone/run.js`.
 
 use std::process::Command;
 
@@ -9,7 +10,7 @@ fn phones_and_a_shop_use_every_screen() {
     let root = tests::repository::root();
     let installed = Command::new(root.join("tests/web/install")).status();
     assert!(installed.expect("the script runs").success(), "cannot install the web packages");
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let mut node = Command::new("node");
     node.arg(root.join("tests/phone/run.js")).arg(binary("tercet")).arg(cluster.path());
     let output = node.output().expect("node runs");

@@ -1,5 +1,8 @@
-//! Groups with replicas on only some of the nodes. A cluster grows from three nodes to five under
-//! load. Each group keeps three replicas, and each node serves each queue over each protocol.
+//! Raft groups that have replicas on only some of the nodes. A cluster grows from three nodes to
+//! five under load. Each group keeps three replicas, and each node serves each queue over gRPC and
+//! over the HTTP API of Tencent's CMQ.
+//!
+//! A second test covers the standby node, which hosts no queue group until it replaces a dead node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +18,7 @@ use serde_json::Value;
 use tests::local::LocalCluster;
 use tonic::transport::Endpoint;
 
-use crate::hostile::{cmq, send_until_closed, signed};
+use crate::hostile::{post_cmq, send_until_closed, sign_cmq};
 use crate::operations::run_blocking;
 use crate::traffic::{QUEUES, Traffic, drain};
 
@@ -23,10 +26,10 @@ use crate::traffic::{QUEUES, Traffic, drain};
 const IDLE_QUEUES: [&str; 2] = ["quiet-0", "quiet-1"];
 
 /// A queue with two partitions in different groups.
-const PARTITIONED: &str = "wide";
+const PARTITIONED_QUEUE: &str = "wide";
 
 /// The voters of each queue group.
-pub(crate) fn replicas(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
+fn voters_by_group(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
     let status = cluster.run_json(&["cluster", "status"]);
     let groups = status["placement"].as_array().expect("placement in the status");
     let names = |group: &Value| {
@@ -38,7 +41,7 @@ pub(crate) fn replicas(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>
 
 /// Makes a CMQ call that must succeed. Returns the response body.
 async fn cmq_ok(http: &str, pairs: &str) -> Value {
-    let response = cmq(http, signed(http, pairs).as_bytes()).await;
+    let response = post_cmq(http, sign_cmq(http, pairs).as_bytes()).await;
     let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let body: Value =
         serde_json::from_str(body).unwrap_or_else(|error| panic!("{pairs}: {error}: {response}"));
@@ -87,7 +90,9 @@ async fn check_node(grpc: &str, http: &str) {
 async fn check_partitioned_queue(grpc: &str) {
     let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
     let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));
-    let (queue, mut half_ids) = (|| PARTITIONED.to_owned(), Vec::new());
+    let (queue, mut half_ids) = (|| PARTITIONED_QUEUE.to_owned(), Vec::new());
+    // Send two ordinary messages and two half messages, which stay invisible until they are
+    // committed.
     for half in [false, false, true, true] {
         let message =
             NewMessage { body: Bytes::from_static(b"hello"), half, ..NewMessage::default() };
@@ -139,18 +144,21 @@ async fn check_partitioned_queue(grpc: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
-    let cluster = Arc::new(LocalCluster::start(false));
+    let cluster = Arc::new(LocalCluster::start());
     let client = cluster.client().await;
     for queue in QUEUES.into_iter().chain(IDLE_QUEUES) {
         client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     }
     let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
-    client.create_partitioned_queue(PARTITIONED, 2, attributes).await.expect("create the queue");
+    client
+        .create_partitioned_queue(PARTITIONED_QUEUE, 2, attributes)
+        .await
+        .expect("create the queue");
     let traffic = Traffic::start(&client);
     run_blocking(&cluster, &["node", "add"]).await;
     run_blocking(&cluster, &["node", "add"]).await;
-    let replicas = replicas(&cluster);
+    let replicas = voters_by_group(&cluster);
     assert!(replicas.values().all(|nodes| nodes.len() == 3), "{replicas:?}");
     assert_eq!(
         replicas.values().flatten().collect::<BTreeSet<_>>().len(),
@@ -163,11 +171,11 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     let nodes = file["queue"].as_array().expect("list of nodes");
     let address =
         |node: &Value, protocol: &str| node[protocol].as_str().expect("address").to_owned();
-    let first = address(&nodes[0], "http");
-    cmq_ok(&first, "Action=CreateTopic&topicName=news").await;
+    let first_http = address(&nodes[0], "http");
+    cmq_ok(&first_http, "Action=CreateTopic&topicName=news").await;
     let subscribe =
         "Action=Subscribe&topicName=news&subscriptionName=all&protocol=queue&endpoint=quiet-1";
-    cmq_ok(&first, &format!("{subscribe}&notifyContentFormat=SIMPLIFIED")).await;
+    cmq_ok(&first_http, &format!("{subscribe}&notifyContentFormat=SIMPLIFIED")).await;
     for node in nodes {
         check_node(&address(node, "grpc"), &address(node, "http")).await;
         check_partitioned_queue(&address(node, "grpc")).await;
@@ -175,16 +183,19 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     // Under load the replicas are at different indexes, so the check has to align them.
     run_blocking(&cluster, &["check", "replicas"]).await;
     let sent = traffic.stop().await;
-    let result = drain(&client).await;
-    let lost: Vec<_> = sent.difference(&result).take(10).collect();
+    let received = drain(&client).await;
+    let lost: Vec<_> = sent.difference(&received).take(10).collect();
     assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
     run_blocking(&cluster, &["check", "replicas"]).await;
-    check_console(&first).await;
+    check_console(&first_http).await;
 
-    // A node that lacks a group cannot be recovered alone. The error names the alternative.
+    // A cluster cannot be recovered from a node that does not host all groups. The error names the
+    // alternative.
     let mut groups = replicas.values();
-    let (one, other) = (groups.next().expect("a group"), groups.next().expect("another group"));
-    let node = one.difference(other).next().expect("the groups have different nodes");
+    let (first_voters, second_voters) =
+        (groups.next().expect("a group"), groups.next().expect("another group"));
+    let node =
+        first_voters.difference(second_voters).next().expect("the groups have different nodes");
     cluster.run_ok(&["dev", "kill", node]);
     let refused = cluster.run(&["recover", "run", node]);
     let text = String::from_utf8_lossy(&refused.stderr);
@@ -207,11 +218,12 @@ async fn check_console(http: &str) {
         let (cluster, audit) =
             (console_api(http, "cluster").await, console_api(http, "audit").await);
         let groups = |view: &Value| view["groups"].as_array().cloned().unwrap_or_default();
-        let replicas = |group: &Value| group["members"].as_array().map_or(0, Vec::len);
+        let member_count = |group: &Value| group["members"].as_array().map_or(0, Vec::len);
+        // Group 0 is the directory, which maps queue names to groups. All five nodes host it.
         let is_directory = |group: &Value| group["group"] == 0;
         let is_complete = groups(&cluster)
             .iter()
-            .all(|group| replicas(group) == if is_directory(group) { 5 } else { 3 });
+            .all(|group| member_count(group) == if is_directory(group) { 5 } else { 3 });
         let is_equal = groups(&audit).iter().all(|group| group["result"] == "equal");
         if is_complete && is_equal && groups(&audit).len() > 1 {
             return;
@@ -222,26 +234,30 @@ async fn check_console(http: &str) {
 }
 
 /// Waits until `condition` holds for the placement.
-fn wait_for(
+fn wait_for_placement(
     cluster: &LocalCluster,
     what: &str,
     condition: impl Fn(&BTreeMap<u64, BTreeSet<String>>) -> bool,
 ) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition(&replicas(cluster)) {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}: {:?}", replicas(cluster));
+    while !condition(&voters_by_group(cluster)) {
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for {what}: {:?}",
+            voters_by_group(cluster)
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_node_replaces_a_dead_node_automatically() {
-    let (name, seconds) = ("TERCET_REPLACE_AFTER_S", "2");
+    let env = [("TERCET_REPLACE_AFTER_S", "2")];
     let cluster = LocalCluster::empty();
-    cluster.run_ok_with_env(&["dev", "up"], &[(name, seconds)]);
-    cluster.run_ok_with_env(&["node", "add", "--standby"], &[(name, seconds)]);
+    cluster.run_ok_with_env(&["dev", "up"], &env);
+    cluster.run_ok_with_env(&["node", "add", "--standby"], &env);
     assert!(
-        replicas(&cluster).values().all(|nodes| !nodes.contains("4")),
+        voters_by_group(&cluster).values().all(|nodes| !nodes.contains("4")),
         "the standby has replicas"
     );
     let client = cluster.client().await;
@@ -252,7 +268,7 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     cluster.run_ok(&["dev", "kill", "3"]);
     let is_replaced =
         |nodes: &BTreeSet<String>| nodes.iter().map(String::as_str).eq(["1", "2", "4"]);
-    wait_for(&cluster, "the replacement", |replicas| {
+    wait_for_placement(&cluster, "the replacement", |replicas| {
         replicas.len() == 2 && replicas.values().all(is_replaced)
     });
     // The groups have three replicas again, so another node may stop.
@@ -270,5 +286,7 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     // The replaced node returns as a standby.
     cluster.run_ok(&["dev", "start", "3"]);
     cluster.wait_until_healthy();
-    wait_for(&cluster, "an unchanged placement", |replicas| replicas.values().all(is_replaced));
+    wait_for_placement(&cluster, "an unchanged placement", |replicas| {
+        replicas.values().all(is_replaced)
+    });
 }

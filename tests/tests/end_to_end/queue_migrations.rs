@@ -1,4 +1,5 @@
-//! A queue migrates to another group under load, and the source group's leader is killed meanwhile.
+//! A queue migrates to another Raft group under load, and the leader of the source group is killed
+//! meanwhile. Each message must be delivered once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ const BATCH: u64 = 125;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn messages(numbers: &[u64]) -> Vec<NewMessage> {
+    // Each body is the number, padded with zeros to 1,000 bytes.
     let body = |number: &u64| Bytes::from(format!("{number:01000}"));
     numbers
         .iter()
@@ -30,24 +32,24 @@ async fn send(client: &Client, numbers: &[u64]) {
 
 /// Sends numbers until `stop` is set. Returns the first number not sent.
 async fn produce(client: Client, stop: Arc<AtomicBool>) -> u64 {
-    let mut next = BACKLOG;
+    let mut next_number = BACKLOG;
     while !stop.load(Ordering::Relaxed) {
-        send(&client, &[next]).await;
-        next += 1;
+        send(&client, &[next_number]).await;
+        next_number += 1;
     }
-    next
+    next_number
 }
 
 /// Consumes until `stop` is set and the queue is empty. Returns the acknowledged numbers.
 async fn consume(client: Client, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
     let mut acknowledged = BTreeSet::new();
     loop {
-        let is_last = stop.load(Ordering::Relaxed);
-        let batch = if is_last { 128 } else { 4 };
+        let is_stopping = stop.load(Ordering::Relaxed);
+        let batch = if is_stopping { 128 } else { 4 };
         let options =
             Receive { max_messages: batch, wait: Duration::from_secs(1), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
-        if messages.is_empty() && is_last {
+        if messages.is_empty() && is_stopping {
             return acknowledged;
         }
         if messages.is_empty() {
@@ -87,7 +89,7 @@ async fn wait_for_phase(client: &Client, wanted: MigrationPhase) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_migration_under_load_survives_a_leader_failover() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     assert_eq!(
@@ -100,9 +102,10 @@ async fn queue_migration_under_load_survives_a_leader_failover() {
         send(&client, numbers).await;
     }
 
-    let (stop, drained) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let producer = tokio::spawn(produce(client.clone(), Arc::clone(&stop)));
-    let consumer = tokio::spawn(consume(client.clone(), Arc::clone(&drained)));
+    let (stop_producer, stop_consumer) =
+        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let producer = tokio::spawn(produce(client.clone(), Arc::clone(&stop_producer)));
+    let consumer = tokio::spawn(consume(client.clone(), Arc::clone(&stop_consumer)));
     client.migrate_queue(QUEUE, 2).await.expect("start the migration");
     assert!(
         wait_for_phase(&client, MigrationPhase::Backlog).await > 0,
@@ -114,14 +117,18 @@ async fn queue_migration_under_load_survives_a_leader_failover() {
     assert_eq!(client.get_queue(QUEUE).await.expect("get the queue").group, 2);
     cluster.run_ok(&["queue", "migrate", "status", QUEUE]);
 
-    stop.store(true, Ordering::Relaxed);
-    let sent = producer.await.expect("join the producer");
-    drained.store(true, Ordering::Relaxed);
+    stop_producer.store(true, Ordering::Relaxed);
+    let sent_count = producer.await.expect("join the producer");
+    stop_consumer.store(true, Ordering::Relaxed);
     let acknowledged = consumer.await.expect("join the consumer");
-    assert!(sent > BACKLOG + 50, "too few sends during the migration: {sent}");
-    assert_eq!(acknowledged, (0..sent).collect(), "each message must be delivered once");
+    assert!(sent_count > BACKLOG + 50, "too few sends during the migration: {sent_count}");
+    assert_eq!(acknowledged, (0..sent_count).collect(), "each message must be delivered once");
     let counters =
         client.get_queue(QUEUE).await.expect("get the queue").counters.expect("counters");
-    assert_eq!((counters.sent, counters.acked), (sent, sent), "the counters must move too");
+    assert_eq!(
+        (counters.sent, counters.acked),
+        (sent_count, sent_count),
+        "the counters must move too"
+    );
     assert_eq!((counters.visible, counters.leased, counters.arriving), (0, 0, 0));
 }

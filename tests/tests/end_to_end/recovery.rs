@@ -1,5 +1,8 @@
 //! Recovery after the permanent loss of a majority. One node continues alone with its data, the
 //! ledger is read-only until a full audit succeeds, and the lost nodes cannot rejoin.
+//!
+//! A recovery gives the cluster a new epoch, which is an id that the nodes compare. A lost node
+//! that returns still has the old epoch and is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -31,16 +34,16 @@ fn expect_failure(cluster: &LocalCluster, args: &[&str]) -> String {
 
 /// The content of all files below a directory.
 fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
+    let mut files = BTreeMap::new();
     for item in fs::read_dir(dir).expect("list the directory") {
         let path = item.expect("list the directory").path();
         if path.is_dir() {
-            found.extend(read_files(&path));
+            files.extend(read_files(&path));
         } else {
-            found.insert(path.clone(), fs::read(&path).expect("read the file"));
+            files.insert(path.clone(), fs::read(&path).expect("read the file"));
         }
     }
-    found
+    files
 }
 
 fn message(number: usize) -> NewMessage {
@@ -52,16 +55,16 @@ fn message(number: usize) -> NewMessage {
 
 /// Receives and acknowledges all messages.
 async fn drain(client: &Client) -> BTreeSet<Bytes> {
-    let mut found = BTreeSet::new();
+    let mut bodies = BTreeSet::new();
     loop {
         let options = Receive { max_messages: 64, ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() {
-            return found;
+            return bodies;
         }
         let receipts: Vec<_> = messages.iter().map(|message| message.receipt).collect();
         client.ack(QUEUE, &receipts).await.expect("ack");
-        found.extend(messages.into_iter().map(|message| message.body));
+        bodies.extend(messages.into_iter().map(|message| message.body));
     }
 }
 
@@ -69,10 +72,10 @@ async fn drain(client: &Client) -> BTreeSet<Bytes> {
 /// with an error, and its log.
 fn start_with_old_members(
     cluster: &LocalCluster,
-    before: &serde_json::Value,
+    old_cluster_file: &serde_json::Value,
     node: &str,
 ) -> (bool, String) {
-    let nodes = before["queue"].as_array().expect("list of nodes");
+    let nodes = old_cluster_file["queue"].as_array().expect("list of nodes");
     let field_of =
         |node: &serde_json::Value, field: &str| node[field].as_str().unwrap_or_default().to_owned();
     let entry = nodes.iter().find(|entry| entry["node"] == node).expect("the node was a member");
@@ -92,7 +95,7 @@ fn start_with_old_members(
     command.arg("--data").arg(cluster.path().join(node)).stdin(Stdio::null()).stderr(log_file);
     let mut child = command.spawn().expect("start the node");
     let deadline = Instant::now() + TIMEOUT;
-    let exit = loop {
+    let exit_success = loop {
         if let Some(status) = child.try_wait().expect("poll the process") {
             break Some(status.success());
         }
@@ -101,17 +104,17 @@ fn start_with_old_members(
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    if exit.is_none() {
+    if exit_success.is_none() {
         child.kill().expect("kill the node");
         child.wait().expect("wait for the node");
     }
-    (exit == Some(false), fs::read_to_string(&log).unwrap_or_default())
+    (exit_success == Some(false), fs::read_to_string(&log).unwrap_or_default())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
-    let cluster = LocalCluster::start(false);
-    let before = cluster.cluster_file();
+    let cluster = LocalCluster::start();
+    let old_cluster_file = cluster.cluster_file();
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     let sent: Vec<NewMessage> = (0..MESSAGES).map(message).collect();
@@ -147,7 +150,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     assert!(prompted.contains("node 2 is running"), "{prompted}");
     cluster.run_ok(&["dev", "kill", "2"]);
     let dir = cluster.path().join("3");
-    let bytes = read_files(&dir);
+    let files_before = read_files(&dir);
     let report = expect_success(&cluster, &["recover", "run", "3"]);
     assert!(
         report.contains("group 0")
@@ -155,7 +158,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
             && report.contains("may be lost"),
         "{report}"
     );
-    assert!(bytes == read_files(&dir), "the dry run changed a file");
+    assert!(files_before == read_files(&dir), "the dry run changed a file");
     let recovered = expect_success(&cluster, &["recover", "run", "3", "--yes"]);
     assert!(recovered.contains("only member of every group, cluster epoch 1-"), "{recovered}");
 
@@ -165,7 +168,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
         expect_success(&cluster, &["cluster", "status", "-o", "json"])
             .contains(r#""cluster_epoch":"1-"#)
     );
-    let (is_refused, log) = start_with_old_members(&cluster, &before, "1");
+    let (is_refused, log) = start_with_old_members(&cluster, &old_cluster_file, "1");
     assert!(is_refused && log.contains("is superseded"), "{log}");
 
     cluster.run_ok(&["node", "add"]);
@@ -176,16 +179,16 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     cluster.run_ok(&["dev", "kill", "3"]);
     let client = cluster.client().await;
     client.send(QUEUE, vec![message(MESSAGES)]).await.expect("send");
-    let found = drain(&client).await;
-    let lost = (0..=MESSAGES).filter(|number| !found.contains(&message(*number).body)).count();
-    assert_eq!((lost, found.len()), (0, MESSAGES + 1));
+    let bodies = drain(&client).await;
+    let lost = (0..=MESSAGES).filter(|number| !bodies.contains(&message(*number).body)).count();
+    assert_eq!((lost, bodies.len()), (0, MESSAGES + 1));
     cluster.run_ok(&["dev", "start", "3"]);
     assert!(expect_failure(&cluster, &["recover", "run", "3"]).contains("in use"));
 }
 
 #[test]
 fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     cluster.bench_ok(&["check", "payments", "--secs", "3"]);
     let deadline = Instant::now() + TIMEOUT;
     while !expect_success(&cluster, &["audit"]).contains("4 of 4 groups are equal on all replicas")
@@ -196,10 +199,10 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
         cluster.run_ok(&["dev", "kill", node]);
     }
     let dir = cluster.path().join("a3");
-    let bytes = read_files(&dir);
+    let files_before = read_files(&dir);
     let report = expect_success(&cluster, &["recover", "run", "a3"]);
     assert!(report.contains("group 102") && report.contains("nothing was changed"), "{report}");
-    assert!(bytes == read_files(&dir), "the dry run changed a file");
+    assert!(files_before == read_files(&dir), "the dry run changed a file");
     assert!(
         expect_success(&cluster, &["recover", "run", "a3", "--yes"])
             .contains("read-only until a full audit")
@@ -209,10 +212,11 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     for _ in 0..2 {
         cluster.run_ok(&["dev", "start", "a3"]);
         let health = expect_failure(&cluster, &["cluster", "health"]);
+        // Groups 1 and 2 are the ledger's, and groups 101 and 102 store the red packets.
         for group in ["group 1:", "group 2:", "group 101:", "group 102:"] {
-            let of_group =
+            let is_read_only_line =
                 |line: &str| line.contains(group) && line.contains("read-only after a recovery");
-            assert!(health.lines().any(of_group), "{group} {health}");
+            assert!(health.lines().any(is_read_only_line), "{group} {health}");
         }
         let status = cluster.run(&["cluster", "status", "-o", "json"]);
         assert!(String::from_utf8_lossy(&status.stdout).contains("\"read_only\":true"));

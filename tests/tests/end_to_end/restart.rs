@@ -10,15 +10,15 @@ use tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_leases_and_delays_survive_killing_all_nodes() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     client.create_queue("kept", QueueAttributes::default()).await.expect("create the queue");
-    let plain = |text: &'static str| NewMessage {
+    let message = |text: &'static str| NewMessage {
         body: Bytes::from_static(text.as_bytes()),
         ..NewMessage::default()
     };
-    let delayed = NewMessage { delay_ms: Some(3_600_000), ..plain("later") };
-    client.send("kept", vec![plain("leased"), plain("visible"), delayed]).await.expect("send");
+    let delayed = NewMessage { delay_ms: Some(3_600_000), ..message("later") };
+    client.send("kept", vec![message("leased"), message("visible"), delayed]).await.expect("send");
     let options =
         Receive { max_messages: 1, lease: Some(Duration::from_secs(3600)), ..Receive::default() };
     let leased = client.receive("kept", options).await.expect("receive");
@@ -41,7 +41,8 @@ async fn messages_leases_and_delays_survive_killing_all_nodes() {
 const MAX_RETENTION_S: u32 = 1_296_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until the queue of paid packets has the maximum retention.
+/// Waits until the queue `packet-paid` has the maximum retention. Its messages trigger the creation
+/// of red packets that are already paid for, so they should not expire.
 async fn wait_for_max_retention(client: &Client) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -60,11 +61,11 @@ async fn wait_for_max_retention(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn app_restores_the_maximum_retention_of_paid_packets_at_start() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let client = cluster.client().await;
     wait_for_max_retention(&client).await;
-    let short = QueueAttributes { retention_s: Some(345_600), ..QueueAttributes::default() };
-    client.set_queue_attributes("packet-paid", short).await.expect("shorten the retention");
+    let four_days = QueueAttributes { retention_s: Some(345_600), ..QueueAttributes::default() };
+    client.set_queue_attributes("packet-paid", four_days).await.expect("shorten the retention");
     cluster.run_ok(&["dev", "kill", "a1"]);
     cluster.run_ok(&["dev", "start", "a1"]);
     wait_for_max_retention(&client).await;
@@ -94,7 +95,7 @@ fn second_process_on_a_data_directory_is_refused() {
 
 #[test]
 fn health_fails_while_a_node_is_down() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     cluster.wait_until_healthy();
     cluster.run_ok(&["dev", "kill", "2"]);
     assert!(!cluster.run(&["cluster", "health"]).status.success(), "healthy despite a dead node");

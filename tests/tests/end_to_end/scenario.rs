@@ -1,5 +1,6 @@
-//! `tercet-bench scenario` with few users. Payments stay correct despite an overload, a fault and a
-//! popular packet, and an interrupted scenario restarts the node that it killed.
+//! `tercet-bench scenario`, a simulated peak of red packet traffic, with few users. Payments stay
+//! correct despite an overload, a fault, and one packet that many users open at once. An
+//! interrupted scenario restarts the node that it killed.
 //!
 //! Throughput is not asserted, because it depends on the machine.
 
@@ -13,11 +14,11 @@ use tests::local::{LocalCluster, binary, signal};
 /// The fault is injected within this time, even on a busy machine.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Exit code of an interrupted command.
-const INTERRUPTED: i32 = 3;
+const EXIT_INTERRUPTED: i32 = 3;
 
 #[test]
 fn payments_stay_correct_despite_overload_a_paused_group_and_a_popular_packet() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let args = "scenario --users 150 --secs 20 --rate 100 --peak 10 --fault pause-ledger \
                  --hot-requests 300 --seed 1 -o json";
     let output = cluster.bench(&args.split_whitespace().collect::<Vec<_>>());
@@ -32,6 +33,7 @@ fn payments_stay_correct_despite_overload_a_paused_group_and_a_popular_packet() 
     assert!(summary["outage_ms"].as_u64() >= Some(5000), "{summary}");
     let mut peak = stages.iter().filter(|stage| stage["phase"] == "peak: open");
     assert!(peak.all(|stage| stage["operations"].as_u64() > Some(0)), "{text}");
+    // A slow machine may miss the scenario's targets, so only the matching exit code is checked.
     let is_ok = summary["ok"].as_bool().expect("the summary has a result");
     assert_eq!(output.status.code(), Some(i32::from(!is_ok)), "{summary}");
 }
@@ -42,7 +44,8 @@ fn has_dead_queue_node(cluster: &LocalCluster) -> bool {
     let nodes = file["queue"].as_array().expect("list of nodes");
     nodes.iter().any(|node| {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", node["pid"]));
-        // `pid (name) state ...`
+        // The format is `pid (name) state ...`. The states Z and X mean that the process has
+        // exited.
         let stat = stat.unwrap_or_default();
         stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['Z', 'X']))
     })
@@ -50,7 +53,7 @@ fn has_dead_queue_node(cluster: &LocalCluster) -> bool {
 
 #[test]
 fn interrupted_scenario_restarts_the_killed_node() {
-    let cluster = LocalCluster::start(true);
+    let cluster = LocalCluster::start_with_app();
     let mut command = Command::new(binary("tercet-bench"));
     let args = "scenario --users 100 --secs 20 --rate 50 --peak 2 --fault kill-queue --dir";
     command.args(args.split(' ')).arg(cluster.path());
@@ -63,6 +66,6 @@ fn interrupted_scenario_restarts_the_killed_node() {
     }
     signal(scenario.id(), Signal::TERM);
     let status = scenario.wait().expect("wait for the scenario");
-    assert_eq!(status.code(), Some(INTERRUPTED), "{status}");
+    assert_eq!(status.code(), Some(EXIT_INTERRUPTED), "{status}");
     cluster.wait_until_healthy();
 }

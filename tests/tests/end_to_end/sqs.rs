@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The load balancer loses one of so many replies to sends and publishes.
+/// The test's load balancer drops every nth reply to a send or a publish.
 const LOSS_INTERVAL: u64 = 20;
 /// `load_boto3.py` resolves this name to all nodes. A node on loopback refuses other host names.
 const DNS_ENDPOINT: &str = "http://localhost:9324";
@@ -41,7 +41,7 @@ impl ClientProcess {
         command: &mut Command,
     ) -> Self {
         let [stdout, stderr] =
-            ["out", "err"].map(|end| cluster.path().join(format!("{name}.{end}")));
+            ["out", "err"].map(|extension| cluster.path().join(format!("{name}.{extension}")));
         let child = command
             .env("AWS_ENDPOINT_URL", url)
             .envs([("AWS_ACCESS_KEY_ID", "AKIDlocal"), ("AWS_SECRET_ACCESS_KEY", "local")])
@@ -58,18 +58,19 @@ impl ClientProcess {
         Self { child, stdout, stderr }
     }
 
-    fn errors(&self) -> String {
+    fn stderr_text(&self) -> String {
         let text = fs::read_to_string(&self.stderr).unwrap_or_default();
         format!("{}:\n{text}", self.stderr.display())
     }
 
-    /// Waits until the program has printed so many more lines, one for each round of sends.
+    /// Waits until the program has finished `rounds` more rounds of sends. It prints one line for
+    /// each round.
     fn wait_for_progress(&mut self, rounds: usize) {
         let lines = || fs::read_to_string(&self.stdout).unwrap_or_default().lines().count();
         let (target, deadline) = (lines() + rounds, Instant::now() + TIMEOUT);
         while lines() < target {
             let is_running = self.child.try_wait().expect("poll the client").is_none();
-            assert!(is_running && Instant::now() < deadline, "no progress: {}", self.errors());
+            assert!(is_running && Instant::now() < deadline, "no progress: {}", self.stderr_text());
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -83,10 +84,10 @@ impl ClientProcess {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("poll the client") {
-                assert!(status.success(), "{}", self.errors());
+                assert!(status.success(), "{}", self.stderr_text());
                 return fs::read_to_string(&self.stdout).expect("read the output");
             }
-            assert!(Instant::now() < deadline, "the client does not exit: {}", self.errors());
+            assert!(Instant::now() < deadline, "the client does not exit: {}", self.stderr_text());
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -99,7 +100,8 @@ impl Drop for ClientProcess {
     }
 }
 
-/// Runs an installer, which does nothing after `tests/run`, and returns its output.
+/// Runs a script that installs test dependencies, and returns its output. The script has nothing
+/// left to do if `tests/run` has already run it.
 fn install(script: &str) -> String {
     let output = Command::new(root().join(script)).output().expect("run the installer");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
@@ -138,8 +140,9 @@ fn start_tls_node(dir: &Path) -> (SingleNode, PathBuf) {
     (node, ca_file)
 }
 
-/// A TCP load balancer that prefers the first address.
-async fn balance(listener: TcpListener, addresses: Vec<String>, sends: Arc<AtomicU64>) {
+/// A TCP load balancer that uses the first of `addresses` that accepts a connection. `sends` counts
+/// the replies to sends and publishes.
+async fn run_load_balancer(listener: TcpListener, addresses: Vec<String>, sends: Arc<AtomicU64>) {
     while let Ok((client, _)) = listener.accept().await {
         for address in &addresses {
             if let Ok(node) = TcpStream::connect(address).await {
@@ -150,8 +153,8 @@ async fn balance(listener: TcpListener, addresses: Vec<String>, sends: Arc<Atomi
     }
 }
 
-/// Closes the connection in place of some replies to sends. The messages are stored by then, so the
-/// retry of the SDK would duplicate them.
+/// Relays one connection. Instead of forwarding some replies to sends, it closes the connection.
+/// The messages are stored by then, so the SDK's retry must not store them again.
 async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>) {
     let _ = (client.set_nodelay(true), node.set_nodelay(true));
     let ((mut from_client, mut to_client), (mut from_node, mut to_node)) =
@@ -179,8 +182,9 @@ async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>
 #[test]
 fn boto3_uses_every_action_with_both_protocols() {
     let python = install("tests/sqs/venv");
+    // Only an old version of boto3 still uses the query protocol of SQS.
     let old_boto3 = Path::new(&python).ancestors().nth(2).expect("the venv").join("query");
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let nodes = nodes(&cluster);
     let mut json = program(&python, "test_boto3.py");
     json.env("SQS_PROTOCOL", "json");
@@ -219,13 +223,13 @@ fn boto3_uses_every_action_with_both_protocols() {
 fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() {
     let python = install("tests/sqs/venv");
     install("tests/web/install");
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let (names, addresses): (Vec<String>, Vec<String>) = nodes(&cluster).into_iter().unzip();
     let runtime = Runtime::new().expect("start a runtime");
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let endpoint = listener.local_addr().expect("its address").to_string();
     let sends = Arc::new(AtomicU64::new(0));
-    runtime.spawn(balance(listener, addresses.clone(), Arc::clone(&sends)));
+    runtime.spawn(run_load_balancer(listener, addresses.clone(), Arc::clone(&sends)));
 
     let python = python.as_str();
     let balanced = [(python, "load_boto3.py"), ("node", "load_sdk.js"), (python, "load_celery.py")]
@@ -240,7 +244,7 @@ fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() 
     let mut wait_for_progress =
         || clients.iter_mut().for_each(|client| client.wait_for_progress(3));
     wait_for_progress();
-    // First the node to which all clients are connected, then the leader twice.
+    // First kill the node to which all clients are connected, then kill the leader twice.
     for round in 0..3 {
         let victim = if round == 0 {
             cluster.run_ok(&["dev", "kill", &names[0], "--signal", "9"]);
@@ -256,5 +260,5 @@ fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() 
     for client in clients {
         client.finish();
     }
-    assert!(sends.load(Ordering::Relaxed) > 2 * LOSS_INTERVAL, "several replies were lost");
+    assert!(sends.load(Ordering::Relaxed) > 2 * LOSS_INTERVAL, "too few replies were dropped");
 }

@@ -1,5 +1,5 @@
-//! A cluster with mutual TLS and key pairs: failover, certificate reloading, and the errors for
-//! clients without a valid certificate or key pair.
+//! A cluster with mutual TLS and key pairs (API credentials of an id and a secret): failover,
+//! certificate reloading, and the errors for clients without a valid certificate or key pair.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use queue_client::{
-    CertReloader, Client, ClientConfig, Credentials, NewMessage, QueueAttributes, Receive,
-};
+use queue_client::{CertReloader, Client, ClientConfig, Credentials, QueueAttributes, Receive};
 use tests::local::{LocalCluster, binary};
 use tests::raw_grpc::RawClient;
 use tls::{Connector, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
+
+use crate::fixtures::numbered_message;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const QUEUE: &str = "orders";
@@ -50,7 +50,8 @@ impl Operator {
         }
     }
 
-    /// Issues a certificate into `out`, replacing any existing one.
+    /// Issues a certificate into the directory `out`, and replaces any existing one. `identity` is
+    /// a flag with its value, such as `["--node", "1"]`.
     fn issue(&self, authority: &Path, out: &Path, identity: [&str; 2]) {
         let mut command = Command::new(binary("tercet"));
         command.args(["cert", "issue", "--host", "127.0.0.1"]).args(identity);
@@ -64,13 +65,13 @@ impl Operator {
 }
 
 /// Sends continuously and records the acknowledged numbers.
-struct Sender {
+struct BackgroundSender {
     sent: Arc<Mutex<BTreeSet<u64>>>,
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
-impl Sender {
+impl BackgroundSender {
     fn start(client: &Client) -> Self {
         let (sent, stop) = (Arc::<Mutex<BTreeSet<u64>>>::default(), Arc::<AtomicBool>::default());
         let (client, acknowledged, stopped) =
@@ -80,9 +81,7 @@ impl Sender {
                 if stopped.load(Ordering::Relaxed) {
                     return;
                 }
-                let message =
-                    NewMessage { body: Bytes::from(number.to_string()), ..NewMessage::default() };
-                client.send(QUEUE, vec![message]).await.expect("send");
+                client.send(QUEUE, vec![numbered_message(number)]).await.expect("send");
                 acknowledged.lock().insert(number);
             }
         });
@@ -90,8 +89,8 @@ impl Sender {
     }
 
     async fn wait_for_progress(&self) {
-        let (from, deadline) = (self.sent.lock().len(), Instant::now() + TIMEOUT);
-        while self.sent.lock().len() < from + 50 {
+        let (sent_before, deadline) = (self.sent.lock().len(), Instant::now() + TIMEOUT);
+        while self.sent.lock().len() < sent_before + 50 {
             assert!(Instant::now() < deadline, "the sender makes no progress");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -105,13 +104,13 @@ impl Sender {
 }
 
 async fn drain(client: &Client) -> BTreeSet<u64> {
-    let mut found = BTreeSet::new();
+    let mut received = BTreeSet::new();
     loop {
         let messages = client.receive(QUEUE, Receive::default()).await.expect("receive");
         if messages.is_empty() {
-            return found;
+            return received;
         }
-        found.extend(
+        received.extend(
             messages
                 .iter()
                 .filter_map(|message| std::str::from_utf8(&message.body).ok()?.parse::<u64>().ok()),
@@ -121,7 +120,7 @@ async fn drain(client: &Client) -> BTreeSet<u64> {
     }
 }
 
-/// The error of connecting with this configuration.
+/// Connects with `config` and returns the error's text, or "connected" if there is no error.
 async fn connect_error(config: ClientConfig) -> String {
     let config = ClientConfig { call_timeout: Duration::from_secs(3), ..config };
     Client::connect(config)
@@ -139,12 +138,12 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     let client =
         Client::connect(operator.config(Some(operator.certs("operator")))).await.expect("connect");
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
-    let sender = Sender::start(&client);
+    let sender = BackgroundSender::start(&client);
     sender.wait_for_progress().await;
     cluster.run_ok(&["dev", "kill", "leader"]);
     sender.wait_for_progress().await;
     for node in ["1", "2", "3"] {
-        // Only the killed node cannot receive a signal.
+        // Find the killed node and restart it. SIGCONT is harmless, and fails only for that node.
         if !cluster.run(&["dev", "kill", node, "--signal", "CONT"]).status.success() {
             cluster.run_ok_with_env(&["dev", "start", node], &env);
         }
@@ -173,10 +172,11 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
             nodes.iter().all(|node| node["certificate_days_left"].as_u64() > Some(300)),
             "{status}"
         );
-        let queue = nodes
+        // The names of app nodes start with "a".
+        let queue_nodes = nodes
             .iter()
             .filter(|node| !node["node"].as_str().is_some_and(|name| name.starts_with('a')));
-        if queue.filter(|node| node["certificate_renewed"].as_u64() > Some(0)).count() == 3 {
+        if queue_nodes.filter(|node| node["certificate_renewed"].as_u64() > Some(0)).count() == 3 {
             break;
         }
         assert!(Instant::now() < deadline, "the new certificates were not loaded: {status}");
@@ -186,9 +186,9 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     cluster.run_ok(&["group", "transfer-leader", "1"]);
     sender.wait_for_progress().await;
     let (sent, renewed) = (sender.stop().await, operator.config(Some(operator.certs("operator"))));
-    let found =
+    let received =
         drain(&Client::connect(renewed).await.expect("connect with the new certificate")).await;
-    let lost: Vec<_> = sent.difference(&found).take(10).collect();
+    let lost: Vec<_> = sent.difference(&received).take(10).collect();
     assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
     cluster.run_ok(&["check", "replicas"]);
     cluster.run_ok(&["audit"]);
@@ -208,9 +208,10 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
     std::fs::copy(operator.authority().join("ca.crt"), dir("bare/ca.crt")).expect("copy the file");
     operator.issue(&other_ca, &dir("foreign"), ["--client", "operator"]);
     operator.issue(&other_ca, &dir("mixed"), ["--client", "operator"]);
-    let both = [operator.authority(), other_ca]
-        .map(|one| std::fs::read_to_string(one.join("ca.crt")).expect("read the certificate"));
-    std::fs::write(dir("mixed/ca.crt"), both.concat()).expect("write the file");
+    let ca_certificates = [operator.authority(), other_ca].map(|authority| {
+        std::fs::read_to_string(authority.join("ca.crt")).expect("read the certificate")
+    });
+    std::fs::write(dir("mixed/ca.crt"), ca_certificates.concat()).expect("write the file");
     for (name, expected) in [
         ("bare", "requires a client certificate"),
         ("foreign", "from an unknown authority"),
@@ -220,8 +221,8 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
         assert!(reason.contains(expected) && reason.starts_with("not applied"), "{name}: {reason}");
     }
     // A key pair without TLS is not enough.
-    let plain = connect_error(operator.config(None)).await;
-    assert!(!plain.contains("connected"), "{plain}");
+    let plaintext_error = connect_error(operator.config(None)).await;
+    assert!(!plaintext_error.contains("connected"), "{plaintext_error}");
     let logs: String = ["1", "2", "3"]
         .iter()
         .map(|node| {
@@ -282,7 +283,8 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
     }
 }
 
-/// The metrics need their token, also with a certificate, and include those of TLS.
+/// Checks that the metrics page requires its token even from a client with a certificate, and that
+/// it includes the TLS metrics.
 async fn check_metrics(connector: &Connector, address: &str, prefix: &str) {
     let refused = http_get(connector, address, "/metrics", "").await;
     assert!(refused.starts_with("HTTP/1.1 401 ") && !refused.contains(prefix), "{refused}");

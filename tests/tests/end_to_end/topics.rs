@@ -26,19 +26,19 @@ fn publication(body: &str, tags: &[&str]) -> NewPublication {
     }
 }
 
-async fn receive_count(client: &Client, queue: &str, count: usize) -> Vec<Message> {
-    let mut all = Vec::new();
-    while all.len() < count {
+async fn receive_at_least(client: &Client, queue: &str, count: usize) -> Vec<Message> {
+    let mut received = Vec::new();
+    while received.len() < count {
         let options =
             Receive { max_messages: count, wait: Duration::from_secs(30), ..Receive::default() };
         let messages = client.receive(queue, options).await.expect("receive");
-        assert!(!messages.is_empty(), "{queue}: expected {count} messages, got {}", all.len());
-        all.extend(messages);
+        assert!(!messages.is_empty(), "{queue}: expected {count} messages, got {}", received.len());
+        received.extend(messages);
     }
-    all
+    received
 }
 
-fn into_queue(queue: &str, filters: &[&str]) -> Subscription {
+fn queue_subscription(queue: &str, filters: &[&str]) -> Subscription {
     Subscription {
         endpoint: Some(Endpoint::Queue(queue.to_owned())),
         filters: filters.iter().map(|filter| (*filter).to_owned()).collect(),
@@ -60,20 +60,23 @@ async fn tags_select_subscriptions(client: &Client) {
     for queue in ["all", "sport", "chess", "go"] {
         client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     }
-    client.subscribe("news", "all", into_queue("all", &[])).await.expect("subscribe");
+    client.subscribe("news", "all", queue_subscription("all", &[])).await.expect("subscribe");
     for queue in ["sport", "chess", "go"] {
-        client.subscribe("news", queue, into_queue(queue, &[queue])).await.expect("subscribe");
+        client
+            .subscribe("news", queue, queue_subscription(queue, &[queue]))
+            .await
+            .expect("subscribe");
     }
-    let both = client
+    let reply = client
         .publish("news", vec![publication("plain", &[]), publication("goal", &["sport", "go"])])
         .await;
-    let ids = both.expect("publish").ids;
-    let all = receive_count(client, "all", 2).await;
+    let ids = reply.expect("publish").ids;
+    let all = receive_at_least(client, "all", 2).await;
     assert_eq!(bodies(&all), ["plain", "goal"]);
     let published = all[1].published.as_ref().expect("the message has its topic");
     assert_eq!((published.topic.as_str(), published.id), ("news", ids[1]));
-    assert_eq!(bodies(&receive_count(client, "sport", 1).await), ["goal"]);
-    assert_eq!(bodies(&receive_count(client, "go", 1).await), ["goal"]);
+    assert_eq!(bodies(&receive_at_least(client, "sport", 1).await), ["goal"]);
+    assert_eq!(bodies(&receive_at_least(client, "go", 1).await), ["goal"]);
     let options = Receive { max_messages: 10, wait: Duration::ZERO, ..Receive::default() };
     assert!(client.receive("chess", options).await.expect("receive").is_empty());
     assert!(client.delete_topic("news").await.is_err(), "deleted a topic with subscriptions");
@@ -87,21 +90,33 @@ async fn routing_keys_select_subscriptions(client: &Client) {
     for queue in ["star", "hash"] {
         client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     }
-    client.subscribe("routes", "star", into_queue("star", &["1.*.0"])).await.expect("subscribe");
-    client.subscribe("routes", "hash", into_queue("hash", &["1.#.0"])).await.expect("subscribe");
-    let build = |body: &str, key: &str| NewPublication {
+    client
+        .subscribe("routes", "star", queue_subscription("star", &["1.*.0"]))
+        .await
+        .expect("subscribe");
+    client
+        .subscribe("routes", "hash", queue_subscription("hash", &["1.#.0"]))
+        .await
+        .expect("subscribe");
+    let with_routing_key = |body: &str, key: &str| NewPublication {
         routing_key: key.to_owned(),
         ..publication(body, &[])
     };
     client
-        .publish("routes", vec![build("near", "1.2.0"), build("far", "1.2.3.4.0")])
+        .publish(
+            "routes",
+            vec![with_routing_key("near", "1.2.0"), with_routing_key("far", "1.2.3.4.0")],
+        )
         .await
         .expect("publish");
-    assert_eq!(bodies(&receive_count(client, "star", 1).await), ["near"]);
-    assert_eq!(bodies(&receive_count(client, "hash", 2).await), ["near", "far"]);
+    assert_eq!(bodies(&receive_at_least(client, "star", 1).await), ["near"]);
+    assert_eq!(bodies(&receive_at_least(client, "hash", 2).await), ["near", "far"]);
 }
 
-/// An HTTP endpoint with a changeable response status. With status 0 it never responds.
+/// The status with which a [`WebhookReceiver`] never responds.
+const NO_RESPONSE: u16 = 0;
+
+/// An HTTP endpoint that records its requests. A test can change the status of its responses.
 pub(crate) struct WebhookReceiver {
     pub(crate) url: String,
     pub(crate) status: Arc<AtomicU16>,
@@ -123,8 +138,8 @@ impl WebhookReceiver {
         Self { url, status, posts }
     }
 
-    /// The next request. A push that was in flight when its leader died is repeated after its lease
-    /// of 30 s.
+    /// Waits for the next request. The timeout is long, because a push that was in flight when its
+    /// leader died is repeated only after its lease of 30 s.
     pub(crate) async fn next(&mut self) -> String {
         let post = tokio::time::timeout(Duration::from_secs(60), self.posts.recv()).await;
         post.expect("a request arrives in time").expect("the endpoint is running")
@@ -137,15 +152,15 @@ async fn respond(
     status: Arc<AtomicU16>,
     posts: mpsc::UnboundedSender<String>,
 ) {
-    let mut read = Vec::new();
+    let mut request_bytes = Vec::new();
     let mut buffer = [0_u8; 4096];
     let text = loop {
         let Ok(count) = stream.read(&mut buffer).await else { return };
         if count == 0 {
             return;
         }
-        read.extend_from_slice(&buffer[..count]);
-        let text = String::from_utf8_lossy(&read).into_owned();
+        request_bytes.extend_from_slice(&buffer[..count]);
+        let text = String::from_utf8_lossy(&request_bytes).into_owned();
         let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
         let length = head.to_ascii_lowercase().lines().find_map(|line| {
             line.strip_prefix("content-length:")
@@ -160,7 +175,7 @@ async fn respond(
     // The test may have ended.
     let _ = posts.send(text);
     match status {
-        0 => std::future::pending().await,
+        NO_RESPONSE => std::future::pending().await,
         status => {
             let response = format!("HTTP/1.1 {status} x\r\ncontent-length: 0\r\n\r\n");
             let _ = stream.write_all(response.as_bytes()).await;
@@ -168,7 +183,7 @@ async fn respond(
     }
 }
 
-fn to_url(url: &str, format: ContentFormat) -> Subscription {
+fn url_subscription(url: &str, format: ContentFormat) -> Subscription {
     Subscription {
         endpoint: Some(Endpoint::Url(url.to_owned())),
         strategy: RetryStrategy::ExponentialDecay.into(),
@@ -181,14 +196,14 @@ async fn hanging_endpoint_delays_no_other_push(client: &Client) {
     let (mut healthy, mut failing, hanging) = (
         WebhookReceiver::listen(204).await,
         WebhookReceiver::listen(500).await,
-        WebhookReceiver::listen(0).await,
+        WebhookReceiver::listen(NO_RESPONSE).await,
     );
     client
         .create_topic("push", FilterKind::Tags, TopicAttributes::default())
         .await
         .expect("create the topic");
     let subscribe = |name: &'static str, url: String, format| async move {
-        client.subscribe("push", name, to_url(&url, format)).await.expect("subscribe")
+        client.subscribe("push", name, url_subscription(&url, format)).await.expect("subscribe")
     };
     subscribe("hanging", hanging.url.clone(), ContentFormat::Json).await;
     subscribe("failing", failing.url.clone(), ContentFormat::Json).await;
@@ -233,7 +248,7 @@ async fn hanging_endpoint_delays_no_other_push(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publications_reach_each_matching_subscription() {
-    let cluster = LocalCluster::start(false);
+    let cluster = LocalCluster::start();
     let client = cluster.client().await;
     tags_select_subscriptions(&client).await;
     routing_keys_select_subscriptions(&client).await;

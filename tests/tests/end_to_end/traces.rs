@@ -1,5 +1,6 @@
-//! One trace covers the opening of a packet, the queue, and the booked credit. A collector that is
-//! down delays no request. The same cluster is used to check the metrics pages.
+//! Distributed tracing. One trace covers three steps: a user opens a red packet, the credit of the
+//! user's share passes through the queue, and the ledger books it. A trace collector that is down
+//! delays no request. The same cluster is used to check the metrics pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -58,8 +59,9 @@ impl TraceService for Collector {
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         for process in request.into_inner().resource_spans {
             let attributes = process.resource.unwrap_or_default().attributes;
-            let named = attributes.into_iter().find(|one| one.key == "service.name");
-            let service = match named.and_then(|one| one.value?.value) {
+            let service_name =
+                attributes.into_iter().find(|attribute| attribute.key == "service.name");
+            let service = match service_name.and_then(|attribute| attribute.value?.value) {
                 Some(any_value::Value::StringValue(name)) => name,
                 _ => String::new(),
             };
@@ -78,7 +80,7 @@ struct RunningCollector {
 
 impl RunningCollector {
     /// Stops the server and closes its connections.
-    async fn end(self) {
+    async fn shut_down(self) {
         drop(self.stop);
         self.task.await.expect("join the collector");
     }
@@ -102,7 +104,8 @@ impl Collector {
         (collector, format!("http://{address}"), RunningCollector { stop, task })
     }
 
-    /// The spans of a trace, once it has all these names and every span has its parent.
+    /// Waits until `trace` has spans with all these `names` and no span lacks its parent. Returns
+    /// the spans.
     async fn wait_for_trace(&self, trace: &str, names: &[&str]) -> Vec<ExportedSpan> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -113,15 +116,16 @@ impl Collector {
                 .filter(|exported| hex(&exported.span.trace_id) == trace)
                 .cloned()
                 .collect();
-            let found: BTreeSet<&str> =
+            let span_names: BTreeSet<&str> =
                 spans.iter().map(|exported| exported.span.name.as_str()).collect();
             let orphans = orphans(&spans);
-            if names.iter().all(|name| found.contains(name)) && orphans.is_empty() {
+            if names.iter().all(|name| span_names.contains(name)) && orphans.is_empty() {
                 return spans;
             }
             assert!(
                 Instant::now() < deadline,
-                "{names:?} did not arrive in time; found {found:?}, without a parent {orphans:?}"
+                "{names:?} did not arrive in time; found {span_names:?}, \
+                 without a parent {orphans:?}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -142,10 +146,13 @@ fn has_failed(exported: &ExportedSpan) -> bool {
     exported.span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error)
 }
 
+/// Posts JSON and returns the JSON response. Unless `trace` is empty, the request continues the
+/// trace with that id.
 fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
     let mut stream = TcpStream::connect(http).expect("connect");
     let head = format!(
-        "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\n"
+        "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+         content-type: application/json\r\n"
     );
     let body = body.to_string();
     let trace = if trace.is_empty() {
@@ -162,7 +169,7 @@ fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
     serde_json::from_str(text).expect("JSON")
 }
 
-fn page(http: &str, path: &str) -> String {
+fn http_get(http: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(http).expect("connect");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         .expect("write the request");
@@ -175,13 +182,15 @@ fn id(number: u128) -> String {
     format!("{number:032x}")
 }
 
-/// Spreads the order ids, because a packet's id ignores the lowest byte of its order's id.
-const SPREAD: u128 = 0x1_0000_0001_0000_0001_0000_0001;
+/// Order numbers are multiplied by this factor. A packet's id ignores the lowest byte of its
+/// order's id, so consecutive ids would collide.
+const ORDER_ID_FACTOR: u128 = 0x1_0000_0001_0000_0001_0000_0001;
 
 /// User 1 sends user 2 a packet, and user 2 opens it in this trace.
 fn send_and_open_packet(http: &str, order: u128, trace: &str) {
     let packet = json!({
-        "user": id(1), "order": id(order * SPREAD), "kind": "direct", "recipients": [id(2)], "total_fen": 100, "shares": 1,
+        "user": id(1), "order": id(order * ORDER_ID_FACTOR), "kind": "direct",
+        "recipients": [id(2)], "total_fen": 100, "shares": 1,
     });
     let sent = post(http, "/api/send", &packet, "");
     let opened =
@@ -235,11 +244,12 @@ async fn check_message_trace(cluster: &LocalCluster, collector: &Collector) {
     assert!(spans.iter().all(|exported| exported.service == "queue-server"));
 }
 
-/// The pages match the documentation, and the histograms have counted the requests above.
+/// Checks that the metrics pages match the documentation, and that the histograms have counted the
+/// requests of [`check_message_trace`].
 fn check_metrics(queue_nodes: &[Value], app_http: &str) {
-    let page_of = |node: &Value| page(node["http"].as_str().expect("an address"), "/metrics");
+    let page_of = |node: &Value| http_get(node["http"].as_str().expect("an address"), "/metrics");
     let pages: Vec<String> = queue_nodes.iter().map(page_of).collect();
-    metrics::assert_documented(&pages[0], &page(app_http, "/metrics"));
+    metrics::assert_documented(&pages[0], &http_get(app_http, "/metrics"));
     let sum = |series: &str| -> f64 {
         pages.iter().filter_map(|page| metrics::value(page, series)).sum()
     };
@@ -269,7 +279,7 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
         );
     }
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
-    // Nodes read the degradation file every second.
+    // The nodes pick up that setting within a second. Repeat until a credit uses the queue.
     let deadline = Instant::now() + TIMEOUT;
     for order in 0x500.. {
         let trace = format!("{OPEN_TRACE:.24}{order:08x}");
@@ -277,12 +287,12 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
         let spans = collector
             .wait_for_trace(&trace, &["POST /api/open", "access.enter", "packet.open", "propose"])
             .await;
-        let has = |name: &str| {
+        let has_app_span = |name: &str| {
             spans
                 .iter()
                 .any(|exported| exported.span.name == name && exported.service == "redpacket-app")
         };
-        if has("send") && has("fsync") {
+        if has_app_span("send") && has_app_span("fsync") {
             break;
         }
         assert!(
@@ -306,16 +316,16 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
     let spans = collector.wait_for_trace(OPEN_TRACE, &names).await;
     let services: BTreeSet<&str> = spans.iter().map(|exported| exported.service.as_str()).collect();
     assert_eq!(services, BTreeSet::from(["queue-server", "redpacket-app"]));
-    let of = |name: &str| {
+    let span_named = |name: &str| {
         spans.iter().find(|exported| exported.span.name == name).expect("the span was exported")
     };
     assert_eq!(
-        of("process").span.parent_span_id,
-        of("send").span.span_id,
+        span_named("process").span.parent_span_id,
+        span_named("send").span.span_id,
         "the consumer must continue the trace of the sender"
     );
-    assert_eq!(of("tenpay.book").span.parent_span_id, of("process").span.span_id);
-    assert!(!has_failed(of("tenpay.book")), "booking the credit failed");
+    assert_eq!(span_named("tenpay.book").span.parent_span_id, span_named("process").span.span_id);
+    assert!(!has_failed(span_named("tenpay.book")), "booking the credit failed");
     let exported = format!("{:?}", collector.0.lock());
     assert!(!exported.contains(&id(2)), "a span contains a user id");
     assert!(
@@ -325,13 +335,13 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
     check_message_trace(&cluster, &collector).await;
     check_metrics(file["queue"].as_array().expect("the queue nodes"), &http);
 
-    running.end().await;
+    running.shut_down().await;
     let deadline = Instant::now() + TIMEOUT;
     for order in 0xa00.. {
         let started = Instant::now();
         send_and_open_packet(&http, order, OPEN_TRACE);
         assert!(started.elapsed() < Duration::from_secs(20), "a request waited for the collector");
-        let metrics = page(&http, "/metrics");
+        let metrics = http_get(&http, "/metrics");
         let dropped = metrics
             .lines()
             .find_map(|line| line.strip_prefix("tercet_app_trace_spans_dropped_total "));

@@ -1,7 +1,8 @@
-//! Background producers that measure how long an operation stalls sends.
+//! Background producers that measure how long an operation on the cluster stalls sends.
 //!
-//! A gap is the time between two acknowledged sends to one queue. An operation may cause a gap of
-//! 3 s, plus a multiple of the gap without any operation, which shows how slow the machine is.
+//! A gap is the time between two acknowledged sends to one queue. The baseline is the longest gap
+//! while no operation runs, so it shows how slow the machine is. An operation may cause a gap of 3
+//! s plus a multiple of the baseline.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,54 +15,61 @@ use tokio::task::JoinHandle;
 
 use crate::fixtures::{bodies, message};
 
-/// Enough queues that each group has some.
+/// There are enough queues that each Raft group has some.
 pub(crate) const QUEUES: [&str; 4] = ["work-0", "work-1", "work-2", "work-3"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A leadership transfer and the clients' redirect take milliseconds. The rest is a margin for five
 /// nodes that share one disk and a few cores.
-const MAX_GAP: Duration = Duration::from_secs(3);
+const GAP_ALLOWANCE: Duration = Duration::from_secs(3);
 const BASELINE_FACTOR: u32 = 4;
 
-/// An acknowledged send: the index of its queue, its number, and the time.
-pub(crate) type Acknowledged = (usize, u64, Instant);
+/// A send that the cluster has acknowledged.
+pub(crate) struct AcknowledgedSend {
+    pub(crate) queue_index: usize,
+    /// The number in the message's body.
+    pub(crate) number: u64,
+    pub(crate) acknowledged_at: Instant,
+}
 
 /// The longest gap of any queue since `since`.
-pub(crate) fn longest_gap(sent: &[Acknowledged], since: Instant) -> Duration {
-    let gap = |index| {
-        let times: Vec<_> =
-            sent.iter().filter(|(queue, _, at)| *queue == index && *at >= since).collect();
-        times.windows(2).map(|pair| pair[1].2.duration_since(pair[0].2)).max().unwrap_or_default()
+pub(crate) fn longest_gap(sent: &[AcknowledgedSend], since: Instant) -> Duration {
+    let gap = |queue_index: usize| {
+        let sends = sent.iter().filter(|send| send.queue_index == queue_index);
+        let times: Vec<Instant> =
+            sends.map(|send| send.acknowledged_at).filter(|at| *at >= since).collect();
+        times.windows(2).map(|pair| pair[1].duration_since(pair[0])).max().unwrap_or_default()
     };
     (0..QUEUES.len()).map(gap).max().unwrap_or_default()
 }
 
 /// The longest gap that an operation may cause, given the gap without any operation.
 pub(crate) fn max_gap(baseline: Duration) -> Duration {
-    MAX_GAP + baseline * BASELINE_FACTOR
+    GAP_ALLOWANCE + baseline * BASELINE_FACTOR
 }
 
 /// One producer per queue that sends numbered messages continuously.
 pub(crate) struct Traffic {
-    sent: Arc<Mutex<Vec<Acknowledged>>>,
+    sent: Arc<Mutex<Vec<AcknowledgedSend>>>,
     stop: Arc<AtomicBool>,
     producers: Vec<JoinHandle<()>>,
-    /// The gap at the first call of [`Self::check_gap`].
+    /// The longest gap that the first call of [`Self::check_gap`] measured.
     baseline: OnceLock<Duration>,
 }
 
 impl Traffic {
     pub(crate) fn start(client: &Client) -> Self {
         let (sent, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
-        let next = Arc::new(AtomicU64::new(0));
-        let produce = |(index, queue): (usize, &'static str)| {
-            let (client, next) = (client.clone(), Arc::clone(&next));
+        let next_number = Arc::new(AtomicU64::new(0));
+        let produce = |(queue_index, queue): (usize, &'static str)| {
+            let (client, next_number) = (client.clone(), Arc::clone(&next_number));
             let (sent, stop) = (Arc::clone(&sent), Arc::clone(&stop));
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    let number = next_number.fetch_add(1, Ordering::Relaxed);
                     let message = message(&format!("message {number} of some length"));
                     client.send(queue, vec![message]).await.expect("send");
-                    sent.lock().push((index, number, Instant::now()));
+                    let acknowledged_at = Instant::now();
+                    sent.lock().push(AcknowledgedSend { queue_index, number, acknowledged_at });
                 }
             })
         };
@@ -89,7 +97,7 @@ impl Traffic {
         for producer in self.producers {
             producer.await.expect("join the producer");
         }
-        self.sent.lock().iter().map(|(_, number, _)| *number).collect()
+        self.sent.lock().iter().map(|send| send.number).collect()
     }
 }
 

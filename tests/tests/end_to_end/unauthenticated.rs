@@ -1,8 +1,9 @@
-//! Callers without a certificate or key pair on a public gRPC port. Each service of both servers
-//! refuses them before it reads the request body.
+//! Callers without a certificate or a key pair (an API credential) on a public gRPC port. Each
+//! service of both servers refuses them before it reads the request body, so they cannot make a
+//! server buffer large requests.
 
 use std::pin::Pin;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use http_body::{Body, Frame};
 use prost::Message as _;
 use queue_client::CertReloader;
 use tests::local::{binary, temp_dir};
-use tests::single_node::SingleNode;
+use tests::single_node::{SingleNode, free_ports, resident_bytes};
 use tls::{Connector, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -20,6 +21,8 @@ use tokio::time::timeout;
 use tonic::client::GrpcService as _;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+
+use crate::fixtures::KillOnDrop;
 
 /// Shorter than the server's 30 s timeout for request bodies.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,7 +36,9 @@ const CALLS_PER_METHOD: usize = 4;
 const MAX_MEMORY_GROWTH_BYTES: u64 = 128 * 1024 * 1024;
 
 /// A request body that is never completed.
-struct IncompleteBody(usize);
+struct IncompleteBody {
+    poll_count: usize,
+}
 
 impl Body for IncompleteBody {
     type Data = Bytes;
@@ -43,8 +48,8 @@ impl Body for IncompleteBody {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        self.0 += 1;
-        match self.0 {
+        self.poll_count += 1;
+        match self.poll_count {
             1 => {
                 let head = [&[0][..], &ANNOUNCED_BYTES.to_be_bytes()].concat();
                 Poll::Ready(Some(Ok(Frame::data(head.into()))))
@@ -55,7 +60,8 @@ impl Body for IncompleteBody {
     }
 }
 
-/// All methods of the public contracts, the internal and standard services, and an unknown one.
+/// The paths of all public methods, of the replication, health and reflection services, and of one
+/// method that does not exist.
 fn methods() -> Vec<String> {
     let files = prost_types::FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)
         .expect("decode the descriptors");
@@ -91,7 +97,7 @@ async fn call_with_incomplete_body(
     let call = http::Request::post(format!("http://{node}{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .body(tonic::body::Body::new(IncompleteBody(0)))
+        .body(tonic::body::Body::new(IncompleteBody { poll_count: 0 }))
         .expect("a request");
     let response = async {
         std::future::poll_fn(|context| channel.poll_ready(context)).await?;
@@ -127,26 +133,9 @@ async fn call_all_methods(connector: &Connector, node: &str) -> Vec<(String, Sta
     calls.join_all().await
 }
 
-/// A single app node. Dropping it kills the process.
-struct App(Child);
-
-impl Drop for App {
-    fn drop(&mut self) {
-        // Fails if the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl App {
-    fn resident_bytes(&self) -> u64 {
-        tests::single_node::resident_bytes(self.0.id())
-    }
-}
-
 /// Creates a CA and certificates for both nodes. Returns the TLS configuration of an anonymous
 /// client, which has only the CA's certificate.
-fn certificates(dir: &std::path::Path) -> Arc<CertReloader> {
+fn create_certificates(dir: &std::path::Path) -> Arc<CertReloader> {
     let run = |args: &[&str]| {
         let mut command = Command::new(binary("tercet"));
         let output = command.current_dir(dir).arg("cert").args(args).output();
@@ -161,7 +150,8 @@ fn certificates(dir: &std::path::Path) -> Arc<CertReloader> {
     CertReloader::open(&dir.join("anonymous"), None).expect("load the CA's certificate")
 }
 
-async fn start_app(dir: &std::path::Path, [grpc, http]: [&str; 2]) -> App {
+/// Starts a single node of the payment app and waits until it is ready.
+async fn start_app(dir: &std::path::Path, [grpc, http]: [&str; 2]) -> KillOnDrop {
     let log = std::fs::File::create(dir.join("app.log")).expect("create the log file");
     let node = Command::new(binary("redpacket-app"))
         .args(["--node", "1", "--grpc", grpc, "--http", http, "--member", &format!("1={grpc}")])
@@ -173,7 +163,7 @@ async fn start_app(dir: &std::path::Path, [grpc, http]: [&str; 2]) -> App {
         .stdin(Stdio::null())
         .stderr(log)
         .spawn();
-    let node = App(node.expect("start the node"));
+    let node = KillOnDrop(node.expect("start the node"));
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         if let Ok(mut stream) = Connector::default().stream(http, Protocol::Http).await {
@@ -195,28 +185,30 @@ async fn start_app(dir: &std::path::Path, [grpc, http]: [&str; 2]) -> App {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_service_refuses_anonymous_callers_before_reading_the_body() {
     let dir = temp_dir();
-    let connector = Connector::new(Some(certificates(dir.path())));
+    let connector = Connector::new(Some(create_certificates(dir.path())));
     let certs = dir.path().join("queue");
     let certs = certs.to_str().expect("UTF-8");
     let queue = SingleNode::with_keys(&["--tls", certs, "--tls-open", "grpc", "--plain"])
         .wait_until_ready();
-    let [grpc, http, _] = tests::single_node::free_ports().map(|port| format!("127.0.0.1:{port}"));
-    let app = start_app(dir.path(), [&grpc, &http]).await;
-    let before = (queue.resident_bytes(), app.resident_bytes());
-    for node in [&queue.grpc, &grpc] {
+    let [app_grpc, app_http, _] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+    let app = start_app(dir.path(), [&app_grpc, &app_http]).await;
+    let before = (queue.resident_bytes(), resident_bytes(app.0.id()));
+    for node in [&queue.grpc, &app_grpc] {
         for (method, status) in call_all_methods(&connector, node).await {
             // The reflection service ends its stream without an error.
             let is_reflection = method.contains("ServerReflection");
             assert!(is_reflection || status.code() != Code::Ok, "{method} of {node}");
             let is_replication = method.contains("Replication");
             let is_app_admin =
-                node == &grpc && method.contains("admin") && !method.ends_with("Admin/Status");
+                node == &app_grpc && method.contains("admin") && !method.ends_with("Admin/Status");
             if is_replication || is_app_admin {
                 assert_eq!(status.code(), Code::PermissionDenied, "{method} of {node}: {status}");
             }
         }
     }
-    for (now, before) in [(queue.resident_bytes(), before.0), (app.resident_bytes(), before.1)] {
+    for (now, before) in
+        [(queue.resident_bytes(), before.0), (resident_bytes(app.0.id()), before.1)]
+    {
         assert!(now < before + MAX_MEMORY_GROWTH_BYTES, "memory grew from {before} to {now} bytes");
     }
 }

@@ -1,4 +1,7 @@
-//! A queue client with a session. It retries a request under the same id.
+//! A queue client for the simulation.
+//!
+//! It opens a session and numbers its requests. A retry has the same session and sequence number,
+//! so the state machine applies the request once and repeats its reply.
 
 use std::time::Duration;
 
@@ -13,6 +16,7 @@ use crate::harness::NODES;
 use crate::history::IndexRange;
 use crate::run::QueueRun;
 
+/// The id of the key pair that owns a session. All simulated clients use the same one.
 const OWNER: u64 = 1;
 /// Timeout of one attempt.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -26,6 +30,7 @@ pub(crate) struct LoggedReply {
 }
 
 pub(crate) struct SessionClient {
+    /// The session id, or 0 until a session is open.
     session: u64,
     next_sequence: u64,
     pub(crate) rng: StdRng,
@@ -33,14 +38,20 @@ pub(crate) struct SessionClient {
 }
 
 impl SessionClient {
-    /// Without `may_give_up`, the client retries every request until its outcome is known.
-    pub(crate) fn new(seed: u64, may_give_up: bool) -> Self {
-        Self { session: 0, next_sequence: 1, rng: StdRng::seed_from_u64(seed), may_give_up }
+    /// A client that retries every request until its outcome is known.
+    pub(crate) fn persistent(seed: u64) -> Self {
+        Self { session: 0, next_sequence: 1, rng: StdRng::seed_from_u64(seed), may_give_up: false }
     }
 
-    /// Retries a request until its outcome is known. `None`: the client gave up.
+    /// A client that sometimes gives up a request with an unknown outcome.
+    pub(crate) fn unreliable(seed: u64) -> Self {
+        Self { may_give_up: true, ..Self::persistent(seed) }
+    }
+
+    /// Retries a request until its outcome is known. Returns `None` if the client gives up, or
+    /// after it has reported a violation.
     pub(crate) async fn call(&mut self, run: &QueueRun, command: &Command) -> Option<LoggedReply> {
-        let (index_before_call, mut is_first_attempt) = (run.last_replied_index(), true);
+        let (index_before_call, mut is_only_attempt) = (run.last_replied_index(), true);
         loop {
             if run.is_past_deadline() {
                 run.report("progress: a client gets no reply after healing".to_owned());
@@ -59,21 +70,21 @@ impl SessionClient {
                         let to = applied.receipt.index;
                         run.record_reply(to);
                         let at = IndexRange {
-                            from: if is_first_attempt { to } else { index_before_call + 1 },
+                            from: if is_only_attempt { to } else { index_before_call + 1 },
                             to,
                         };
                         return Some(LoggedReply { reply: applied.reply, at });
                     }
                     Err(ProposeError::Unknown(_)) if self.should_give_up(run) => {
                         self.next_sequence += 1;
-                        run.history.lock().unknown += 1;
+                        run.history.lock().unknown_outcomes += 1;
                         return None;
                     }
                     Err(ProposeError::Refused(refusal)) => {
                         run.report(format!("the session refused a request: {refusal}"));
                         return None;
                     }
-                    Err(ProposeError::Unknown(_)) => is_first_attempt = false,
+                    Err(ProposeError::Unknown(_)) => is_only_attempt = false,
                     Err(
                         ProposeError::NotLeader { .. }
                         | ProposeError::Overloaded { .. }
@@ -81,8 +92,8 @@ impl SessionClient {
                     ) => {}
                 }
             }
-            let pause = self.rng.random_range(5..80);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let pause_ms = self.rng.random_range(5..80);
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
     }
 

@@ -1,5 +1,8 @@
-//! A simulated cluster with the faults that span several steps: member replacement, full disks and
-//! disk rollback. It also keeps the log of all injected faults.
+//! Controls the simulated cluster of one Raft group for the nemesis, which chooses the faults.
+//!
+//! [`SimulatedCluster`] provides the simple faults. This file adds those that take several steps:
+//! replacing a member, a disk that stays full, and rolling a disk back. It also heals all faults at
+//! the end of a run, and logs them for the report of a failed run.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,7 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Number of initial members. One of them may be replaced by the spare node.
 pub(crate) const MEMBERS: u64 = 3;
+/// The id of the spare node, which is not a member at the start.
 const SPARE: u64 = MEMBERS + 1;
+/// The ids of all nodes, including the spare node.
 pub(crate) const NODES: std::ops::RangeInclusive<u64> = 1..=SPARE;
 /// A write is synced or has failed within this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,8 +39,8 @@ pub(crate) struct ClusterHarness<M: Machine> {
     roster: Mutex<NodeRoster>,
     /// Printed when a run fails.
     fault_log: Mutex<String>,
-    /// The first panic of a node.
-    panic: Mutex<Option<String>>,
+    /// The violation that [`Self::heal`] reports if a node has panicked.
+    first_panic: Mutex<Option<String>>,
     started: Instant,
 }
 
@@ -44,6 +49,7 @@ struct NodeRoster {
     nodes: BTreeSet<u64>,
     /// The member that [`SPARE`] replaces.
     leaving: Option<u64>,
+    /// Whether the replacement is complete.
     is_replaced: bool,
     /// Nodes with a disk that stays full across restarts.
     full_disks: BTreeSet<u64>,
@@ -70,8 +76,9 @@ impl<M: Machine> ClusterHarness<M> {
             is_replaced: false,
             full_disks: BTreeSet::default(),
         };
-        let (roster, fault_log, panic) = (Mutex::new(roster), Mutex::default(), Mutex::default());
-        Ok(Self { cluster, roster, fault_log, panic, started: Instant::now() })
+        let (roster, fault_log, first_panic) =
+            (Mutex::new(roster), Mutex::default(), Mutex::default());
+        Ok(Self { cluster, roster, fault_log, first_panic, started: Instant::now() })
     }
 
     /// Appends a line to the fault log.
@@ -105,8 +112,8 @@ impl<M: Machine> ClusterHarness<M> {
         roster.nodes.iter().nth(position).copied().unwrap_or(1)
     }
 
-    /// Restarts a stopped node, after repairing its disk unless that is full. An error is a
-    /// violation: only a full disk may prevent a start.
+    /// Restarts a stopped node, and first repairs its disk unless the disk is full. Only a full
+    /// disk may prevent a start, so any other failure is returned as a violation.
     pub(crate) async fn restart(&self, node: u64) -> Result<(), String> {
         let (is_active, is_full) = {
             let roster = self.roster.lock();
@@ -130,8 +137,8 @@ impl<M: Machine> ClusterHarness<M> {
         for node in NODES {
             let Some(reason) = self.cluster.failure(node) else { continue };
             if is_panic(&reason) {
-                let panic = format!("panic: node {node} failed without a disk fault: {reason}");
-                self.panic.lock().get_or_insert_with(|| panic);
+                let violation = format!("panic: node {node} failed without a disk fault: {reason}");
+                self.first_panic.lock().get_or_insert_with(|| violation);
             }
             self.cluster.kill(node).await;
         }
@@ -163,13 +170,13 @@ impl<M: Machine> ClusterHarness<M> {
         for node in NODES {
             self.restart(node).await?;
         }
-        let panic = self.panic.lock().take();
-        panic.map_or(Ok(()), Err)
+        let first_panic = self.first_panic.lock().take();
+        first_panic.map_or(Ok(()), Err)
     }
 
-    /// Rolls a node's disk back, as a restore from an old copy would. The node must refuse to start
-    /// if it has acknowledged entries since. Only a leader can detect that, so all other faults are
-    /// healed first. Returns a line for the fault log, or a violation.
+    /// Rolls a node's disk back, as a restore from an old copy would. If the node has acknowledged
+    /// entries since the copy was made, it must refuse to start. Only a leader can detect that, so
+    /// all other faults are healed first. Returns a line for the fault log, or a violation.
     pub(crate) async fn roll_back_disk(&self, node: u64) -> Result<String, String> {
         self.heal().await?;
         let Some(leader) = self.wait_until_following(node).await else {
@@ -205,7 +212,7 @@ impl<M: Machine> ClusterHarness<M> {
     }
 
     /// Waits until `node` is a follower that has acknowledged all committed entries, and returns
-    /// the leader. `None` after a timeout.
+    /// the leader. Returns `None` after a timeout.
     async fn wait_until_following(&self, node: u64) -> Option<u64> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while Instant::now() < deadline {
@@ -215,8 +222,8 @@ impl<M: Machine> ClusterHarness<M> {
                 Some(leader) => {
                     let committed =
                         self.cluster.group(leader).map(|group| group.status().committed);
-                    // The leader's record may be from before the node's restart, so check both
-                    // sides.
+                    // The leader's matched index may be from before the node's restart, so the
+                    // node's own log is checked too.
                     let last_index = self.cluster.group(node).map(|group| group.status().last);
                     if last_index >= committed
                         && self
@@ -266,6 +273,7 @@ impl<M: Machine> ClusterHarness<M> {
         }
     }
 
+    /// Makes the next membership change: adds the spare node, promotes it, or removes `leaving`.
     /// Returns whether the replacement is complete.
     async fn replacement_step(&self, leaving: u64) -> Result<bool, MemberError> {
         let leader = self.cluster.leader().ok_or(MemberError::NotLeader)?;
@@ -309,8 +317,8 @@ impl<M: Machine> ClusterHarness<M> {
     pub(crate) async fn wait_for_equal_replicas(&self, deadline: Instant) -> Result<(), String> {
         loop {
             let hashes = self.cluster.state_hashes();
-            let all = self.roster.lock().nodes.len();
-            if hashes.len() == all && hashes.windows(2).all(|pair| pair[0] == pair[1]) {
+            let node_count = self.roster.lock().nodes.len();
+            if hashes.len() == node_count && hashes.windows(2).all(|pair| pair[0] == pair[1]) {
                 return Ok(());
             }
             if Instant::now() > deadline {

@@ -1,12 +1,17 @@
-//! The history of a run: the replies that the queue's clients received, and nothing else.
+//! The history of one simulation run: the replies that the queue's clients received. It contains
+//! nothing of the replicas' internal state. `invariants` checks it at the end of the run.
+//!
+//! Machine time is the timestamp that the leader writes into each log entry. It is the only clock
+//! of the state machine.
 
 use machine::TimestampMs;
 use queue_core::{DeliveryNumber, MessageId};
 
 /// The log indexes at which a command may have been applied, inclusive.
 ///
-/// The reply to a first attempt has the exact index. A retry may get a cached reply, so its command
-/// lies between the last reply before the call and the retry's own entry.
+/// The reply to a first attempt has the exact index. A retry may get the memoized reply of an
+/// earlier attempt. Its command then lies somewhere between the last index that any client saw
+/// before the call, and the retry's own entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexRange {
     pub(crate) from: u64,
@@ -24,7 +29,8 @@ impl IndexRange {
     }
 }
 
-/// Identifies a message in its body: the producer in the high 32 bits, a counter in the low ones.
+/// The number in a message's body, which identifies the message. The high 32 bits are the
+/// producer's id, and the low 32 bits are a counter.
 pub(crate) type MessageNumber = u64;
 
 /// The queues of a run.
@@ -58,7 +64,7 @@ pub(crate) struct SendEvent {
     pub(crate) id: MessageId,
     pub(crate) at: IndexRange,
     pub(crate) delay_ms: u64,
-    /// The message group.
+    /// The message group. The messages of one group must be delivered in order.
     pub(crate) group: Option<u64>,
 }
 
@@ -67,12 +73,13 @@ pub(crate) struct SendEvent {
 pub(crate) struct DeliveryEvent {
     pub(crate) test_queue: TestQueue,
     pub(crate) id: MessageId,
-    /// `None` if no running replica had the body.
+    /// The number in the body, or `None` if no running replica had the body.
     pub(crate) number: Option<MessageNumber>,
     pub(crate) receipt: DeliveryNumber,
     pub(crate) at: IndexRange,
-    /// Machine time of the entry.
+    /// The machine time of the entry that delivered the message.
     pub(crate) timestamp: TimestampMs,
+    /// The end of the lease.
     pub(crate) deadline: TimestampMs,
 }
 
@@ -94,11 +101,12 @@ pub(crate) struct SettleEvent {
     pub(crate) at: Option<IndexRange>,
 }
 
-/// A lease extension with its new deadline. `at` is `None` if the outcome is unknown.
+/// A lease extension.
 #[derive(Clone, Debug)]
 pub(crate) struct ExtendEvent {
     pub(crate) receipt: DeliveryNumber,
-    pub(crate) at: Option<(IndexRange, TimestampMs)>,
+    /// The position in the log and the new deadline, or `None` if the outcome is unknown.
+    pub(crate) outcome: Option<(IndexRange, TimestampMs)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -112,5 +120,5 @@ pub(crate) struct History {
     /// Violations found during the run.
     pub(crate) violations: Vec<String>,
     /// Number of requests that were given up with an unknown outcome.
-    pub(crate) unknown: u64,
+    pub(crate) unknown_outcomes: u64,
 }

@@ -1,8 +1,12 @@
-//! The queue's invariants, checked against the history of a run.
+//! The queue's invariants, checked against the history of one simulation run. Each invariant is a
+//! function that returns its violations.
 //!
-//! Events are ordered by log index; events of one entry are unordered. If an event is known only
-//! within a range of indexes, a violation must hold for the whole range. An unknown outcome never
-//! causes a violation.
+//! Events are ordered by log index, and the events of one entry are unordered. If an event is known
+//! only within a range of indexes, a violation must hold for the whole range. An unknown outcome
+//! never causes a violation.
+//!
+//! To settle a delivery means to ack or to release it. Machine time is the timestamp that the
+//! leader writes into each log entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +18,19 @@ use crate::history::{
 };
 use crate::run::QueueStats;
 
-/// Violations that are listed for each invariant.
+/// At most this many violations are listed for each invariant.
 const MAX_LISTED_VIOLATIONS: usize = 5;
 
 /// Shortens the violations of one invariant to a few examples and a count.
 pub(crate) fn summarize(mut violations: Vec<String>) -> Vec<String> {
-    let more = violations.len().saturating_sub(MAX_LISTED_VIOLATIONS);
+    let omitted = violations.len().saturating_sub(MAX_LISTED_VIOLATIONS);
     violations.truncate(MAX_LISTED_VIOLATIONS);
-    violations.extend((more > 0).then(|| format!("and {more} more")));
+    violations.extend((omitted > 0).then(|| format!("and {omitted} more")));
     violations
 }
 
-/// Checks all invariants. The error has one violation in each line, starting with its label.
+/// Checks all invariants. The error has one violation per line. Each line starts with a label such
+/// as "lost", on which the tests of planted bugs rely.
 pub(crate) fn check_invariants(history: &History) -> Result<QueueStats, String> {
     let index = HistoryIndex::new(history);
     let mut violations = history.violations.clone();
@@ -44,13 +49,20 @@ pub(crate) fn check_invariants(history: &History) -> Result<QueueStats, String> 
     if !violations.is_empty() {
         return Err(violations.join("\n"));
     }
-    let dead = history
+    let dead_letters = history
         .delivered
         .iter()
         .filter(|delivery| delivery.test_queue == TestQueue::DeadLetters)
         .count() as u64;
     let (sent, delivered) = (history.sent.len() as u64, history.delivered.len() as u64);
-    Ok(QueueStats { sent, delivered, dead, unknown: history.unknown, faults: 0, fingerprint: 0 })
+    Ok(QueueStats {
+        sent,
+        delivered,
+        dead_letters,
+        unknown_outcomes: history.unknown_outcomes,
+        faults: 0,
+        fingerprint: 0,
+    })
 }
 
 /// A history with lookup tables.
@@ -107,7 +119,7 @@ impl<'a> HistoryIndex<'a> {
     }
 
     /// A lower bound of the machine time of an entry.
-    fn time_at(&self, log_index: u64) -> TimestampMs {
+    fn earliest_time_at(&self, log_index: u64) -> TimestampMs {
         self.timestamps
             .range(..=log_index)
             .next_back()
@@ -118,22 +130,23 @@ impl<'a> HistoryIndex<'a> {
         self.acked.get(&id).and_then(|ranges| ranges.first().copied())
     }
 
-    /// The deadline of a lease after all extensions before `later`. `None` if it is uncertain.
+    /// The deadline of a lease after all extensions before `later`. Returns `None` if an extension
+    /// has an unknown outcome, or if its order relative to `later` is unknown.
     fn lease_deadline(&self, delivery: &DeliveryEvent, later: IndexRange) -> Option<TimestampMs> {
-        let mut known: Vec<(IndexRange, TimestampMs)> = Vec::new();
+        let mut extensions: Vec<(IndexRange, TimestampMs)> = Vec::new();
         for extended in self.extended.get(&delivery.receipt).into_iter().flatten() {
-            known.push(extended.at?);
+            extensions.push(extended.outcome?);
         }
-        if known.iter().any(|(at, _)| !at.is_before(later) && !later.is_before(*at)) {
+        if extensions.iter().any(|(at, _)| !at.is_before(later) && !later.is_before(*at)) {
             return None;
         }
-        known.sort_unstable();
-        let last = known.iter().rfind(|(at, _)| at.is_before(later));
+        extensions.sort_unstable();
+        let last = extensions.iter().rfind(|(at, _)| at.is_before(later));
         Some(last.map_or(delivery.deadline, |(_, deadline)| *deadline))
     }
 
     /// Whether the consumer may have ended the lease before `later` or in the same entry.
-    fn is_settled(&self, delivery: &DeliveryEvent, later: IndexRange) -> bool {
+    fn may_be_settled(&self, delivery: &DeliveryEvent, later: IndexRange) -> bool {
         let settlements = self.settled.get(&delivery.receipt).into_iter().flatten();
         settlements
             .into_iter()
@@ -189,7 +202,7 @@ fn no_overlapping_leases(index: &HistoryIndex<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     for pair in index.delivered.values().flat_map(|deliveries| deliveries.windows(2)) {
         let [first, second] = pair else { continue };
-        let has_ended = index.is_settled(first, second.at)
+        let has_ended = index.may_be_settled(first, second.at)
             || index
                 .lease_deadline(first, second.at)
                 .is_none_or(|deadline| deadline <= second.timestamp);
@@ -208,15 +221,15 @@ fn no_overlapping_leases(index: &HistoryIndex<'_>) -> Vec<String> {
 fn receipts_increase(index: &HistoryIndex<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     for test_queue in TestQueue::ALL {
-        let mut list: Vec<_> = index
+        let mut deliveries: Vec<_> = index
             .history
             .delivered
             .iter()
             .filter(|delivery| delivery.test_queue == test_queue)
             .collect();
-        list.retain(|delivery| delivery.at.is_exact());
-        list.sort_by_key(|delivery| (delivery.at, delivery.receipt));
-        for pair in list.windows(2) {
+        deliveries.retain(|delivery| delivery.at.is_exact());
+        deliveries.sort_by_key(|delivery| (delivery.at, delivery.receipt));
+        for pair in deliveries.windows(2) {
             if pair[0].receipt >= pair[1].receipt {
                 let (at, receipt) = (pair[1].at.to, pair[1].receipt.0);
                 violations.push(format!(
@@ -231,12 +244,12 @@ fn receipts_increase(index: &HistoryIndex<'_>) -> Vec<String> {
 fn no_early_delivery(index: &HistoryIndex<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     let mut check =
-        |id: MessageId, log_index: u64, delay_ms: u64, next: Option<&&DeliveryEvent>| {
-            let due = index.time_at(log_index).plus(delay_ms);
-            if let Some(next) = next.filter(|next| next.timestamp < due) {
+        |id: MessageId, log_index: u64, delay_ms: u64, next_delivery: Option<&&DeliveryEvent>| {
+            let due = index.earliest_time_at(log_index).plus(delay_ms);
+            if let Some(early) = next_delivery.filter(|delivery| delivery.timestamp < due) {
                 violations.push(format!(
                     "delay: message {:x} was delivered at time {}, but is due at {}",
-                    id.0, next.timestamp.0, due.0
+                    id.0, early.timestamp.0, due.0
                 ));
             }
         };
@@ -245,14 +258,14 @@ fn no_early_delivery(index: &HistoryIndex<'_>) -> Vec<String> {
             sent.id,
             sent.at.from,
             sent.delay_ms,
-            index.delivered.get(&sent.id).and_then(|list| list.first()),
+            index.delivered.get(&sent.id).and_then(|deliveries| deliveries.first()),
         );
     }
     for settled in &index.history.settled {
         if let (Settlement::Release { delay_ms }, Some(at)) = (settled.settlement, settled.at) {
-            let list = index.delivered.get(&settled.id).into_iter().flatten();
+            let deliveries = index.delivered.get(&settled.id).into_iter().flatten();
             // The delay of a release does not apply in the dead-letter queue.
-            let mut later = list.filter(|delivery| {
+            let mut later = deliveries.filter(|delivery| {
                 delivery.receipt > settled.receipt && delivery.test_queue != TestQueue::DeadLetters
             });
             check(settled.id, at.from, delay_ms, later.next());
@@ -261,6 +274,7 @@ fn no_early_delivery(index: &HistoryIndex<'_>) -> Vec<String> {
     violations
 }
 
+/// A message must not be delivered before the earlier messages of its message group are acked.
 fn groups_keep_order(index: &HistoryIndex<'_>) -> Vec<String> {
     let mut groups: BTreeMap<u64, Vec<&SendEvent>> = BTreeMap::new();
     for sent in &index.history.sent {
@@ -269,11 +283,11 @@ fn groups_keep_order(index: &HistoryIndex<'_>) -> Vec<String> {
         }
     }
     let mut violations = Vec::new();
-    for list in groups.values_mut() {
-        list.sort_by_key(|sent| sent.number);
-        // Where the last of the group's earlier messages was acked.
+    for sends in groups.values_mut() {
+        sends.sort_by_key(|sent| sent.number);
+        // The log position of the latest ack of an earlier message in this message group.
         let mut unblocked_at = IndexRange { from: 0, to: 0 };
-        for sent in list {
+        for sent in sends {
             let first = index.delivered.get(&sent.id).and_then(|deliveries| deliveries.first());
             if let Some(first) = first.filter(|first| first.at.is_before(unblocked_at)) {
                 violations.push(format!(
@@ -289,6 +303,8 @@ fn groups_keep_order(index: &HistoryIndex<'_>) -> Vec<String> {
     violations
 }
 
+/// A message that was delivered from the dead-letter queue is never delivered from its source queue
+/// again.
 fn dead_letters_stay_dead(index: &HistoryIndex<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     for deliveries in index.delivered.values() {
@@ -323,10 +339,10 @@ mod tests {
         id: u64,
         receipt: u64,
         log_index: u64,
-        from: u64,
-        to: u64,
+        leased_at_ms: u64,
+        deadline_ms: u64,
     ) -> DeliveryEvent {
-        let (timestamp, deadline) = (TimestampMs(from), TimestampMs(to));
+        let (timestamp, deadline) = (TimestampMs(leased_at_ms), TimestampMs(deadline_ms));
         let (id, receipt) = (MessageId(id), DeliveryNumber(receipt));
         DeliveryEvent {
             test_queue,
@@ -366,49 +382,61 @@ mod tests {
 
     #[test]
     fn each_invariant_reports_only_its_own_violation() {
-        let standard = |receipt, log_index, from, to| {
-            delivered(TestQueue::Standard, 7, receipt, log_index, from, to)
+        let standard = |receipt, log_index, leased_at_ms, deadline_ms| {
+            delivered(TestQueue::Standard, 7, receipt, log_index, leased_at_ms, deadline_ms)
         };
         let base = History { sent: vec![sent(7, 1, None)], ..History::default() };
-        let with = |delivered: Vec<DeliveryEvent>, settled: Vec<SettleEvent>| History {
+        let history_with = |delivered: Vec<DeliveryEvent>, settled: Vec<SettleEvent>| History {
             delivered,
             settled,
             ..base.clone()
         };
         check("lost", &base, Some("lost"));
-        check("consumed", &with(vec![standard(1, 2, 10, 20)], vec![acked(7, 1, Some(3))]), None);
+        check(
+            "consumed",
+            &history_with(vec![standard(1, 2, 10, 20)], vec![acked(7, 1, Some(3))]),
+            None,
+        );
         check(
             "ack with an unknown outcome",
-            &with(vec![standard(1, 2, 10, 20)], vec![acked(7, 1, None)]),
+            &history_with(vec![standard(1, 2, 10, 20)], vec![acked(7, 1, None)]),
             None,
         );
         let twice = vec![standard(1, 2, 10, 20), standard(2, 4, 20, 30)];
-        check("lease ran out", &with(twice.clone(), vec![acked(7, 2, Some(5))]), None);
+        check("lease ran out", &history_with(twice.clone(), vec![acked(7, 2, Some(5))]), None);
         check(
             "delivered after its ack",
-            &with(twice.clone(), vec![acked(7, 1, Some(3))]),
+            &history_with(twice.clone(), vec![acked(7, 1, Some(3))]),
             Some("redelivered"),
         );
-        check("delivered after an unknown ack", &with(twice, vec![acked(7, 1, None)]), None);
+        check(
+            "delivered after an unknown ack",
+            &history_with(twice, vec![acked(7, 1, None)]),
+            None,
+        );
         let overlapping = vec![standard(1, 2, 10, 20), standard(2, 4, 19, 30)];
-        check("two leases", &with(overlapping, vec![acked(7, 2, Some(5))]), Some("lease overlap"));
+        check(
+            "two leases",
+            &history_with(overlapping, vec![acked(7, 2, Some(5))]),
+            Some("lease overlap"),
+        );
         let decreasing = vec![standard(2, 2, 10, 20), standard(1, 4, 20, 30)];
         check(
             "smaller receipt",
-            &with(decreasing, vec![acked(7, 1, Some(5))]),
+            &history_with(decreasing, vec![acked(7, 1, Some(5))]),
             Some("receipt order"),
         );
         let once = vec![standard(1, 2, 10, 20)];
         check(
             "consumed twice",
-            &with(once, vec![acked(7, 1, Some(5)), acked(7, 1, Some(6))]),
+            &history_with(once, vec![acked(7, 1, Some(5)), acked(7, 1, Some(6))]),
             Some("duplicated"),
         );
         let revived =
             vec![delivered(TestQueue::DeadLetters, 7, 9, 2, 10, 20), standard(1, 4, 20, 30)];
         check(
             "back in the source queue",
-            &with(revived, vec![acked(7, 1, Some(5))]),
+            &history_with(revived, vec![acked(7, 1, Some(5))]),
             Some("dead letter"),
         );
     }
@@ -416,14 +444,14 @@ mod tests {
     #[test]
     fn group_order_and_delays_are_checked() {
         let settled = vec![acked(1, 1, Some(5)), acked(2, 2, Some(8))];
-        let ordered = |second| {
+        let ordered = |second_delivery_index| {
             let first = delivered(TestQueue::Ordered, 1, 1, 3, 10, 20);
-            vec![first, delivered(TestQueue::Ordered, 2, 2, second, 15, 25)]
+            vec![first, delivered(TestQueue::Ordered, 2, 2, second_delivery_index, 15, 25)]
         };
         let group = vec![sent(1, 1, Some(1)), sent(2, 2, Some(1))];
-        let history = |second| History {
+        let history = |second_delivery_index| History {
             sent: group.clone(),
-            delivered: ordered(second),
+            delivered: ordered(second_delivery_index),
             settled: settled.clone(),
             ..History::default()
         };

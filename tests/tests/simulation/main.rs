@@ -1,6 +1,7 @@
 //! Deterministic simulation of whole clusters of the queue and of the payment app (`app`).
 //!
-//! A run (`run`) has three phases:
+//! A run is one simulation from one seed. It uses one thread and simulated time, so the same seed
+//! always gives the same result. A run (`run`) has three phases:
 //!
 //! 1. The `workload` sends requests and records the replies in the `history`, while the `nemesis`
 //!    injects faults into the cluster (`harness`).

@@ -1,4 +1,5 @@
-//! The nemesis: injects random faults that a correct cluster survives.
+//! The nemesis, as in Jepsen: it injects random faults into a simulated cluster while the workload
+//! runs. A correct cluster survives all of them.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// Sum of the weights of all faults in [`inject_fault`].
 const TOTAL_FAULT_WEIGHT: u32 = 22;
-/// A corruption hits every nth committed entry.
+/// A corruption fault damages every nth committed entry.
 const CORRUPT_NTH: u64 = 3;
 
 /// Injects faults of all kinds. One interval in four is long enough for the cluster to recover.
@@ -40,15 +41,15 @@ pub(crate) async fn no_faults(_: &QueueRun, _: &mut StdRng) {
     tokio::time::sleep(QUIET_PHASE).await;
 }
 
-/// Injects or heals one random fault. Only the clock of `skewed_node` is ever wrong. An error is a
-/// violation.
+/// Injects or heals one random fault. Clock jumps affect only `skewed_node`. Returns an error if
+/// the cluster violates an invariant meanwhile.
 pub(crate) async fn inject_fault<M: Machine>(
     harness: &ClusterHarness<M>,
     rng: &mut StdRng,
     skewed_node: u64,
 ) -> Result<(), String> {
     harness.kill_failed_nodes().await;
-    let (node, other) = (harness.random_node(rng), harness.random_node(rng));
+    let (node, peer) = (harness.random_node(rng), harness.random_node(rng));
     let (cluster, network) = (&harness.cluster, harness.cluster.network());
     let event = match rng.random_range(0..TOTAL_FAULT_WEIGHT) {
         0 => {
@@ -65,9 +66,9 @@ pub(crate) async fn inject_fault<M: Machine>(
             format!("kill the leader {leader}")
         }
         3..=4 => {
-            let (is_leader, written_percent) =
+            let (prefers_leader, written_percent) =
                 (rng.random_range(0..2) == 0, rng.random_range(0..=100));
-            let victim = cluster.leader().filter(|_| is_leader).unwrap_or(node);
+            let victim = cluster.leader().filter(|_| prefers_leader).unwrap_or(node);
             cluster.kill_during_write(victim, written_percent).await;
             format!("kill {victim} with {written_percent} % of a write on disk")
         }
@@ -75,7 +76,7 @@ pub(crate) async fn inject_fault<M: Machine>(
             harness.restart(node).await?;
             format!("start {node}")
         }
-        9..=14 => inject_network_fault(harness, rng, (node, other)),
+        9..=14 => inject_network_fault(harness, rng, (node, peer)),
         15 => {
             let latency_us = rng.random_range(200..250_000);
             if latency_us % 2 == 0 {
@@ -94,7 +95,7 @@ pub(crate) async fn inject_fault<M: Machine>(
         17 => {
             let leaving = rng.random_range(1..=MEMBERS);
             harness.advance_replacement(leaving).await;
-            format!("take a step of the replacement (of {leaving}, if it is the first)")
+            format!("continue the member replacement, or start one for node {leaving}")
         }
         18 => {
             cluster.corrupt_entries(node, CORRUPT_NTH);
@@ -110,18 +111,18 @@ pub(crate) async fn inject_fault<M: Machine>(
 fn inject_network_fault<M: Machine>(
     harness: &ClusterHarness<M>,
     rng: &mut StdRng,
-    (node, other): (u64, u64),
+    (node, peer): (u64, u64),
 ) -> String {
     let network = harness.cluster.network();
     match rng.random_range(0..6) {
         0 => {
-            network.block(node, other);
-            format!("block messages from {node} to {other}")
+            network.block(node, peer);
+            format!("block messages from {node} to {peer}")
         }
         1 => {
-            network.block(node, other);
-            network.block(other, node);
-            format!("block messages between {node} and {other}")
+            network.block(node, peer);
+            network.block(peer, node);
+            format!("block messages between {node} and {peer}")
         }
         2 => {
             for from in 1..=MEMBERS {
@@ -138,9 +139,10 @@ fn inject_network_fault<M: Machine>(
             "heal all partitions".to_owned()
         }
         _ => {
-            let (delay_us, lost) = (rng.random_range(100..50_000), rng.random_range(0..30));
-            network.set_delay_and_loss(delay_us, lost);
-            format!("messages take up to {delay_us} us, {lost} of 1000 are lost")
+            let (delay_us, lost_per_mille) =
+                (rng.random_range(100..50_000), rng.random_range(0..30));
+            network.set_delay_and_loss(delay_us, lost_per_mille);
+            format!("messages take up to {delay_us} us, {lost_per_mille} of 1000 are lost")
         }
     }
 }

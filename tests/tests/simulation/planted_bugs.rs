@@ -1,9 +1,11 @@
-//! Tests of the invariants: each planted bug must violate the expected one.
+//! Tests of the simulation itself. Each test plants one bug in the queue's state machine or injects
+//! a fault that no cluster survives, and the expected invariant must report it.
 
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 
+use crate::harness::MEMBERS;
 use crate::nemesis;
 use crate::queue_machine::{QueueBug, last_panic_index, plant};
 use crate::run::{LIVENESS_TIMEOUT, QueueRun, in_simulated_time, run_seed};
@@ -11,10 +13,10 @@ use crate::run::{LIVENESS_TIMEOUT, QueueRun, in_simulated_time, run_seed};
 /// A planted bug can keep a queue from draining, so these runs give up early.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A single seed may not trigger the bug.
+/// Several seeds are tried, because a single one may not trigger the bug.
 const SEEDS: std::ops::Range<u64> = 5..10;
 
-fn assert_detected(name: &str, bug: QueueBug, expected: &str) {
+fn assert_detected(name: &str, bug: QueueBug, expected_label: &str) {
     plant(bug);
     let run =
         |seed| in_simulated_time(seed, run_seed(seed, SHORT_TIMEOUT, nemesis::no_faults)).err();
@@ -22,7 +24,7 @@ fn assert_detected(name: &str, bug: QueueBug, expected: &str) {
     plant(QueueBug::None);
     let Some(violations) = violations else { panic!("{name}: no invariant was violated") };
     assert!(
-        violations.lines().any(|line| line.starts_with(expected)),
+        violations.lines().any(|line| line.starts_with(expected_label)),
         "{name}: other violations:\n{violations}"
     );
 }
@@ -48,7 +50,8 @@ detects! {
     detects_dropped_dead_letters: DropsDeadLetters, "lost";
 }
 
-/// After a panic in `apply`, an operator skips the entry or a snapshot replaces it.
+/// Checks that all invariants hold despite a bug that panics in `apply`. The group recovers because
+/// the simulated operator skips the entry, or because a snapshot replaces it.
 fn assert_survived(bug: QueueBug) {
     plant(bug);
     for seed in SEEDS {
@@ -76,10 +79,10 @@ fn invariants_hold_after_a_panic_on_some_replicas() {
 fn detects_synced_writes_lost_on_all_disks() {
     let lose_entries = async |run: &QueueRun, _: &mut StdRng| {
         tokio::time::sleep(Duration::from_secs(4)).await;
-        for node in 1..=3 {
+        for node in 1..=MEMBERS {
             run.harness.cluster.kill(node).await;
         }
-        for node in 1..=3 {
+        for node in 1..=MEMBERS {
             run.harness.cluster.lose_synced_entries(node, 40);
         }
     };

@@ -1,4 +1,5 @@
-//! The real queue state machine, wrapped so that a test can plant one bug in it.
+//! The real state machine of the queue, wrapped so that a test can plant one bug in it. The tests
+//! in `planted_bugs` use this to show that the simulation detects such bugs.
 
 use std::cell::Cell;
 
@@ -6,7 +7,9 @@ use bytes::Bytes;
 use machine::{
     Context, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
 };
-use queue_core::{Command, DeliveryNumber, MessageId, QueueMachine, Reply};
+use queue_core::{Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply};
+
+use crate::harness::ClusterHarness;
 
 /// A bug that an invariant must detect, or that the cluster must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +40,10 @@ pub(crate) enum QueueBug {
     PanicsOnSomeReplicas,
 }
 
-/// A planted panic hits every nth entry.
+/// A planted panic hits every nth log entry.
 const PANICS_NTH: u64 = 61;
+/// A bug that affects only some commands hits every nth log entry.
+const TRIGGERS_NTH: u64 = 7;
 
 thread_local! {
     /// A simulation runs on one thread, so this applies to all its replicas.
@@ -63,9 +68,10 @@ pub(crate) fn can_panic() -> bool {
     is_planted(QueueBug::Panics) || is_planted(QueueBug::PanicsOnSomeReplicas)
 }
 
+/// Decides whether applying the entry at `index` panics, and records the panic.
 fn should_panic(index: u64) -> bool {
-    let (last, count) = LAST_PANIC.get();
-    let count = if last == index { count + 1 } else { 1 };
+    let (last_index, count) = LAST_PANIC.get();
+    let count = if last_index == index { count + 1 } else { 1 };
     let panics = index.is_multiple_of(PANICS_NTH)
         && (is_planted(QueueBug::Panics)
             || is_planted(QueueBug::PanicsOnSomeReplicas) && count <= 2);
@@ -79,6 +85,15 @@ fn is_planted(bug: QueueBug) -> bool {
     BUG.get() == bug
 }
 
+/// Whether any running replica has a message ready for delivery. The result may be stale.
+pub(crate) fn has_ready(harness: &ClusterHarness<QueueUnderTest>, queue: QueueId) -> bool {
+    let cluster = &harness.cluster;
+    let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.group(node));
+    replicas.any(|replica| {
+        replica.read_stale(|view| view.machine.queues().has_ready(queue)).unwrap_or(false)
+    })
+}
+
 /// The queue state machine with the bug that is planted on this thread.
 pub(crate) struct QueueUnderTest(QueueMachine);
 
@@ -87,9 +102,9 @@ impl QueueUnderTest {
         &self.0
     }
 
-    /// The reply to a command that the bug drops.
+    /// If the planted bug drops this command, returns the reply that pretends success.
     fn fake_reply(&self, context: &Context, command: &Command) -> Option<Reply> {
-        let is_triggered = context.index.0.is_multiple_of(7);
+        let is_triggered = context.index.0.is_multiple_of(TRIGGERS_NTH);
         match command {
             Command::Send { messages, .. } if is_planted(QueueBug::LosesSends) && is_triggered => {
                 let ids = (0..messages.len() as u64)
@@ -146,15 +161,18 @@ impl Machine for QueueUnderTest {
         if let Some(fake_reply) = self.fake_reply(context, &command) {
             return fake_reply;
         }
-        let lease = if let Command::Receive { lease_ms, .. } = &command { *lease_ms } else { None };
+        let requested_lease_ms =
+            if let Command::Receive { lease_ms, .. } = &command { *lease_ms } else { None };
         let extra_command = match &command {
             Command::Send { .. }
-                if is_planted(QueueBug::DuplicatesSends) && context.index.0.is_multiple_of(7) =>
+                if is_planted(QueueBug::DuplicatesSends)
+                    && context.index.0.is_multiple_of(TRIGGERS_NTH) =>
             {
                 Some(command.clone())
             }
             Command::Send { queue, .. }
-                if is_planted(QueueBug::DropsDeadLetters) && context.index.0.is_multiple_of(7) =>
+                if is_planted(QueueBug::DropsDeadLetters)
+                    && context.index.0.is_multiple_of(TRIGGERS_NTH) =>
             {
                 self.0
                     .queue_id("dead")
@@ -165,13 +183,16 @@ impl Machine for QueueUnderTest {
         };
         let is_send = matches!(command, Command::Send { .. });
         let mut reply = self.0.apply(context, Self::mutate_command(command), rows);
-        assert!(!is_send || !should_panic(context.index.0), "a planted assertion");
+        let panics = is_send && should_panic(context.index.0);
+        assert!(!panics, "a planted assertion");
         if let Reply::Received { deliveries } = &mut reply {
             for delivery in deliveries {
                 if is_planted(QueueBug::ShortensLeases) {
-                    delivery.deadline = context.now.plus(lease.unwrap_or(0));
+                    delivery.deadline = context.now.plus(requested_lease_ms.unwrap_or(0));
                 }
-                if is_planted(QueueBug::ReusesReceipts) && context.index.0.is_multiple_of(7) {
+                if is_planted(QueueBug::ReusesReceipts)
+                    && context.index.0.is_multiple_of(TRIGGERS_NTH)
+                {
                     delivery.receipt = DeliveryNumber(delivery.receipt.0 - 3);
                 }
             }

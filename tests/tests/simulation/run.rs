@@ -1,4 +1,8 @@
-//! One run of the queue simulation: faults, healing, a liveness check, then the invariants.
+//! One run of the queue simulation, which is determined by its seed.
+//!
+//! Clients send and consume messages while the nemesis injects faults. Then all faults are healed,
+//! and the remaining work must finish in time (the liveness check). Finally the invariants are
+//! checked against the history of the clients' replies.
 
 use std::ops::AddAssign;
 use std::sync::Arc;
@@ -27,9 +31,11 @@ const PRODUCERS: u64 = 2;
 const CONSUMERS: u64 = 3;
 /// Time after healing within which all outstanding work must finish.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the simulated operator looks for a halted group.
 const OPERATOR_INTERVAL: Duration = Duration::from_millis(700);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// How far machine time may be ahead of true time: the most that slewing adds in one run.
+/// How far machine time, the timestamp in the log entries, may be ahead of true time. A leader with
+/// a fast clock advances it only gradually, and this is the most that can add up in one run.
 const MAX_TIME_ERROR_MS: u64 = 15_000;
 /// Long enough never to expire while the queues are drained.
 const LONG_LEASE_MS: u64 = 600_000;
@@ -52,11 +58,13 @@ pub(crate) struct QueueRun {
 pub(crate) struct QueueStats {
     pub(crate) sent: u64,
     pub(crate) delivered: u64,
-    pub(crate) dead: u64,
-    pub(crate) unknown: u64,
+    /// Deliveries from the dead-letter queue.
+    pub(crate) dead_letters: u64,
+    /// Requests that a client gave up without learning their outcome.
+    pub(crate) unknown_outcomes: u64,
     /// Faults injected or healed.
     pub(crate) faults: u64,
-    /// Equal for identical runs.
+    /// A hash that is equal for identical runs.
     pub(crate) fingerprint: u64,
 }
 
@@ -64,8 +72,8 @@ impl AddAssign for QueueStats {
     fn add_assign(&mut self, other: Self) {
         self.sent += other.sent;
         self.delivered += other.delivered;
-        self.dead += other.dead;
-        self.unknown += other.unknown;
+        self.dead_letters += other.dead_letters;
+        self.unknown_outcomes += other.unknown_outcomes;
         self.faults += other.faults;
         self.fingerprint ^= other.fingerprint;
     }
@@ -84,7 +92,8 @@ impl QueueRun {
         self.is_healed.load(Ordering::Relaxed)
     }
 
-    /// A command that is sent from now on gets a higher index than this.
+    /// The highest log index in any reply so far. A command that is sent from now on gets a higher
+    /// one.
     pub(crate) fn last_replied_index(&self) -> u64 {
         self.last_replied_index.load(Ordering::Relaxed)
     }
@@ -105,30 +114,13 @@ impl QueueRun {
             .map_or(QueueId(0), |(_, queue)| *queue)
     }
 
-    /// Whether any replica has a message ready. The result may be stale.
-    pub(crate) fn has_ready(&self, queue: QueueId) -> bool {
-        let groups = self
-            .harness
-            .cluster
-            .running()
-            .into_iter()
-            .filter_map(|node| self.harness.cluster.group(node));
-        groups.into_iter().any(|group| {
-            group.read_stale(|view| view.machine.queues().has_ready(queue)).unwrap_or(false)
-        })
-    }
-
     /// Reads the number in a message's body from any replica that has applied `index`.
     pub(crate) fn number_of(&self, id: MessageId, index: u64) -> Option<MessageNumber> {
-        let groups = self
-            .harness
-            .cluster
-            .running()
-            .into_iter()
-            .filter_map(|node| self.harness.cluster.group(node));
-        groups.into_iter().find_map(|group| {
+        let cluster = &self.harness.cluster;
+        let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.group(node));
+        replicas.find_map(|replica| {
             let body =
-                group.read_stale(|view| (view.index >= index).then(|| view.rows.body(id.body())));
+                replica.read_stale(|view| (view.index >= index).then(|| view.rows.body(id.body())));
             let body = body.ok()??.ok()??;
             body.first_chunk().map(|number| u64::from_be_bytes(*number))
         })
@@ -136,9 +128,9 @@ impl QueueRun {
 
     /// Checks that one skewed clock does not push machine time ahead.
     pub(crate) fn check_time(&self, timestamp: TimestampMs) {
-        let ahead = timestamp.0.saturating_sub(self.harness.cluster.true_time_ms());
-        if ahead > MAX_TIME_ERROR_MS {
-            self.report(format!("machine time is {ahead} ms ahead"));
+        let ahead_ms = timestamp.0.saturating_sub(self.harness.cluster.true_time_ms());
+        if ahead_ms > MAX_TIME_ERROR_MS {
+            self.report(format!("machine time is {ahead_ms} ms ahead"));
         }
     }
 
@@ -215,8 +207,9 @@ impl QueueRun {
     }
 }
 
-/// Skips each entry at which the group halts, as an operator would. A skip is refused while a
-/// replica is down or if one has applied the entry.
+/// Acts as the operator. A panic in `apply` halts the group before that entry, and this task skips
+/// the entry. The cluster refuses the skip while a replica is down, or if any replica has applied
+/// the entry.
 async fn skip_halted_entries(run: Arc<QueueRun>) {
     if !can_panic() {
         return;
@@ -232,8 +225,8 @@ async fn skip_halted_entries(run: Arc<QueueRun>) {
     }
 }
 
-/// Runs the workload during `nemesis`, heals, and checks. The error lists the violations and the
-/// injected faults.
+/// Runs the workload while `nemesis` injects faults, heals them, and checks the invariants. The
+/// error lists the violations and the injected faults.
 pub(crate) async fn run_seed(
     seed: u64,
     liveness_timeout: Duration,
@@ -249,9 +242,9 @@ pub(crate) async fn run_seed(
         last_replied_index: AtomicU64::new(0),
         deadline: Mutex::default(),
     });
-    let mut owner = SessionClient::new(seed, false);
-    run.create_queues(&mut owner).await;
-    let new_client = |number: u64| SessionClient::new(seed ^ (number << 40), true);
+    let mut admin = SessionClient::persistent(seed);
+    run.create_queues(&mut admin).await;
+    let new_client = |number: u64| SessionClient::unreliable(seed ^ (number << 40));
     let mut clients = Vec::new();
     for client_id in 1..=PRODUCERS {
         clients.push(tokio::spawn(produce(Arc::clone(&run), client_id, new_client(client_id))));
@@ -265,7 +258,7 @@ pub(crate) async fn run_seed(
     for client in clients {
         client.await.map_err(|error| format!("a client panicked: {error}"))?;
     }
-    run.drain(&mut owner).await;
+    run.drain(&mut admin).await;
     let deadline = run.deadline.lock().unwrap_or_else(Instant::now);
     if let Err(violation) = run.harness.wait_for_equal_replicas(deadline).await {
         run.report(violation);

@@ -1,4 +1,6 @@
-//! Runs fixed and random seeds. The JSON summary of the random ones is for `cluster/chaos/table`.
+//! The tests that run the simulations of the queue and of the payment app, with fixed and with
+//! random seeds. A seed determines a whole run. The tests with random seeds print a JSON summary,
+//! which the script `cluster/chaos/table` reads.
 
 use std::ops::AddAssign;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +13,7 @@ use crate::run::{LIVENESS_TIMEOUT, QueueStats, in_simulated_time, run_seed};
 use crate::{app, nemesis};
 
 /// Seeds that every build runs: the first two, and those that found a bug.
-const REGRESSION_SEEDS: [(&str, u64); 6] = [
+const QUEUE_REGRESSION_SEEDS: [(&str, u64); 6] = [
     ("first", 1),
     ("second", 2),
     ("disk rollback with a new leader", 224),
@@ -57,30 +59,32 @@ fn check_app(name: &str, seed: u64) -> Result<app::run::AppStats, String> {
 
 #[derive(Default)]
 struct SeedResults<T> {
-    from: u64,
+    first_seed: u64,
     runs: u64,
     stats: T,
     violations: Vec<String>,
 }
 
 /// Runs consecutive seeds in parallel. `time_budget` applies only without `TERCET_SEEDS`.
-fn check_many<T: Default + AddAssign + Send>(
+fn check_random_seeds<T: Default + AddAssign + Send>(
     time_budget: Duration,
     check: impl Fn(&str, u64) -> Result<T, String> + Sync,
 ) -> SeedResults<T> {
-    let (from, requested) =
+    let (first_seed, requested_count) =
         (env_number("TERCET_FROM").unwrap_or_else(rand::random), env_number("TERCET_SEEDS"));
-    let (count, jobs) =
-        (requested.unwrap_or(DEFAULT_SEED_COUNT), env_number("TERCET_JOBS").unwrap_or_else(cores));
-    let (started, next) = (Instant::now(), AtomicU64::new(0));
-    let results = Mutex::new(SeedResults { from, ..SeedResults::default() });
+    let (count, jobs) = (
+        requested_count.unwrap_or(DEFAULT_SEED_COUNT),
+        env_number("TERCET_JOBS").unwrap_or_else(cores),
+    );
+    let (started, next_offset) = (Instant::now(), AtomicU64::new(0));
+    let results = Mutex::new(SeedResults { first_seed, ..SeedResults::default() });
     let work = || {
-        while requested.is_some() || started.elapsed() < time_budget {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= count {
+        while requested_count.is_some() || started.elapsed() < time_budget {
+            let offset = next_offset.fetch_add(1, Ordering::Relaxed);
+            if offset >= count {
                 return;
             }
-            let result = check("random", from.wrapping_add(number));
+            let result = check("random", first_seed.wrapping_add(offset));
             let mut results = results.lock();
             results.runs += 1;
             match result {
@@ -105,13 +109,13 @@ fn check_many<T: Default + AddAssign + Send>(
             scope.spawn(work);
         }
     });
-    eprintln!("first seed {from}, took {:?}", started.elapsed());
+    eprintln!("first seed {first_seed}, took {:?}", started.elapsed());
     results.into_inner()
 }
 
 #[test]
 fn queue_regression_seeds() {
-    for (name, seed) in REGRESSION_SEEDS {
+    for (name, seed) in QUEUE_REGRESSION_SEEDS {
         if let Err(violations) = check_queue(name, seed) {
             panic!("{violations}");
         }
@@ -137,34 +141,36 @@ fn same_seed_gives_the_same_run() {
 
 #[test]
 fn queue_random_seeds() {
-    let SeedResults { from, runs, stats, violations } = check_many(QUEUE_TIME_BUDGET, check_queue);
-    let QueueStats { sent, delivered, dead, unknown, faults, .. } = stats;
+    let SeedResults { first_seed, runs, stats, violations } =
+        check_random_seeds(QUEUE_TIME_BUDGET, check_queue);
+    let QueueStats { sent, delivered, dead_letters, unknown_outcomes, faults, .. } = stats;
     eprintln!(
-        "{runs} runs: {sent} acknowledged messages, {delivered} deliveries, {dead} dead letters, \
-         {unknown} unknown outcomes, {} runs failed",
+        "{runs} runs: {sent} acknowledged messages, {delivered} deliveries, \
+         {dead_letters} dead letters, {unknown_outcomes} unknown outcomes, {} runs failed",
         violations.len()
     );
     let summary = json!({
-        "from": from, "runs": runs, "broken": violations.len(), "faults": faults,
-        "acknowledged": sent, "delivered": delivered, "unknown": unknown,
+        "from": first_seed, "runs": runs, "broken": violations.len(), "faults": faults,
+        "acknowledged": sent, "delivered": delivered, "unknown": unknown_outcomes,
     });
     eprintln!("{summary}");
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
-    assert!(sent > 0 && dead > 0, "the workload sent nothing or caused no dead letter");
+    assert!(sent > 0 && dead_letters > 0, "the workload sent nothing or caused no dead letter");
 }
 
 #[test]
 fn app_random_seeds() {
-    let SeedResults { from, runs, stats, violations } = check_many(APP_TIME_BUDGET, check_app);
-    let app::run::AppStats { postings, packets, claims, unknown, faults, .. } = stats;
+    let SeedResults { first_seed, runs, stats, violations } =
+        check_random_seeds(APP_TIME_BUDGET, check_app);
+    let app::run::AppStats { postings, packets, claims, unknown_outcomes, faults, .. } = stats;
     eprintln!(
         "{runs} runs of the app: {postings} postings, {packets} packets, {claims} shares, \
-         {unknown} unknown outcomes, {} runs failed",
+         {unknown_outcomes} unknown outcomes, {} runs failed",
         violations.len()
     );
     let summary = json!({
-        "from": from, "runs": runs, "broken": violations.len(), "faults": faults,
-        "acknowledged": postings, "delivered": packets + claims, "unknown": unknown,
+        "from": first_seed, "runs": runs, "broken": violations.len(), "faults": faults,
+        "acknowledged": postings, "delivered": packets + claims, "unknown": unknown_outcomes,
     });
     eprintln!("{summary}");
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));

@@ -1,4 +1,5 @@
-//! The queue's workload: producers and consumers that record their replies in the history.
+//! The workload of the queue simulation: producers and consumers that record their replies in the
+//! history. To settle a delivery means to end its lease by an ack or a release.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use crate::history::{
     DeliveryEvent, ExtendEvent, IndexRange, MessageNumber, SendEvent, SettleEvent, Settlement,
     TestQueue,
 };
+use crate::queue_machine::has_ready;
 use crate::run::QueueRun;
 
 /// Processing always fails for every nth message of the standard queue.
@@ -54,8 +56,8 @@ pub(crate) async fn produce(run: Arc<QueueRun>, client_id: u64, mut client: Sess
             Some((at, Reply::Sent { ids, duplicates, .. })) if ids.len() == numbers.len() => {
                 let sent = numbers.into_iter().zip(ids).zip(delays).zip(0..);
                 let sent = sent.map(|(((number, id), delay_ms), position)| {
-                    // The index and delay of a duplicate are those of the first send, which are
-                    // unknown.
+                    // A duplicate was stored by the first send. The log index of that send is
+                    // unknown, so its delay cannot be checked either.
                     let is_new = !duplicates.contains(&position);
                     let (at, delay_ms) =
                         if is_new { (at, delay_ms) } else { (IndexRange { from: 0, ..at }, 0) };
@@ -65,8 +67,8 @@ pub(crate) async fn produce(run: Arc<QueueRun>, client_id: u64, mut client: Sess
             }
             Some((_, other)) => run.report(format!("unexpected reply to a send: {other:?}")),
         }
-        let pause = client.rng.random_range(1..60);
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let pause_ms = client.rng.random_range(1..60);
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 }
 
@@ -94,12 +96,12 @@ pub(crate) async fn consume(run: Arc<QueueRun>, mut client: SessionClient) {
         let lease_ms = client.rng.random_range(300..3_000);
         let count = client.rng.random_range(1..5);
         for delivery in receive(&run, &mut client, test_queue, count, lease_ms).await {
-            let pause = client.rng.random_range(0..40);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let pause_ms = client.rng.random_range(0..40);
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             settle(&run, &mut client, test_queue, &delivery, lease_ms).await;
         }
-        let pause = client.rng.random_range(1..80);
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let pause_ms = client.rng.random_range(1..80);
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 }
 
@@ -113,7 +115,7 @@ pub(crate) async fn receive(
 ) -> Vec<DeliveryEvent> {
     let queue = run.queue_id(test_queue);
     // Empty receives would fill the log.
-    if !run.has_ready(queue) {
+    if !has_ready(&run.harness, queue) {
         return Vec::new();
     }
     let command = Command::Receive { queue, count, lease_ms: Some(lease_ms) };
@@ -159,6 +161,8 @@ fn delivery_event(
     }
 }
 
+/// Handles a delivery in a random way. A poison message is never acked: it is released, or its
+/// lease expires.
 async fn settle(
     run: &QueueRun,
     client: &mut SessionClient,
@@ -174,6 +178,7 @@ async fn settle(
         6 => release(run, client, queue, delivery).await,
         // The lease expires.
         7 => {}
+        // The ack arrives too late.
         8 => {
             tokio::time::sleep(Duration::from_millis(lease_ms)).await;
             acknowledge(run, client, queue, &[(delivery.id, delivery.receipt)]).await;
@@ -254,7 +259,7 @@ async fn extend(
     lease_ms: u64,
 ) {
     let command = Command::Extend { queue, receipts: vec![receipt], lease_ms };
-    let at = match client.call(run, &command).await {
+    let outcome = match client.call(run, &command).await {
         None => None,
         Some(response) => match response.reply {
             Reply::Extended { deadline, results } if results == [None] => {
@@ -268,5 +273,5 @@ async fn extend(
             _ => return,
         },
     };
-    run.history.lock().extended.push(ExtendEvent { receipt, at });
+    run.history.lock().extended.push(ExtendEvent { receipt, outcome });
 }

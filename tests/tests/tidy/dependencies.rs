@@ -3,9 +3,11 @@
 use crate::assert_no_violations;
 use crate::repository::{WorkspaceCrate, crates};
 
-/// The workspace crates that each crate may depend on, also in its tests. `tests` may use all.
+/// The workspace crates that each crate may depend on, also in its tests. The crate `tests` may
+/// depend on all.
 ///
-/// A crate is listed after its dependencies. A new edge is a change of the architecture.
+/// Each crate is listed after its dependencies, so there can be no cycle. To add a dependency here
+/// is to change the architecture.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("tls", &[]),
@@ -29,7 +31,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet-bench", &["tercet", "queue-client", "app-client", "proto"]),
 ];
 
-/// Whether a crate name or an identifier is openraft, RocksDB or one of their companion crates.
+/// Whether a crate name or an identifier names an "engine": openraft, RocksDB or one of their
+/// companion crates.
 pub(crate) fn is_engine(name: &str) -> bool {
     matches!(name.split(['-', '_']).next(), Some("openraft" | "rocksdb" | "librocksdb"))
 }
@@ -46,7 +49,7 @@ fn check_engines(crates: &[WorkspaceCrate]) -> Vec<String> {
     violations
 }
 
-fn check_edges(crates: &[WorkspaceCrate]) -> Vec<String> {
+fn check_allowed_dependencies(crates: &[WorkspaceCrate]) -> Vec<String> {
     let mut violations = Vec::new();
     for member in crates.iter().filter(|member| member.name != "tests") {
         let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == member.name) else {
@@ -69,7 +72,7 @@ fn only_replica_depends_on_openraft_and_rocksdb() {
 
 #[test]
 fn crates_have_only_allowed_dependencies() {
-    assert_no_violations(&check_edges(&crates()));
+    assert_no_violations(&check_allowed_dependencies(&crates()));
 }
 
 #[test]
@@ -110,5 +113,5 @@ fn detects_a_new_edge_and_a_new_crate() {
         "queue-server/Cargo.toml: queue-client is not in ALLOWED",
         "extra/Cargo.toml: the crate is missing in ALLOWED",
     ];
-    assert_eq!(check_edges(&crates), expected);
+    assert_eq!(check_allowed_dependencies(&crates), expected);
 }

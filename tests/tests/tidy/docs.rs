@@ -9,11 +9,12 @@ use regex_lite::Regex;
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};
 
-/// Matches inline code, or captures the target of `[text](target)` or `[name]: target`.
-const LINK: &str = r"`[^`]*`|\]\(<?([^\s)>]+)|^\s*\[[^\]]+\]: +<?([^\s>]+)";
+/// Captures the target of `[text](target)` or `[name]: target`. The first alternative consumes
+/// inline code without capturing, so that a link inside it is ignored.
+const LINK_PATTERN: &str = r"`[^`]*`|\]\(<?([^\s)>]+)|^\s*\[[^\]]+\]: +<?([^\s>]+)";
 
 fn check_links(files: &[SourceFile]) -> Vec<String> {
-    let link = Regex::new(LINK).expect("the pattern is valid");
+    let link = Regex::new(LINK_PATTERN).expect("the pattern is valid");
     let mut violations = Vec::new();
     for file in files.iter().filter(|file| file.extension() == "md") {
         for (line, text) in prose_lines(&file.text).filter(|(_, text)| text.contains(']')) {
@@ -30,11 +31,11 @@ fn check_links(files: &[SourceFile]) -> Vec<String> {
 
 /// The numbered lines outside code blocks.
 fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let mut is_code = false;
+    let mut is_in_code_block = false;
     (1..).zip(text.lines()).filter(move |(_, line)| {
         let is_fence = line.trim_start().starts_with("```") || line.trim_start().starts_with("~~~");
-        is_code ^= is_fence;
-        !is_code && !is_fence
+        is_in_code_block ^= is_fence;
+        !is_in_code_block && !is_fence
     })
 }
 
@@ -51,7 +52,8 @@ fn is_valid_link(files: &[SourceFile], from: &str, target: &str) -> bool {
     }
 }
 
-/// The path of a link in the file `from`, relative to the root; `None` outside the repository.
+/// Resolves a link in the file `from` to a path relative to the root. Returns `None` if the link
+/// leaves the repository.
 fn resolve(from: &str, link: &str) -> Option<String> {
     if link.is_empty() {
         return Some(from.to_owned());

@@ -1,7 +1,8 @@
-//! Bounds that keep names and comments in plain technical English, in tests too.
+//! Limits that keep names and comments in plain technical English, in tests too.
 //!
-//! Comments that treat nodes and files as people are hard to read, and they show in a few words
-//! that can be counted. restate and openraft have 2 to 4 of each kind in 10,000 words of comments.
+//! Comments that treat nodes and files as people are hard to read. Two kinds of words reveal them
+//! and can be counted: pronouns for people, and verbs of speech. For comparison, the projects
+//! restate and openraft have 2 to 4 of each kind in 10,000 words of comments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -11,7 +12,7 @@ use regex_lite::Regex;
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, files, samples};
 
-/// A kind of words, and how many of them 10,000 words of comments may contain.
+/// A list of words and phrases, and how many of them 10,000 words of comments may contain.
 struct WordLimit {
     phrases: &'static [&'static str],
     max_per_10_000: usize,
@@ -54,7 +55,8 @@ fn lexer(comment: &str, other_strings: &str) -> Regex {
     Regex::new(&pattern).expect("the pattern is valid")
 }
 
-/// The comments or names of a file that is not Rust, with their line numbers.
+/// The comments or the names of a file that is not Rust, with their line numbers. `group` is
+/// "comment" or "name".
 fn captures<'a>(file: &'a SourceFile, group: &str) -> Vec<(usize, &'a str)> {
     let interpreter = file.text.lines().next().filter(|line| line.starts_with("#!")).unwrap_or("");
     let lexer = match file.extension() {
@@ -83,7 +85,8 @@ fn comments(file: &SourceFile) -> Vec<(usize, &str)> {
 
 /// The identifiers of a source file, and all `snake_case` words of any file, with line numbers.
 ///
-/// The latter are metrics, log fields and variables in strings, dashboards and documents.
+/// The `snake_case` words cover the metrics, log fields and variables that occur in strings,
+/// dashboards and documents.
 fn names(file: &SourceFile) -> BTreeSet<(usize, &str)> {
     let identifiers = file.rust().tokens.iter().filter(|token| token.is_word());
     let mut names: BTreeSet<_> =
@@ -120,7 +123,8 @@ fn is_vendored(file: &SourceFile) -> bool {
     file.has_parent("vendor") || file.path.ends_with(".min.js") || file.stem() == "package-lock"
 }
 
-/// Nothing if `count` is at most `max` in `per` of `total`. Otherwise all `places` and a summary.
+/// Checks that the ratio `count / total` is at most `max / per`. Returns no violations if it is,
+/// and otherwise all `places` followed by a summary.
 fn check_ratio(
     what: &str,
     (count, total): (usize, usize),
@@ -193,7 +197,7 @@ fn check_long_lines(files: &[SourceFile]) -> Vec<String> {
 
 fn check_retired_words(files: &[SourceFile], word_list: &str) -> Vec<String> {
     let retired: BTreeSet<&str> = word_list.lines().filter(|line| !line.starts_with('#')).collect();
-    // Most names occur many times.
+    // Most names occur many times, so those that have passed are not checked again.
     let mut clean_names = BTreeSet::from(FOREIGN_NAMES);
     let mut violations = Vec::new();
     for file in files {
@@ -228,7 +232,7 @@ fn names_and_comments_are_within_the_bounds() {
 
 #[test]
 fn detects_too_many_pronouns_and_verbs_of_speech() {
-    let planted = |filler_words: usize| {
+    let sample_files = |filler_words: usize| {
         samples(&[
             ("a.rs", "/// Whoever leads is told,\nconst WHO: &str = \"// who said\"; // goes on."),
             ("b.proto", "message Who {} // The whole of it.\n// (Whose?)"),
@@ -241,18 +245,18 @@ fn detects_too_many_pronouns_and_verbs_of_speech() {
         "b.proto:2: whose",
         "\"who\" and similar words in comments: 2 of 3333 is more than 6 in 10000",
     ];
-    assert_eq!(check_words(&planted(3_322), &PRONOUNS), expected);
-    assert_no_violations(&check_words(&planted(3_323), &PRONOUNS));
+    assert_eq!(check_words(&sample_files(3_322), &PRONOUNS), expected);
+    assert_no_violations(&check_words(&sample_files(3_323), &PRONOUNS));
     assert_eq!(
-        check_words(&planted(2_488), &SPEECH_VERBS)[..2],
+        check_words(&sample_files(2_488), &SPEECH_VERBS)[..2],
         ["a.rs:1: told", "a.rs:2: goes on"]
     );
-    assert_no_violations(&check_words(&planted(2_489), &SPEECH_VERBS));
+    assert_no_violations(&check_words(&sample_files(2_489), &SPEECH_VERBS));
 }
 
 #[test]
 fn detects_too_many_duplicate_types() {
-    let planted = |unique_types: usize| {
+    let sample_files = |unique_types: usize| {
         let unique: Vec<_> = (0..unique_types).map(|number| format!("struct T{number};")).collect();
         samples(&[
             ("a.rs", "pub struct Node;\nenum Error {}\nmod inner { struct T0; }\nstruct T0;"),
@@ -262,20 +266,20 @@ fn detects_too_many_duplicate_types() {
     };
     let expected =
         ["a.rs:1: Node", "b.rs:2: Node", "type names in two files: 1 of 12 is more than 8 in 100"];
-    assert_eq!(check_duplicate_types(&planted(11)), expected);
-    assert_no_violations(&check_duplicate_types(&planted(12)));
+    assert_eq!(check_duplicate_types(&sample_files(11)), expected);
+    assert_no_violations(&check_duplicate_types(&sample_files(12)));
 }
 
 #[test]
 fn detects_too_many_long_lines() {
-    let planted = |empty_lines: usize| {
+    let sample_files = |empty_lines: usize| {
         let text =
             format!("//{}\n//{}\n{}", "é".repeat(98), "e".repeat(99), "\n".repeat(empty_lines));
         samples(&[("a.rs", &text), ("b.md", &"e".repeat(200))])
     };
     let expected = ["a.rs:2: 101 columns", "long lines: 1 of 99 is more than 1 in 100"];
-    assert_eq!(check_long_lines(&planted(97)), expected);
-    assert_no_violations(&check_long_lines(&planted(98)));
+    assert_eq!(check_long_lines(&sample_files(97)), expected);
+    assert_no_violations(&check_long_lines(&sample_files(98)));
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Which files may use openraft and RocksDB, protobuf types and the wall clock.
+//! Checks which files may use openraft and RocksDB (the "engines"), protobuf types and the wall
+//! clock.
 //!
-//! A crate may need a dependency that most of its files must not use. Comments and strings may
-//! mention anything.
+//! Cargo cannot enforce this, because a crate may need a dependency that most of its files must not
+//! use. The rules apply only to code. Comments and strings may mention anything.
 
 use crate::assert_no_violations;
 use crate::dependencies::is_engine;
@@ -18,16 +19,17 @@ const CLOCK_FILE: &str = "replica/src/clock.rs";
 /// Directories with code that does not run in a server.
 const CLIENT_DIRECTORIES: [&str; 4] = ["app-client", "cluster", "queue-client", "tests"];
 
-/// One violation for each line with a token index for which `is_match` holds.
+/// Reports `problem` once for each line that has a matching token. `is_match` gets the token's
+/// index.
 fn find_tokens(
     file: &SourceFile,
     problem: &str,
     is_match: impl Fn(&RustSource, usize) -> bool,
 ) -> Vec<String> {
     let source = file.rust();
-    let matches = (0..source.tokens.len()).filter(|at| is_match(source, *at));
+    let matches = (0..source.tokens.len()).filter(|index| is_match(source, *index));
     let mut violations: Vec<_> =
-        matches.map(|at| file.violation(source.tokens[at].line, problem)).collect();
+        matches.map(|index| file.violation(source.tokens[index].line, problem)).collect();
     violations.dedup();
     violations
 }
@@ -36,8 +38,8 @@ fn check_engines(file: &SourceFile) -> Vec<String> {
     if file.is_under("replica") {
         return Vec::new();
     }
-    find_tokens(file, "only replica may use openraft and RocksDB", |source, at| {
-        is_engine(&source.tokens[at].text)
+    find_tokens(file, "only replica may use openraft and RocksDB", |source, index| {
+        is_engine(&source.tokens[index].text)
     })
 }
 
@@ -48,14 +50,15 @@ fn check_protobuf(file: &SourceFile) -> Vec<String> {
         return Vec::new();
     }
     let problem = "only api, service and convert modules may use protobuf types";
-    find_tokens(file, problem, |source, at| {
-        if !source.matches(at, &["proto", "::"]) {
-            return source.matches(at, &["use", "proto", "as"]);
+    find_tokens(file, problem, |source, index| {
+        if !source.matches(index, &["proto", "::"]) {
+            return source.matches(index, &["use", "proto", "as"]);
         }
         // In `crate::proto::A`, `proto` is not the crate. In `use ::proto::A` it is.
-        let is_nested = matches!(&source.tokens[..at], [.., parent, separator]
+        let is_nested = matches!(&source.tokens[..index], [.., parent, separator]
             if separator.text == "::" && parent.is_word() && parent.text != "use");
-        !is_nested && !SHARED_PROTO_MODULES.iter().any(|module| source.matches(at + 2, &[module]))
+        !is_nested
+            && !SHARED_PROTO_MODULES.iter().any(|module| source.matches(index + 2, &[module]))
     })
 }
 
@@ -64,17 +67,20 @@ fn check_wall_clock(file: &SourceFile) -> Vec<String> {
     if is_client || file.is_test() || file.path == CLOCK_FILE {
         return Vec::new();
     }
-    // `UNIX_EPOCH` alone converts a given timestamp. It takes `elapsed` to read the clock with it.
+    // `UNIX_EPOCH` alone only converts a given timestamp. Together with `elapsed` it reads the
+    // clock.
     let has_elapsed = file.rust().tokens.iter().any(|token| token.text == "elapsed");
-    find_tokens(file, &format!("only {CLOCK_FILE} may read the wall clock"), |source, at| {
-        source.matches(at, &["SystemTime"]) || (has_elapsed && source.matches(at, &["UNIX_EPOCH"]))
+    find_tokens(file, &format!("only {CLOCK_FILE} may read the wall clock"), |source, index| {
+        source.matches(index, &["SystemTime"])
+            || (has_elapsed && source.matches(index, &["UNIX_EPOCH"]))
     })
 }
 
-/// Checkouts can share a target directory, so a path from compile time may be that of another one.
+/// Forbids reading `CARGO_MANIFEST_DIR` at compile time. Several checkouts can share a target
+/// directory, so that path may belong to another checkout.
 fn check_build_path(file: &SourceFile) -> Vec<String> {
-    find_tokens(file, "read CARGO_MANIFEST_DIR at run time", |source, at| {
-        source.matches(at, &["env", "!", "(", "\"CARGO_MANIFEST_DIR\""])
+    find_tokens(file, "read CARGO_MANIFEST_DIR at run time", |source, index| {
+        source.matches(index, &["env", "!", "(", "\"CARGO_MANIFEST_DIR\""])
     })
 }
 
@@ -134,14 +140,15 @@ fn detects_protobuf_outside_the_api_modules() {
 
 #[test]
 fn detects_the_wall_clock_in_a_server() {
-    let planted = "use std::time::Instant;\nfn a(b: SystemTime) {\n    UNIX_EPOCH.elapsed();\n}";
+    let source_text =
+        "use std::time::Instant;\nfn a(b: SystemTime) {\n    UNIX_EPOCH.elapsed();\n}";
     assert_lines(
         check_wall_clock,
         &[
-            (CLOCK_FILE, planted, &[]),
-            ("cluster/src/demo.rs", planted, &[]),
-            ("tests/src/local.rs", planted, &[]),
-            ("replica/src/group/proposer.rs", planted, &[2, 3]),
+            (CLOCK_FILE, source_text, &[]),
+            ("cluster/src/demo.rs", source_text, &[]),
+            ("tests/src/local.rs", source_text, &[]),
+            ("replica/src/group/proposer.rs", source_text, &[2, 3]),
             ("queue-server/src/api/sqs/sns.rs", "fn a() { format(UNIX_EPOCH + b) }", &[]),
         ],
     );

@@ -1,7 +1,8 @@
-//! Checks of the repository itself.
+//! Checks of the repository itself: its dependencies, layers, documents and language.
 //!
 //! Each rule is a function that returns its violations as `path:line: problem`. One test applies
-//! it to the repository, and another to samples with planted violations.
+//! the rule to the repository. Another applies it to samples with planted violations, to show that
+//! it detects them.
 
 mod dependencies;
 mod docs;
@@ -11,7 +12,7 @@ mod pure_crates;
 mod repository;
 mod rust_source;
 
-/// Fails with one violation in each line.
+/// Panics if there are violations, and lists one per line.
 #[track_caller]
 fn assert_no_violations(violations: &[String]) {
     assert!(violations.is_empty(), "violations:\n{}", violations.join("\n"));

@@ -1,7 +1,8 @@
-//! The state machines must be deterministic: the same entries give the same rows on each replica.
+//! The state machines must be deterministic, so that the same log entries give the same rows on
+//! each replica.
 //!
-//! So their crates use no clock, randomness, IO, async code, floats or hash order. Tests and
-//! benchmarks are exempt.
+//! Their crates are therefore "pure": they use no clock, randomness, IO, async code, floats or
+//! iteration order of hash maps. Tests and benchmarks are exempt.
 
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};
@@ -16,13 +17,13 @@ const FORBIDDEN_STD_MODULES: [&str; 8] =
 const DENIED_LINTS: [&str; 4] =
     ["arithmetic_side_effects", "float_arithmetic", "indexing_slicing", "iter_over_hash_type"];
 
-fn pure(crates: &[WorkspaceCrate]) -> impl Iterator<Item = &WorkspaceCrate> {
+fn pure_crates(crates: &[WorkspaceCrate]) -> impl Iterator<Item = &WorkspaceCrate> {
     crates.iter().filter(|member| PURE_CRATES.contains(&member.name.as_str()))
 }
 
 fn check_dependencies(crates: &[WorkspaceCrate]) -> Vec<String> {
     let mut violations = Vec::new();
-    for member in pure(crates) {
+    for member in pure_crates(crates) {
         for name in &member.dependencies {
             if !PURE_DEPENDENCIES.contains(&name.as_str()) {
                 violations.push(member.violation(&format!("a pure crate depends on {name}")));
@@ -34,16 +35,16 @@ fn check_dependencies(crates: &[WorkspaceCrate]) -> Vec<String> {
 
 fn check_sources(crates: &[WorkspaceCrate], files: &[SourceFile]) -> Vec<String> {
     let is_pure = |file: &&SourceFile| {
-        !file.is_test() && pure(crates).any(|member| file.is_under(&member.directory))
+        !file.is_test() && pure_crates(crates).any(|member| file.is_under(&member.directory))
     };
     let mut violations = Vec::new();
     for file in files.iter().filter(is_pure) {
         let source = file.rust();
-        for at in 0..source.tokens.len() {
-            let (tokens, forbidden) = if source.matches(at, &["std", "::"]) {
-                (source.tree(at + 2), &FORBIDDEN_STD_MODULES[..])
+        for index in 0..source.tokens.len() {
+            let (tokens, forbidden) = if source.matches(index, &["std", "::"]) {
+                (source.token_tree(index + 2), &FORBIDDEN_STD_MODULES[..])
             } else {
-                (&source.tokens[at..=at], &FORBIDDEN_WORDS[..])
+                (&source.tokens[index..=index], &FORBIDDEN_WORDS[..])
             };
             for token in tokens.iter().filter(|token| forbidden.contains(&token.text.as_str())) {
                 let problem = format!("a pure crate uses {}", token.text);
@@ -59,14 +60,14 @@ fn check_lints(crates: &[WorkspaceCrate], files: &[SourceFile]) -> Vec<String> {
     let clippy_config = |member: &WorkspaceCrate| {
         find(files, &format!("{}/clippy.toml", member.directory)).map(|file| &file.text)
     };
-    let first_config = pure(crates).find_map(clippy_config);
+    let first_config = pure_crates(crates).find_map(clippy_config);
     let mut violations = Vec::new();
-    for member in pure(crates) {
+    for member in pure_crates(crates) {
         let lib = find(files, &format!("{}/src/lib.rs", member.directory)).expect("a library");
         let source = lib.rust();
         let denied: Vec<&str> = (0..source.tokens.len())
-            .filter(|at| source.matches(*at, &["#", "!", "[", "deny"]))
-            .flat_map(|at| source.tree(at + 4))
+            .filter(|index| source.matches(*index, &["#", "!", "[", "deny"]))
+            .flat_map(|index| source.token_tree(index + 4))
             .map(|token| token.text.as_str())
             .collect();
         for lint in DENIED_LINTS.iter().filter(|lint| !denied.contains(lint)) {
@@ -83,7 +84,7 @@ fn check_lints(crates: &[WorkspaceCrate], files: &[SourceFile]) -> Vec<String> {
 #[test]
 fn pure_crates_are_deterministic() {
     let (crates, files) = (crates(), files());
-    assert_eq!(pure(&crates).count(), PURE_CRATES.len(), "a pure crate was renamed");
+    assert_eq!(pure_crates(&crates).count(), PURE_CRATES.len(), "a pure crate was renamed");
     let violations =
         [check_dependencies(&crates), check_sources(&crates, &files), check_lints(&crates, &files)];
     assert_no_violations(&violations.concat());
@@ -101,10 +102,10 @@ fn detects_an_impure_dependency() {
 
 #[test]
 fn detects_impure_code() {
-    let planted = "use std::collections::BTreeMap;\nuse std::{cmp, fs};\n\
+    let impure_code = "use std::collections::BTreeMap;\nuse std::{cmp, fs};\n\
                    fn a() { std::time::now() }\nasync fn b(x: f64) {}";
     let files = samples(&[
-        ("ledger/src/hold.rs", planted),
+        ("ledger/src/hold.rs", impure_code),
         ("ledger/src/time.rs", "/// No `SystemTime` here.\nfn time(io: u8) -> u8 { io }"),
         ("ledger/tests/golden.rs", "use std::fs;"),
         ("replica/src/disk.rs", "use std::fs;"),

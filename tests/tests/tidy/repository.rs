@@ -1,4 +1,4 @@
-//! Reads the repository's files and the crates of its workspace.
+//! Reads the repository's files and the crates of its workspace, as input for the rules.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -27,7 +27,8 @@ impl SourceFile {
         Self { path: path.to_owned(), text: text.to_owned(), rust: OnceCell::new() }
     }
 
-    /// Tokens and comments; none if this is not a Rust file. Panics if it is not valid Rust.
+    /// The file's tokens and comments, which are empty unless this is a Rust file. Panics if a Rust
+    /// file cannot be split into tokens.
     pub(crate) fn rust(&self) -> &RustSource {
         self.rust.get_or_init(|| {
             let text = if self.extension() == "rs" { &self.text } else { "" };
@@ -89,7 +90,7 @@ pub(crate) fn files() -> Vec<SourceFile> {
     files
 }
 
-/// Files from paths and texts, for the tests of the rules.
+/// Builds files from (path, text) pairs, for the tests of the rules.
 pub(crate) fn samples(files: &[(&str, &str)]) -> Vec<SourceFile> {
     files.iter().map(|(path, text)| SourceFile::new(path, text)).collect()
 }
@@ -143,8 +144,9 @@ pub(crate) fn crates() -> Vec<WorkspaceCrate> {
     let workspace_root = text(&metadata["workspace_root"]);
     let to_crate = |package: &Value| {
         let dependencies = |is_dev: bool| {
-            let all = package["dependencies"].as_array().expect("a list of dependencies").iter();
-            let selected = all.filter(|dependency| (dependency["kind"] == "dev") == is_dev);
+            let declared =
+                package["dependencies"].as_array().expect("a list of dependencies").iter();
+            let selected = declared.filter(|dependency| (dependency["kind"] == "dev") == is_dev);
             selected.map(|dependency| text(&dependency["name"])).collect()
         };
         let manifest = text(&package["manifest_path"]);
@@ -160,7 +162,7 @@ pub(crate) fn crates() -> Vec<WorkspaceCrate> {
     metadata["packages"].as_array().expect("a list of packages").iter().map(to_crate).collect()
 }
 
-/// Without this, every rule would hold for an empty list of files or crates.
+/// Every rule holds for an empty list of files or crates, so this test checks that both are read.
 #[test]
 fn all_files_and_crates_are_read() {
     let (files, crates) = (files(), crates());

@@ -7,7 +7,7 @@ use proc_macro2::{LexError, Span, TokenStream, TokenTree};
 /// An identifier, a keyword, a literal with its quotes, a bracket, `::` or a punctuation character.
 pub(crate) struct Token {
     pub(crate) text: String,
-    /// Starts at 1.
+    /// The line number, starting at 1.
     pub(crate) line: usize,
     /// Number of enclosing pairs of brackets.
     depth: usize,
@@ -25,32 +25,35 @@ pub(crate) struct RustSource {
     pub(crate) tokens: Vec<Token>,
     /// Each line of each comment, including doc comments, with its line number.
     pub(crate) comments: Vec<(usize, String)>,
-    /// Byte offset and line of the end of the last token.
-    end: (usize, usize),
+    /// The byte offset at which the last token ends.
+    end_offset: usize,
+    /// The line in which the last token ends.
+    end_line: usize,
 }
 
 impl RustSource {
-    /// The error starts with a line number.
+    /// Splits `text` into tokens and comments. An error message starts with a line number.
     pub(crate) fn lex(text: &str) -> Result<Self, String> {
         let describe = |error: LexError| format!("{}: {error}", error.span().start().line);
-        let mut source = Self { end: (0, 1), ..Self::default() };
+        let mut source = Self { end_line: 1, ..Self::default() };
         source.add_stream(text, text.parse().map_err(describe)?, 0);
         source.add_comments(text, text.len());
         Ok(source)
     }
 
-    /// Whether the tokens from index `at` on start with `pattern`.
-    pub(crate) fn matches(&self, at: usize, pattern: &[&str]) -> bool {
-        let tokens = self.tokens.get(at..at + pattern.len());
+    /// Whether the tokens from index `index` on start with `pattern`.
+    pub(crate) fn matches(&self, index: usize, pattern: &[&str]) -> bool {
+        let tokens = self.tokens.get(index..index + pattern.len());
         tokens.is_some_and(|tokens| tokens.iter().map(|token| &token.text).eq(pattern))
     }
 
-    /// The token at index `at` and, if it is an opening bracket, all tokens inside the pair.
-    pub(crate) fn tree(&self, at: usize) -> &[Token] {
-        let Some((first, rest)) = self.tokens.get(at..).and_then(<[Token]>::split_first) else {
+    /// The token at index `index` and, if it is an opening bracket, all tokens inside the pair.
+    pub(crate) fn token_tree(&self, index: usize) -> &[Token] {
+        let Some((first, rest)) = self.tokens.get(index..).and_then(<[Token]>::split_first) else {
             return &[];
         };
-        &self.tokens[at..=at + rest.iter().take_while(|token| token.depth > first.depth).count()]
+        let inner_count = rest.iter().take_while(|token| token.depth > first.depth).count();
+        &self.tokens[index..=index + inner_count]
     }
 
     fn add_stream(&mut self, text: &str, stream: TokenStream, depth: usize) {
@@ -72,9 +75,10 @@ impl RustSource {
 
     fn add_token(&mut self, text: &str, span: Span, depth: usize) {
         let range = span.byte_range();
-        let is_adjacent = self.end.0 == range.start;
+        let is_adjacent = self.end_offset == range.start;
         self.add_comments(text, range.start);
-        self.end = (range.end, span.end().line);
+        self.end_offset = range.end;
+        self.end_line = span.end().line;
         match (self.tokens.last_mut(), &text[range]) {
             (Some(last), ":") if is_adjacent && last.text == ":" => last.text.push(':'),
             (_, token) => {
@@ -83,10 +87,10 @@ impl RustSource {
         }
     }
 
-    /// Between two tokens there are only comments and white space.
-    fn add_comments(&mut self, text: &str, next_token: usize) {
-        let (offset, first_line) = self.end;
-        for (line, gap) in (first_line..).zip(text[offset..next_token].lines()) {
+    /// Records the comments between the last token and the next. Only comments and white space can
+    /// be there.
+    fn add_comments(&mut self, text: &str, next_token_offset: usize) {
+        for (line, gap) in (self.end_line..).zip(text[self.end_offset..next_token_offset].lines()) {
             let comment = gap.trim().trim_start_matches(['/', '!', '*']).trim();
             if !comment.is_empty() {
                 self.comments.push((line, comment.to_owned()));
@@ -103,7 +107,10 @@ fn tokens_and_comments_are_separated() {
     let tokens: Vec<&str> = source.tokens.iter().map(|token| token.text.as_str()).collect();
     assert_eq!(tokens.join(" "), "const A : :: b :: C = m ! ( \"// no\" , 'a' ) ;");
     assert!(source.tokens.iter().all(|token| token.line == 3));
-    assert_eq!((source.tree(9).len(), source.tree(10).len(), source.tree(99).len()), (1, 4, 0));
+    assert_eq!(
+        (source.token_tree(9).len(), source.token_tree(10).len(), source.token_tree(99).len()),
+        (1, 4, 0)
+    );
     let comments: Vec<_> =
         source.comments.iter().map(|(line, comment)| (*line, comment.as_str())).collect();
     assert_eq!(comments, [(1, "One é"), (2, "Two"), (3, "Three"), (4, "Four"), (5, "five */")]);

@@ -1,4 +1,5 @@
-//! A client of the payment app. It needs no session: every command has an idempotency key.
+//! A client for the simulation of the payment app. Unlike the queue's client it needs no session,
+//! because every command has an idempotency key and so can be retried safely.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(crate) struct AppClient {
 }
 
 impl AppClient {
-    /// Retries a request until its outcome is known. `None`: the client gave up.
+    /// Retries a request until its outcome is known. Returns `None` if the client gives up, or
+    /// after it has reported a violation.
     pub(crate) async fn call<M: Machine>(
         &mut self,
         env: &Environment,
@@ -49,7 +51,7 @@ impl AppClient {
                 Err(ProposeError::Unknown(_)) => {
                     is_only_attempt = false;
                     if self.should_give_up(env) {
-                        env.history.lock().unknown += 1;
+                        env.history.lock().unknown_outcomes += 1;
                         return None;
                     }
                 }
@@ -63,7 +65,7 @@ impl AppClient {
                     | ProposeError::NotApplied(_),
                 ) => {}
             }
-            self.sleep_random(5..80).await;
+            self.sleep_random_ms(5..80).await;
         }
     }
 
@@ -71,9 +73,9 @@ impl AppClient {
         self.may_give_up && !env.is_healed() && self.rng.random_range(0..1_000) < GIVE_UP_PER_MILLE
     }
 
-    pub(crate) async fn sleep_random(&mut self, ms: std::ops::Range<u64>) {
-        let pause = self.rng.random_range(ms);
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+    pub(crate) async fn sleep_random_ms(&mut self, range_ms: std::ops::Range<u64>) {
+        let pause_ms = self.rng.random_range(range_ms);
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 
     /// Runs one operation on a ledger shard and records it in the history.

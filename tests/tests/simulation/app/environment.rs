@@ -1,4 +1,7 @@
-//! The four clusters of a run, the placement of accounts, and the state that the tasks share.
+//! The state that all tasks of one run of the app simulation share.
+//!
+//! It has four simulated clusters: two ledger shards, the group of the red packets, and the queue.
+//! A shard is a Raft group with a part of the accounts. The id of an account contains its shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,14 +21,14 @@ use crate::harness::ClusterHarness;
 
 pub(crate) const LEDGERS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 const PACKETS: GroupId = GroupId(101);
-/// Number of accounts in each shard.
+/// The number of accounts in each shard.
 pub(crate) const ACCOUNTS: u128 = 4;
 pub(crate) const INITIAL_BALANCE_FEN: i64 = 1_500;
 pub(crate) const USERS: u128 = 4;
 /// The chat of all users.
 pub(crate) const CHAT: ChatId = ChatId(1);
 
-/// Account `number` (from 1) of a shard.
+/// The id of a shard's account with this `number`. The numbers start at 1.
 pub(crate) fn account(group: GroupId, number: u128) -> AccountId {
     AccountId(u128::from(group.0) << 32 | number)
 }
@@ -44,11 +47,12 @@ pub(crate) struct Environment {
     ledgers: [ClusterHarness<LedgerUnderTest>; 2],
     pub(crate) packets: ClusterHarness<PacketsUnderTest>,
     pub(crate) queues: QueueCluster,
+    /// Carries the records that one Raft group sends to another, such as cross-shard payments.
     pub(crate) outbox_network: Arc<OutboxNetwork>,
     pub(crate) history: Mutex<AppHistory>,
     is_healed: AtomicBool,
     is_stopping: AtomicBool,
-    /// End of the liveness check. Set when the faults are healed.
+    /// The time by which all work must be finished. It is set when the faults are healed.
     deadline: Mutex<Option<Instant>>,
 }
 
@@ -88,8 +92,8 @@ impl Environment {
         }
     }
 
-    /// Records an error as a violation.
-    pub(crate) fn check(&self, result: Result<(), String>) {
+    /// Records the error of `result`, if any, as a violation.
+    pub(crate) fn report_if_err(&self, result: Result<(), String>) {
         if let Err(violation) = result {
             self.report(violation);
         }
@@ -99,6 +103,7 @@ impl Environment {
         self.is_healed.load(Ordering::Relaxed)
     }
 
+    /// Whether the background workers must stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed) || self.is_past_deadline()
     }
@@ -119,18 +124,18 @@ impl Environment {
     pub(crate) async fn heal(&self, liveness_timeout: Duration) {
         self.outbox_network.set_loss(0);
         for group in LEDGERS {
-            self.check(self.ledger(group).heal().await);
+            self.report_if_err(self.ledger(group).heal().await);
         }
-        self.check(self.packets.heal().await);
-        self.check(self.queues.harness.heal().await);
+        self.report_if_err(self.packets.heal().await);
+        self.report_if_err(self.queues.harness.heal().await);
         let deadline = Instant::now() + liveness_timeout;
         *self.deadline.lock() = Some(deadline);
         self.is_healed.store(true, Ordering::Relaxed);
         for group in LEDGERS {
-            self.check(self.ledger(group).finish_replacement(deadline).await);
+            self.report_if_err(self.ledger(group).finish_replacement(deadline).await);
         }
-        self.check(self.packets.finish_replacement(deadline).await);
-        self.check(self.queues.harness.finish_replacement(deadline).await);
+        self.report_if_err(self.packets.finish_replacement(deadline).await);
+        self.report_if_err(self.queues.harness.finish_replacement(deadline).await);
     }
 
     /// The faults injected into each cluster.

@@ -1,4 +1,5 @@
-//! The state at the end of a run: journals, balances and packets, read linearizably.
+//! Reads the state at the end of a run of the app simulation: the journals and balances of each
+//! ledger shard, and the red packets. All reads are linearizable. `invariants` checks the result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::environment::{Environment, LEDGERS};
 use crate::harness::ClusterHarness;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-const PAGE: usize = 1_000;
+const JOURNAL_PAGE_ENTRIES: usize = 1_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardState {
@@ -29,7 +30,7 @@ pub(crate) struct FinalState {
     pub(crate) audit_findings: Vec<String>,
 }
 
-/// A linearizable read. `None` if there is no leader or the read fails.
+/// Makes a linearizable read. Returns `None` if there is no leader or the read fails.
 pub(crate) async fn read_from_leader<M: Machine, T>(
     harness: &ClusterHarness<M>,
     read: impl FnOnce(&View<'_, M>) -> T,
@@ -38,7 +39,8 @@ pub(crate) async fn read_from_leader<M: Machine, T>(
     tokio::time::timeout(READ_TIMEOUT, harness.cluster.read(leader, read)).await.ok()?.ok()
 }
 
-/// Whether all work is done: no holds, outbox records, live packets, credits, refunds or messages.
+/// Whether all work is done. No money is reserved by a hold, no record waits in a shard's outbox,
+/// no packet can still be opened, no credit or refund is pending, and the queues are empty.
 pub(crate) async fn is_idle(env: &Environment) -> bool {
     for group in LEDGERS {
         let harness = env.ledger(group);
@@ -87,17 +89,18 @@ pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
     Ok(final_state)
 }
 
+/// Returns the state of a shard, and the discrepancies that the ledger's own audit finds in it.
 fn read_shard(view: &LedgerView<'_>) -> Result<(ShardState, Vec<String>), LoadError> {
     let mut shard = ShardState::default();
-    let mut next = JournalNumber(1);
+    let mut next_number = JournalNumber(1);
     loop {
-        let page = view.journal(next, PAGE)?;
+        let page = view.journal(next_number, JOURNAL_PAGE_ENTRIES)?;
         let Some((last, _)) = page.entries.last() else { break };
-        next = last.next();
+        next_number = last.next();
         shard.journal.extend(page.entries);
     }
-    let touched = shard.journal.values().flat_map(|entry| [entry.debit, entry.credit]);
-    for key in touched {
+    let journal_accounts = shard.journal.values().flat_map(|entry| [entry.debit, entry.credit]);
+    for key in journal_accounts {
         if !shard.accounts.contains_key(&key)
             && let Some(account) = view.account(key)?
         {

@@ -1,4 +1,5 @@
-//! The history of a run: the requests of the app's clients and the replies that they received.
+//! The history of one run of the app simulation: the requests of the clients and the replies that
+//! they received. `invariants` compares it with the journals at the end of the run.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +7,7 @@ use ledger::{AccountKey, Currency, Effect, IdempotencyKey, Money, Operation, Ope
 use machine::GroupId;
 use packets::{Credit, PacketId, UserId};
 
+/// A movement of money from the `debit` to the `credit` account, in fen (1/100 yuan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Posting {
     pub(crate) debit: AccountKey,
@@ -18,7 +20,8 @@ pub(crate) struct Posting {
 pub(crate) struct PostingRequest {
     pub(crate) posting: Posting,
     pub(crate) results: Vec<OperationResult>,
-    /// An attempt has an unknown outcome, so it may have been applied or may still be.
+    /// Whether an attempt has an unknown outcome. It may have been applied, or may be applied
+    /// later.
     pub(crate) has_unknown_attempt: bool,
 }
 
@@ -29,33 +32,33 @@ impl PostingRequest {
     }
 }
 
-/// An attempt to pay for a packet.
+/// An attempt to pay for a red packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PacketPurchase {
     /// The payer's shard.
     pub(crate) group: GroupId,
-    pub(crate) total: i64,
+    pub(crate) total_fen: i64,
     pub(crate) shares: u16,
-    /// The order was cancelled, so it must never be paid.
+    /// Whether the order was cancelled. It must then never be paid.
     pub(crate) is_cancelled: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct AppHistory {
     pub(crate) requests: BTreeMap<(GroupId, IdempotencyKey), PostingRequest>,
-    /// Linked transfers, which are booked all or none.
+    /// The keys of each chain of linked transfers. A chain is booked completely or not at all.
     pub(crate) chains: Vec<(GroupId, Vec<IdempotencyKey>)>,
     pub(crate) purchases: BTreeMap<PacketId, PacketPurchase>,
-    /// The shares in the replies to opens.
+    /// The shares that each user received in the replies when opening a packet.
     pub(crate) opened: BTreeMap<(PacketId, UserId), Vec<Credit>>,
     /// Violations found during the run.
     pub(crate) violations: Vec<String>,
     /// Number of requests that were given up with an unknown outcome.
-    pub(crate) unknown: u64,
+    pub(crate) unknown_outcomes: u64,
 }
 
 impl AppHistory {
-    /// Call this before the first attempt.
+    /// Records the posting that `operation` requests. Call this before the first attempt.
     pub(crate) fn record_request(&mut self, group: GroupId, operation: &Operation) {
         if let (Some(key), Some(posting)) = (operation.idempotency_key(), posting(group, operation))
         {
@@ -85,7 +88,9 @@ impl AppHistory {
         request.results.push(result);
         let is_inconsistent = match result {
             Ok(effect) => previous.is_some_and(|previous| previous != effect),
-            // Two workers can use the same derived key at once, so a refusal can arrive late.
+            // A refusal after a success is wrong only for a key that a client chose. Two workers
+            // can use the key of a credit or a refund at once, and their replies arrive in any
+            // order.
             Err(_) => {
                 previous.is_some()
                     && matches!(operation.idempotency_key(), Some(IdempotencyKey::Client(_)))
@@ -107,7 +112,10 @@ impl AppHistory {
     }
 }
 
-/// The posting of an operation; `None` if it moves no money.
+/// The posting that an operation requests, or `None` if it moves no money.
+///
+/// Money enters and leaves the ledger through the issue account. A clearing account holds money on
+/// its way to another shard, and an escrow account holds the money of one red packet.
 fn posting(group: GroupId, operation: &Operation) -> Option<Posting> {
     let (customer, issue) = (AccountKey::Customer, AccountKey::Issue(Currency::CNY));
     let clearing = |to| AccountKey::Clearing(to, Currency::CNY);

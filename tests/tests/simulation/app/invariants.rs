@@ -1,7 +1,12 @@
-//! The invariants of the money, checked against the history and the final state.
+//! The invariants of the money, checked against the history and the final state of one run of the
+//! app simulation. Each invariant is a function that returns its violations.
 //!
 //! A request with an unknown outcome may be booked once or not at all. An acknowledged request must
 //! be booked.
+//!
+//! A shard is a Raft group with a part of the accounts, and money between two shards passes through
+//! their clearing accounts. A red packet's money waits in an escrow account. Each share that a user
+//! claims is credited from there, and the remainder is refunded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +22,8 @@ use super::ledger_workload::is_booked;
 use super::run::AppStats;
 use crate::invariants::summarize;
 
-/// Checks all invariants. The error has one violation in each line, starting with its label.
+/// Checks all invariants. The error has one violation per line. Each line starts with a label such
+/// as "lost", on which the tests of planted bugs rely.
 pub(crate) fn check_invariants(
     history: &AppHistory,
     final_state: &FinalState,
@@ -51,21 +57,21 @@ pub(crate) fn check_invariants(
         postings,
         packets: final_state.packets.len() as u64,
         claims,
-        unknown: history.unknown,
+        unknown_outcomes: history.unknown_outcomes,
         faults: 0,
         fingerprint: 0,
     })
 }
 
-fn entries(final_state: &FinalState) -> impl Iterator<Item = (GroupId, &JournalEntry)> {
+fn journal_entries(final_state: &FinalState) -> impl Iterator<Item = (GroupId, &JournalEntry)> {
     final_state
         .shards
         .iter()
         .flat_map(|(group, shard)| shard.journal.values().map(|entry| (*group, entry)))
 }
 
-fn keys(final_state: &FinalState) -> BTreeMap<(GroupId, IdempotencyKey), &JournalEntry> {
-    entries(final_state).map(|(group, entry)| ((group, entry.key), entry)).collect()
+fn entries_by_key(final_state: &FinalState) -> BTreeMap<(GroupId, IdempotencyKey), &JournalEntry> {
+    journal_entries(final_state).map(|(group, entry)| ((group, entry.key), entry)).collect()
 }
 
 fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
@@ -86,7 +92,7 @@ fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<Strin
 fn no_duplicate_postings(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let duplicates =
-        entries(final_state).filter(|(group, entry)| !seen.insert((*group, entry.key)));
+        journal_entries(final_state).filter(|(group, entry)| !seen.insert((*group, entry.key)));
     duplicates
         .map(|(group, entry)| format!("duplicated: {:?} is twice in shard {}", entry.key, group.0))
         .collect()
@@ -94,7 +100,7 @@ fn no_duplicate_postings(_: &AppHistory, final_state: &FinalState) -> Vec<String
 
 fn no_unrequested_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
-    for (group, entry) in entries(final_state) {
+    for (group, entry) in journal_entries(final_state) {
         let is_requested = match entry.key {
             // `cross_shard_payments_arrive_once` checks these.
             IdempotencyKey::IncomingShare(..)
@@ -118,12 +124,12 @@ const fn posting(entry: &JournalEntry) -> Posting {
 }
 
 fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let keys = keys(final_state);
+    let booked_entries = entries_by_key(final_state);
     let refused = history
         .requests
         .iter()
         .filter(|(_, request)| !request.has_unknown_attempt && request.effect().is_none());
-    let booked = refused.filter(|(key, _)| keys.contains_key(key));
+    let booked = refused.filter(|(key, _)| booked_entries.contains_key(key));
     booked
         .map(|((group, key), request)| {
             format!("refused: {key:?} is booked in shard {} despite {:?}", group.0, request.results)
@@ -132,10 +138,11 @@ fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalStat
 }
 
 fn chains_are_atomic(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let keys = keys(final_state);
+    let booked_entries = entries_by_key(final_state);
     let mut violations = Vec::new();
     for (group, chain) in &history.chains {
-        let booked = chain.iter().filter(|key| keys.contains_key(&(*group, **key))).count();
+        let booked =
+            chain.iter().filter(|key| booked_entries.contains_key(&(*group, **key))).count();
         if booked != 0 && booked != chain.len() {
             violations.push(format!("chain: shard {} has booked {booked} of {chain:?}", group.0));
         }
@@ -143,7 +150,8 @@ fn chains_are_atomic(history: &AppHistory, final_state: &FinalState) -> Vec<Stri
     violations
 }
 
-/// Double entry: the balances of each shard sum to zero, and so do the clearing accounts of all.
+/// Double-entry bookkeeping: the balances of each shard sum to zero. The clearing accounts of all
+/// shards together also sum to zero.
 fn balances_sum_to_zero(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let (mut violations, mut clearing_sum) = (Vec::new(), 0);
     for (group, shard) in &final_state.shards {
@@ -206,8 +214,8 @@ fn no_overdrafts(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
 /// For each payment, the amount that left one shard equals the amount that arrived in the other.
 fn cross_shard_payments_arrive_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut in_transit: BTreeMap<(GroupId, GroupId, PaymentId), i64> = BTreeMap::new();
-    for (group, entry) in entries(final_state) {
-        let (to_shard, from_shard) = (clearing(entry.credit), clearing(entry.debit));
+    for (group, entry) in journal_entries(final_state) {
+        let (to_shard, from_shard) = (clearing_shard(entry.credit), clearing_shard(entry.debit));
         let (payment, sign) = match (entry.key, to_shard, from_shard) {
             (IdempotencyKey::Credit(share), Some(to), _) => {
                 ((group, to, PaymentId::Share(share)), 1)
@@ -229,8 +237,8 @@ fn cross_shard_payments_arrive_once(_: &AppHistory, final_state: &FinalState) ->
         };
         *in_transit.entry(payment).or_default() += sign * entry.money.amount.0;
     }
-    let wrong = in_transit.into_iter().filter(|(_, fen)| *fen != 0);
-    wrong
+    let unbalanced = in_transit.into_iter().filter(|(_, fen)| *fen != 0);
+    unbalanced
         .map(|((from, to, payment_id), fen)| {
             format!(
                 "cross-shard: {fen} fen of {payment_id:?} are in transit from {} to {}",
@@ -240,17 +248,19 @@ fn cross_shard_payments_arrive_once(_: &AppHistory, final_state: &FinalState) ->
         .collect()
 }
 
-const fn clearing(key: AccountKey) -> Option<GroupId> {
+/// The other shard, if `key` is a clearing account.
+const fn clearing_shard(key: AccountKey) -> Option<GroupId> {
     if let AccountKey::Clearing(group, Currency::CNY) = key { Some(group) } else { None }
 }
 
 fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let orders = entries(final_state).filter_map(|(_, entry)| match (entry.key, entry.credit) {
-        (IdempotencyKey::Order(_), AccountKey::Escrow(packet)) => {
-            Some((PacketId::new(packet.0), entry.money.amount.0))
-        }
-        _ => None,
-    });
+    let orders =
+        journal_entries(final_state).filter_map(|(_, entry)| match (entry.key, entry.credit) {
+            (IdempotencyKey::Order(_), AccountKey::Escrow(packet)) => {
+                Some((PacketId::new(packet.0), entry.money.amount.0))
+            }
+            _ => None,
+        });
     let paid: BTreeMap<PacketId, i64> = orders.collect();
     let mut violations = Vec::new();
     for (packet, total) in &paid {
@@ -270,16 +280,17 @@ fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<Str
     violations
 }
 
+/// The claimed shares and the refund of a packet add up to its total, and no user has two shares.
 fn packets_add_up(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
     for (id, view) in &final_state.packets {
         let Some(purchase) = history.purchases.get(id) else { continue };
         let claimed: i64 = view.shares.iter().map(|share| share.fen.0).sum();
         let refund = view.progress.refund.0;
-        if claimed + refund != purchase.total {
+        if claimed + refund != purchase.total_fen {
             violations.push(format!(
                 "packet: {id:?} has {} fen, but {claimed} are claimed and {refund} refunded",
-                purchase.total
+                purchase.total_fen
             ));
         }
         let users: BTreeSet<_> = view.holders().collect();
@@ -295,6 +306,7 @@ fn packets_add_up(history: &AppHistory, final_state: &FinalState) -> Vec<String>
     violations
 }
 
+/// Each share in a reply to an open is stored as a claim of that user, with that amount.
 fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
     for ((packet, user), credits) in &history.opened {
@@ -314,13 +326,14 @@ fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec
     violations
 }
 
+/// The id and the amount in fen of each claimed share of a packet.
 fn shares(view: &PacketView) -> impl Iterator<Item = (ShareId, i64)> {
     let packet = ledger::PacketId(view.id.bits());
     (1_u32..).zip(&view.shares).map(move |(share, row)| (ShareId { packet, share }, row.fen.0))
 }
 
 fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let credits = entries(final_state).filter_map(|(group, entry)| match entry.key {
+    let credits = journal_entries(final_state).filter_map(|(group, entry)| match entry.key {
         IdempotencyKey::Credit(share) => Some(((group, share), entry.money.amount.0)),
         _ => None,
     });
@@ -346,7 +359,7 @@ fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<Str
 }
 
 fn remainders_are_refunded_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let refunds = entries(final_state).filter_map(|(_, entry)| match entry.key {
+    let refunds = journal_entries(final_state).filter_map(|(_, entry)| match entry.key {
         IdempotencyKey::Refund(packet) => Some((PacketId::new(packet.0), entry.money.amount.0)),
         _ => None,
     });

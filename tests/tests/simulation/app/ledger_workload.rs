@@ -1,5 +1,8 @@
-//! The ledger workload: transfers, holds, linked transfers and cross-shard payments, and audits of
-//! random replicas during the faults.
+//! The ledger workload of the app simulation: transfers, holds, linked transfers and cross-shard
+//! payments, and audits of random replicas during the faults.
+//!
+//! A shard is a Raft group with a part of the accounts. A hold reserves money, like a card
+//! authorization. It is later posted (booked) or voided, or it expires.
 
 use std::sync::Arc;
 
@@ -21,14 +24,14 @@ struct Payer {
     env: Arc<Environment>,
     client: AppClient,
     client_id: u64,
-    count: u64,
+    id_count: u64,
     /// Successful operations, for [`Self::repeat_earlier`].
     succeeded: Vec<(GroupId, Operation)>,
 }
 
 /// Runs random operations until the faults are healed.
 pub(crate) async fn pay(env: Arc<Environment>, client_id: u64, client: AppClient) {
-    let mut payer = Payer { env, client, client_id, count: 0, succeeded: Vec::new() };
+    let mut payer = Payer { env, client, client_id, id_count: 0, succeeded: Vec::new() };
     while !payer.env.is_healed() {
         let group = LEDGERS[payer.client.rng.random_range(0..LEDGERS.len())];
         match payer.client.rng.random_range(0..13) {
@@ -39,14 +42,14 @@ pub(crate) async fn pay(env: Arc<Environment>, client_id: u64, client: AppClient
             10 => payer.fund_or_withdraw(group).await,
             _ => payer.repeat_earlier().await,
         }
-        payer.client.sleep_random(1..80).await;
+        payer.client.sleep_random_ms(1..80).await;
     }
 }
 
 impl Payer {
     fn next_id(&mut self) -> TransferId {
-        self.count += 1;
-        TransferId(u128::from(self.client_id) << 64 | u128::from(self.count))
+        self.id_count += 1;
+        TransferId(u128::from(self.client_id) << 64 | u128::from(self.id_count))
     }
 
     fn random_amount(&mut self) -> i64 {
@@ -120,6 +123,7 @@ impl Payer {
         }
     }
 
+    /// Places a hold. Then leaves it to expire, voids it, or posts all or half of its amount.
     async fn hold(&mut self, group: GroupId) {
         let Transfer { id: hold, debit, mut credit, money, code, memo } =
             self.random_transfer(group);
@@ -134,7 +138,7 @@ impl Payer {
         if matches!(result, Some(Err(_))) {
             return;
         }
-        self.client.sleep_random(1..600).await;
+        self.client.sleep_random_ms(1..600).await;
         let id = self.next_id();
         let credit = if to_group == group {
             AccountKey::Customer(credit)
@@ -171,16 +175,16 @@ impl Payer {
         }
     }
 
-    /// Linked transfers, which are booked all or none.
+    /// Requests a chain of linked transfers, which must be booked completely or not at all.
     async fn chain(&mut self, group: GroupId) {
         let count = self.client.rng.random_range(2..=3);
         let operations: Vec<Operation> =
             (0..count).map(|_| Operation::Transfer(self.random_transfer(group))).collect();
-        let linked = |(position, operation): (usize, &Operation)| BatchItem {
+        let to_batch_item = |(position, operation): (usize, &Operation)| BatchItem {
             is_linked: position + 1 < count,
             ..BatchItem::single(operation.clone())
         };
-        let items = operations.iter().enumerate().map(linked).collect();
+        let items = operations.iter().enumerate().map(to_batch_item).collect();
         {
             let mut history = self.env.history.lock();
             operations.iter().for_each(|operation| history.record_request(group, operation));
@@ -224,9 +228,9 @@ pub(crate) async fn audit_replicas(env: Arc<Environment>, mut client: AppClient)
                     Err(format!("audit: shard {} during the run: {discrepancies:?}", group.0))
                 }
             });
-            env.check(result);
+            env.report_if_err(result);
         }
-        client.sleep_random(300..1_500).await;
+        client.sleep_random_ms(300..1_500).await;
     }
 }
 

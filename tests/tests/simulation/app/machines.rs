@@ -1,4 +1,6 @@
-//! The real ledger and packet state machines, wrapped so that a test can plant one bug in them.
+//! The real state machines of the ledger and of the red packets, wrapped so that a test can plant
+//! one bug in them. The tests in `planted_bugs` use this to show that the simulation detects such
+//! bugs.
 
 use std::cell::Cell;
 
@@ -30,17 +32,20 @@ pub(crate) enum AppBug {
     DropsIncomingPayments,
     /// Allows a balance to fall below zero.
     Overdraws,
-    /// Books the first transfer of a refused chain.
+    /// Books the first transfer of a chain of linked transfers although the chain is refused.
     BooksPartialChains,
     /// Acknowledges some credits of shares without booking them.
     DropsCredits,
-    /// Gives another share to a user for each open of a packet.
+    /// Gives a user another share each time the user opens the same packet.
     GivesSecondShares,
     /// Replies to an open with one fen more than the share.
     OverstatesShares,
     /// Writes a row that differs between replicas.
     Diverges,
 }
+
+/// A bug that affects only some commands hits every nth log entry.
+const TRIGGERS_NTH: u64 = 3;
 
 thread_local! {
     /// A simulation runs on one thread, so this applies to all its replicas.
@@ -58,8 +63,10 @@ fn is_planted(bug: AppBug) -> bool {
     BUG.get() == bug
 }
 
-/// The row keys here repeat the stored layouts. If those change, the planted bugs' tests fail.
-fn account_row(account: AccountId) -> Key {
+// The next three functions repeat the stored layout of the row keys. If that layout changes, the
+// tests of the planted bugs fail.
+
+fn account_row_key(account: AccountId) -> Key {
     let mut key = Writer::with_capacity(18);
     key.u8(0x10);
     key.u8(1);
@@ -72,7 +79,7 @@ fn is_client_key_row(key: &Key) -> bool {
     matches!(key.as_ref(), [0x11, 0x01, ..])
 }
 
-fn claim_row(open: &OpenPacket) -> Key {
+fn claim_row_key(open: &OpenPacket) -> Key {
     let mut key = Writer::with_capacity(33);
     key.u8(0x22);
     key.u128(open.packet.bits());
@@ -82,7 +89,7 @@ fn claim_row(open: &OpenPacket) -> Key {
 
 /// Changes a balance without a journal entry.
 fn add_to_balance(rows: &mut Rows, account: AccountId, fen: i64) {
-    let key = account_row(account);
+    let key = account_row_key(account);
     let Some(mut row) = rows.get(&key).and_then(|row| Account::from_bytes(row).ok()) else {
         return;
     };
@@ -98,7 +105,7 @@ impl LedgerUnderTest {
         &self.0
     }
 
-    /// The reply to an operation that the bug drops.
+    /// If the planted bug drops this command, returns the reply that pretends success.
     fn fake_reply(&self, context: &Context, command: &ledger::Command) -> Option<Reply> {
         let is_dropped = match command {
             ledger::Command::Single(Operation::Transfer(_)) => is_planted(AppBug::LosesTransfers),
@@ -107,7 +114,7 @@ impl LedgerUnderTest {
         };
         let first = JournalNumber(self.0.journal_end().0.0 + 1);
         let body = ReplyBody::Single(Ok(Effect::Booked(first)));
-        (is_dropped && context.index.0.is_multiple_of(3)).then_some(Reply {
+        (is_dropped && context.index.0.is_multiple_of(TRIGGERS_NTH)).then_some(Reply {
             at: context.now,
             first,
             body,
@@ -115,10 +122,11 @@ impl LedgerUnderTest {
     }
 
     fn transfer(&mut self, context: &Context, mut transfer: Transfer, rows: &mut Rows) -> Reply {
-        let is_triggered = context.index.0.is_multiple_of(3);
+        let is_triggered = context.index.0.is_multiple_of(TRIGGERS_NTH);
         if is_planted(AppBug::BooksWrongAmounts) {
             transfer.money.amount.0 += 1;
         }
+        // To overdraw, lend the amount to the debit account for the duration of the transfer.
         let overdraft =
             if is_planted(AppBug::Overdraws) && is_triggered { transfer.money.amount.0 } else { 0 };
         add_to_balance(rows, transfer.debit, overdraft);
@@ -160,7 +168,7 @@ impl Machine for LedgerUnderTest {
                 let reply = self.0.apply(context, ledger::Command::Batch(items), rows);
                 let refusal = Err(Refusal::LinkedFailed);
                 let is_refused =
-                    matches!(&reply.body, ReplyBody::Batch(all) if all.contains(&refusal));
+                    matches!(&reply.body, ReplyBody::Batch(results) if results.contains(&refusal));
                 if let Some(operation) = first.filter(|_| is_refused) {
                     self.0.apply(context, ledger::Command::Single(operation), rows);
                 }
@@ -243,7 +251,7 @@ impl Machine for PacketsUnderTest {
         if let packets::Command::OpenPacket(open) = &command
             && is_planted(AppBug::GivesSecondShares)
         {
-            rows.delete(claim_row(open));
+            rows.delete(claim_row_key(open));
         }
         let mut reply = self.0.apply(context, command, rows);
         if let packets::Reply::Opened(credit) = &mut reply

@@ -1,10 +1,15 @@
-//! Simulation of the payment app: two ledger shards, a packet group and the queue, each in its own
-//! cluster (`environment`), with the nemesis of the queue simulation.
+//! Simulation of the payment app. It has four Raft groups, each in its own cluster (`environment`):
+//! two ledger shards with the accounts, one group with the red packets, and the queue. The faults
+//! are those of the queue simulation.
+//!
+//! A red packet is money that a user splits into shares. Another user opens the packet and claims a
+//! share, and a credit pays that share into the user's account. Money that is unclaimed when the
+//! packet expires is refunded.
 //!
 //! Clients move money (`ledger_workload`) and send and open packets (`packet_workload`). Background
-//! `workers` create paid packets and book credits and refunds. After healing, the `invariants`
-//! compare the clients' `history` with the `final_state`. They recompute all sums from the
-//! journals.
+//! `workers` create paid packets and book credits and refunds. After all faults are healed, the
+//! `invariants` compare the clients' `history` with the `final_state`. They recompute all sums from
+//! the journals.
 
 mod client;
 mod environment;

@@ -1,4 +1,9 @@
-//! The packet workload: users send and open red packets.
+//! The packet workload of the app simulation: users send and open red packets.
+//!
+//! A sender pays for a packet in the ledger, and the packet is then created in its own Raft group.
+//! A user that opens it claims a share, and a credit books that share to the user's account. The
+//! clients skip the second step half of the time, as if the server crashed, and the background
+//! `workers` must then complete it.
 
 use std::sync::Arc;
 
@@ -37,7 +42,7 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
         let group = shard_of(pay.payer);
         let purchase = PacketPurchase {
             group,
-            total: terms.total.0,
+            total_fen: terms.total.0,
             shares: terms.shares,
             is_cancelled: false,
         };
@@ -48,11 +53,11 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
                 create_packet(&env, &mut client, packet, terms).await;
             }
             None if client.rng.random_range(0..2) == 0 => {
-                cancel(&env, &mut client, packet, &operation).await;
+                settle_or_cancel(&env, &mut client, packet, &operation).await;
             }
             _ => {}
         }
-        client.sleep_random(50..500).await;
+        client.sleep_random_ms(50..500).await;
     }
 }
 
@@ -74,7 +79,7 @@ fn random_terms(client: &mut AppClient, order: packets::OrderId) -> PacketTerms 
     }
 }
 
-/// Creates a paid packet. Returns `false` if that is not confirmed.
+/// Creates a packet that has been paid for. Returns whether the creation was confirmed.
 pub(crate) async fn create_packet(
     env: &Environment,
     client: &mut AppClient,
@@ -93,12 +98,19 @@ pub(crate) async fn create_packet(
 }
 
 /// Resolves a payment with an unknown outcome: it is either booked or permanently cancelled.
-async fn cancel(env: &Environment, client: &mut AppClient, packet: PacketId, pay: &Operation) {
+async fn settle_or_cancel(
+    env: &Environment,
+    client: &mut AppClient,
+    packet: PacketId,
+    pay: &Operation,
+) {
     let Some(IdempotencyKey::Order(order)) = pay.idempotency_key() else { return };
     let group = env.history.lock().purchases.get(&packet).map(|purchase| purchase.group);
     let Some(group) = group else { return };
     let command = ledger::Command::Single(Operation::SettleOrCancel(order));
     let Some(response) = client.call(env, env.ledger(group), &command).await else { return };
+    // The payment's own attempt had an unknown outcome.
+    let is_only_attempt = false;
     let mut history = env.history.lock();
     match response.reply.body {
         ReplyBody::Single(Ok(Effect::Cancelled)) => {
@@ -106,7 +118,9 @@ async fn cancel(env: &Environment, client: &mut AppClient, packet: PacketId, pay
                 purchase.is_cancelled = true;
             }
         }
-        ReplyBody::Single(Ok(effect)) => history.record_result(group, pay, Ok(effect), false),
+        ReplyBody::Single(Ok(effect)) => {
+            history.record_result(group, pay, Ok(effect), is_only_attempt);
+        }
         other => history.violations.push(format!("unexpected reply to a cancel: {other:?}")),
     }
 }
@@ -114,7 +128,7 @@ async fn cancel(env: &Environment, client: &mut AppClient, packet: PacketId, pay
 /// Opens packets until the faults are healed.
 pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
     while !env.is_healed() {
-        client.sleep_random(10..150).await;
+        client.sleep_random_ms(10..150).await;
         let newest: Vec<PacketId> =
             env.history.lock().purchases.keys().rev().take(RECENT_PACKETS).copied().collect();
         if newest.is_empty() {
@@ -127,8 +141,8 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
         match client.call(&env, &env.packets, &command).await.map(|response| response.reply) {
             Some(Reply::Opened(credit)) => {
                 env.history.lock().opened.entry((packet, user)).or_default().push(credit);
-                // In half of the cases the server "crashes" here, and the sweep must find the
-                // claim.
+                // In half of the cases the server "crashes" here. The workers must then find the
+                // claim that was not credited.
                 if client.rng.random_range(0..2) == 0
                     && !credit_share(&env, &mut client, &credit).await
                 {
@@ -147,13 +161,13 @@ fn share_id(credit: &Credit) -> ShareId {
     ShareId { packet: ledger::PacketId(credit.packet.bits()), share: u32::from(credit.share) }
 }
 
-/// The message for a pending credit.
+/// The body of the queue message that triggers this credit.
 pub(crate) fn encode_share(credit: &Credit) -> Bytes {
     share_id(credit).to_bytes()
 }
 
-/// Books the credit of a share, and marks the claim once the money has arrived. Returns `false` if
-/// that is not confirmed.
+/// Books the credit of a share, and marks the claim as credited once the money has arrived. Returns
+/// whether both steps were confirmed.
 pub(crate) async fn credit_share(
     env: &Environment,
     client: &mut AppClient,
@@ -212,8 +226,8 @@ fn has_arrived(
         return false;
     }
     let replica = cluster.group(running[client.rng.random_range(0..running.len())]);
-    let found = replica.and_then(|replica| {
+    let transfer = replica.and_then(|replica| {
         replica.read_stale(|view| LedgerView::over(view.rows).transfer(key)).ok()
     });
-    matches!(found, Some(Ok(Some(_))))
+    matches!(transfer, Some(Ok(Some(_))))
 }

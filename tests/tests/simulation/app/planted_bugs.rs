@@ -1,4 +1,5 @@
-//! Tests of the app's invariants: each planted bug must violate the expected ones.
+//! Tests of the app simulation itself. Each test plants one bug in a state machine or injects a
+//! fault that no cluster survives, and the expected invariants must report it.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use crate::run::in_simulated_time;
 /// A planted bug can keep work from finishing, so these runs give up early.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A single seed may not trigger the bug.
+/// Several seeds are tried, because a single one may not trigger the bug.
 const SEEDS: std::ops::Range<u64> = 5..10;
 
-fn assert_detected(name: &str, bug: AppBug, expected: &[&str]) {
+fn assert_detected(name: &str, bug: AppBug, expected_labels: &[&str]) {
     let mut reports = Vec::new();
     for seed in SEEDS {
         plant(bug);
@@ -29,12 +30,12 @@ fn assert_detected(name: &str, bug: AppBug, expected: &[&str]) {
                 .flat_map(|violations| violations.lines())
                 .any(|line| line.starts_with(label))
         };
-        if expected.iter().all(is_reported) {
+        if expected_labels.iter().all(is_reported) {
             return;
         }
         reports.extend(violations);
     }
-    panic!("{name}: expected {expected:?}, found:\n{}", reports.join("\n\n"));
+    panic!("{name}: expected {expected_labels:?}, found:\n{}", reports.join("\n\n"));
 }
 
 macro_rules! detects {

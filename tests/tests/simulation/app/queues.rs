@@ -1,12 +1,13 @@
-//! The real queue between the app's request handlers and its workers.
+//! The real queue state machine, as the app simulation uses it between its clients and its workers.
 //!
 //! ```text
-//!  a shard's outbox      ─> "packet-paid" ─> a worker creates the packet
-//!  an open, or the sweep ─> "credits"     ─> a worker books the share
+//!  a red packet is paid for ─> "packet-paid" ─> a worker creates the packet
+//!  a user claims a share    ─> "credits"     ─> a worker books the share
 //! ```
 //!
-//! Once an outbox record is acknowledged, the message is the only trigger that creates the packet.
-//! So the app's invariants also detect a lost message.
+//! The ledger records a payment in its outbox, from which a worker moves it to the queue. From then
+//! on the message is the only trigger that creates the packet, so the app's invariants also detect
+//! a lost message.
 
 use std::sync::Arc;
 
@@ -20,11 +21,11 @@ use super::client::AppClient;
 use super::environment::Environment;
 use super::final_state;
 use crate::harness::ClusterHarness;
-use crate::queue_machine::QueueUnderTest;
+use crate::queue_machine::{QueueUnderTest, has_ready};
 
 const GROUP: GroupId = GroupId(201);
 const LEASE_MS: u64 = 1_000;
-const BATCH: u32 = 8;
+const RECEIVE_BATCH: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkQueue {
@@ -97,22 +98,13 @@ impl QueueCluster {
     /// Reads a message's body from any replica that has it.
     fn body(&self, id: MessageId) -> Option<Bytes> {
         let cluster = &self.harness.cluster;
-        let groups = cluster.running().into_iter().filter_map(|node| cluster.group(node));
-        groups
-            .into_iter()
-            .find_map(|group| group.read_stale(|view| view.rows.body(id.body())).ok()?.ok()?)
-    }
-
-    fn has_ready(&self, queue: QueueId) -> bool {
-        let cluster = &self.harness.cluster;
-        let groups = cluster.running().into_iter().filter_map(|node| cluster.group(node));
-        groups.into_iter().any(|group| {
-            group.read_stale(|view| view.machine.queues().has_ready(queue)).unwrap_or(false)
-        })
+        let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.group(node));
+        replicas
+            .find_map(|replica| replica.read_stale(|view| view.rows.body(id.body())).ok()?.ok()?)
     }
 }
 
-/// Sends messages. Returns `false` if that is not confirmed.
+/// Sends messages. Returns whether the send was confirmed.
 pub(crate) async fn enqueue(
     env: &Environment,
     client: &mut AppClient,
@@ -139,10 +131,10 @@ pub(crate) async fn receive(
 ) -> Vec<LeasedWork> {
     let queue = env.queues.id(work_queue);
     // Empty receives would fill the log.
-    if !env.queues.has_ready(queue) {
+    if !has_ready(&env.queues.harness, queue) {
         return Vec::new();
     }
-    let command = Command::Receive { queue, count: BATCH, lease_ms: Some(LEASE_MS) };
+    let command = Command::Receive { queue, count: RECEIVE_BATCH, lease_ms: Some(LEASE_MS) };
     match client.call(env, &env.queues.harness, &command).await.map(|response| response.reply) {
         Some(Reply::Received { deliveries }) => {
             // If no running replica has the body, the message is delivered again later.
@@ -160,7 +152,8 @@ pub(crate) async fn receive(
     }
 }
 
-/// Acks finished work. After an expired lease the work is repeated, which is idempotent.
+/// Acks finished work. If the lease has expired, the work is repeated. That is harmless, because
+/// the work is idempotent.
 pub(crate) async fn ack(
     env: &Environment,
     client: &mut AppClient,

@@ -1,4 +1,8 @@
-//! One run of the app simulation: faults, healing, a liveness check, then the invariants.
+//! One run of the simulation of the payment app, which is determined by its seed.
+//!
+//! Clients move money and open red packets while the nemesis injects faults. Then all faults are
+//! healed, and the remaining work must finish in time (the liveness check). Finally the invariants
+//! are checked against the clients' history and the final state.
 
 use std::ops::AddAssign;
 use std::sync::Arc;
@@ -20,19 +24,21 @@ use crate::nemesis::{FAULT_PHASE, QUIET_PHASE, inject_fault};
 const PAYERS: u64 = 3;
 const OPENERS: u64 = 2;
 const WORKERS: u64 = 2;
-/// Client id of the packet sender; distinct from those of the payers.
-const SENDER: u64 = 100;
+/// The client id of the task that sends packets. It differs from the ids of the payers.
+const SENDER_CLIENT_ID: u64 = 100;
 
 /// Counts of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppStats {
     pub(crate) postings: u64,
     pub(crate) packets: u64,
+    /// Shares of red packets that users claimed.
     pub(crate) claims: u64,
-    pub(crate) unknown: u64,
+    /// Requests that a client gave up without learning their outcome.
+    pub(crate) unknown_outcomes: u64,
     /// Faults injected or healed.
     pub(crate) faults: u64,
-    /// Equal for identical runs.
+    /// A hash that is equal for identical runs.
     pub(crate) fingerprint: u64,
 }
 
@@ -41,7 +47,7 @@ impl AddAssign for AppStats {
         self.postings += other.postings;
         self.packets += other.packets;
         self.claims += other.claims;
-        self.unknown += other.unknown;
+        self.unknown_outcomes += other.unknown_outcomes;
         self.faults += other.faults;
         self.fingerprint ^= other.fingerprint;
     }
@@ -53,8 +59,8 @@ pub(crate) async fn random_faults(env: &Environment, rng: &mut StdRng) {
     let skewed_node = rng.random_range(1..=MEMBERS);
     env.outbox_network.set_loss(rng.random_range(0..200));
     while Instant::now() < deadline {
-        let pause = if rng.random_range(0..8) == 0 { 1_500 } else { rng.random_range(20..300) };
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let pause_ms = if rng.random_range(0..8) == 0 { 1_500 } else { rng.random_range(20..300) };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         let result = match rng.random_range(0..LEDGERS.len() + 2) {
             position if position < LEDGERS.len() => {
                 inject_fault(env.ledger(LEDGERS[position]), rng, skewed_node).await
@@ -64,7 +70,7 @@ pub(crate) async fn random_faults(env: &Environment, rng: &mut StdRng) {
             }
             _ => inject_fault(&env.queues.harness, rng, skewed_node).await,
         };
-        env.check(result);
+        env.report_if_err(result);
     }
 }
 
@@ -73,44 +79,46 @@ pub(crate) async fn no_faults(_: &Environment, _: &mut StdRng) {
     tokio::time::sleep(QUIET_PHASE).await;
 }
 
-/// Runs the workloads during `nemesis`, heals, and checks. The error lists the violations and the
-/// injected faults.
+/// Runs the workloads while `nemesis` injects faults, heals them, and checks the invariants. The
+/// error lists the violations and the injected faults.
 pub(crate) async fn run_seed(
     seed: u64,
     liveness_timeout: Duration,
     nemesis: impl AsyncFnOnce(&Environment, &mut StdRng),
 ) -> Result<AppStats, String> {
     let env = Arc::new(Environment::start(seed).await?);
-    let new_client = |number: u64, may_give_up| {
+    let persistent_client = |number: u64| {
         let rng = StdRng::seed_from_u64(seed ^ (number << 40));
-        AppClient { rng, may_give_up }
+        AppClient { rng, may_give_up: false }
     };
-    prepare(&env, new_client(1, false)).await;
+    let unreliable_client =
+        |number: u64| AppClient { may_give_up: true, ..persistent_client(number) };
+    prepare(&env, persistent_client(1)).await;
     let mut clients = Vec::new();
     for client_id in 1..=PAYERS {
         clients.push(tokio::spawn(ledger_workload::pay(
             Arc::clone(&env),
             client_id,
-            new_client(10 + client_id, true),
+            unreliable_client(10 + client_id),
         )));
     }
     clients.push(tokio::spawn(ledger_workload::audit_replicas(
         Arc::clone(&env),
-        new_client(2, false),
+        persistent_client(2),
     )));
     clients.push(tokio::spawn(packet_workload::send_packets(
         Arc::clone(&env),
-        SENDER,
-        new_client(3, true),
+        SENDER_CLIENT_ID,
+        unreliable_client(3),
     )));
     for client_id in 1..=OPENERS {
         clients.push(tokio::spawn(packet_workload::open_packets(
             Arc::clone(&env),
-            new_client(20 + client_id, true),
+            unreliable_client(20 + client_id),
         )));
     }
     let spawn_worker = |client_id| {
-        tokio::spawn(workers::work(Arc::clone(&env), new_client(30 + client_id, false)))
+        tokio::spawn(workers::work(Arc::clone(&env), persistent_client(30 + client_id)))
     };
     let worker_tasks: Vec<_> = (1..=WORKERS).map(spawn_worker).collect();
     nemesis(&env, &mut StdRng::seed_from_u64(seed)).await;
@@ -131,10 +139,10 @@ pub(crate) async fn run_seed(
     }
     // The last entries may not have reached all replicas yet.
     for group in LEDGERS {
-        env.check(env.ledger(group).wait_for_equal_replicas(env.deadline()).await);
+        env.report_if_err(env.ledger(group).wait_for_equal_replicas(env.deadline()).await);
     }
-    env.check(env.packets.wait_for_equal_replicas(env.deadline()).await);
-    env.check(env.queues.harness.wait_for_equal_replicas(env.deadline()).await);
+    env.report_if_err(env.packets.wait_for_equal_replicas(env.deadline()).await);
+    env.report_if_err(env.queues.harness.wait_for_equal_replicas(env.deadline()).await);
     let final_state = final_state::read_all(&env).await;
     let (fingerprint, faults) = (env.fingerprint(), env.fault_count());
     env.shut_down().await;

@@ -1,9 +1,10 @@
-//! Background workers: they create paid packets, and book credits and refunds.
+//! The background workers of the app simulation. They create red packets that have been paid for,
+//! credit the shares that users have claimed, and refund the rest of expired packets.
 //!
 //! ```text
-//!  outbox ─> queue ─> packet
-//!  late claims ─> queue ─> ledger ─> mark as credited
-//!  pending refunds ─> ledger ─> mark as refunded
+//!  payment in the ledger's outbox ─> queue ─> create the packet
+//!  claim without a credit         ─> queue ─> book in the ledger ─> mark as credited
+//!  pending refund                 ──────────> book in the ledger ─> mark as refunded
 //! ```
 //!
 //! Two workers run at once, as they can in production after a leader change. Work is acknowledged
@@ -21,7 +22,7 @@ use super::final_state::read_from_leader;
 use super::packet_workload::{create_packet, credit_share, encode_share, unexpected_result};
 use super::queues::{WorkQueue, ack, enqueue, receive};
 
-/// The sweep enqueues a claim that is uncredited for this long.
+/// A worker enqueues the credit of a claim that has not been credited for this long.
 const CREDIT_OVERDUE_MS: u64 = 400;
 const BATCH: usize = 16;
 
@@ -32,10 +33,10 @@ pub(crate) async fn work(env: Arc<Environment>, mut client: AppClient) {
             relay_outbox(&env, &mut client, group).await;
         }
         create_paid_packets(&env, &mut client).await;
-        enqueue_late_credits(&env, &mut client).await;
+        enqueue_overdue_credits(&env, &mut client).await;
         book_credits(&env, &mut client).await;
         book_refunds(&env, &mut client).await;
-        client.sleep_random(30..120).await;
+        client.sleep_random_ms(30..120).await;
     }
 }
 
@@ -44,11 +45,11 @@ async fn relay_outbox(env: &Environment, client: &mut AppClient, group: GroupId)
     let cluster = &env.ledger(group).cluster;
     let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
     let Ok(records) = leader.outside_records(OutboxStream::default()) else { return };
-    let Some(last) = records.last().map(|record| record.sequence) else { return };
+    let Some(last_sequence) = records.last().map(|record| record.sequence) else { return };
     let records = records.into_iter().map(|record| record.bytes).collect();
     if enqueue(env, client, WorkQueue::Paid, records).await {
         // This fails after a leader change, and the new leader sends the records again.
-        let _ = leader.acknowledge_outside(OutboxStream::default(), last).await;
+        let _ = leader.acknowledge_outside(OutboxStream::default(), last_sequence).await;
     }
 }
 
@@ -64,7 +65,7 @@ async fn create_paid_packets(env: &Environment, client: &mut AppClient) {
         });
         let paid = match paid.await {
             Some(Ok(Some(paid))) => paid,
-            // The packet is already settled.
+            // The packet's money has already been paid out, so this message is a duplicate.
             Some(Ok(None)) => {
                 ack(env, client, WorkQueue::Paid, &message).await;
                 continue;
@@ -80,18 +81,24 @@ async fn create_paid_packets(env: &Environment, client: &mut AppClient) {
     }
 }
 
-async fn enqueue_late_credits(env: &Environment, client: &mut AppClient) {
+async fn enqueue_overdue_credits(env: &Environment, client: &mut AppClient) {
     let cluster = &env.packets.cluster;
     let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
-    let late = leader
+    let overdue_credits = leader
         .read_stale(|view| sweep::uncredited(view.rows, view.now.minus(CREDIT_OVERDUE_MS), BATCH));
-    let late = late.ok().and_then(Result::ok).unwrap_or_default();
-    if late.is_empty()
-        || !enqueue(env, client, WorkQueue::Credits, late.iter().map(encode_share).collect()).await
+    let overdue_credits = overdue_credits.ok().and_then(Result::ok).unwrap_or_default();
+    if overdue_credits.is_empty()
+        || !enqueue(
+            env,
+            client,
+            WorkQueue::Credits,
+            overdue_credits.iter().map(encode_share).collect(),
+        )
+        .await
     {
         return;
     }
-    for credit in late {
+    for credit in overdue_credits {
         let mark = Command::MarkQueued { packet: credit.packet, share: credit.share };
         match client.call(env, &env.packets, &mark).await.map(|response| response.reply) {
             Some(Reply::Done) | None => {}
