@@ -252,7 +252,8 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
     let located = node.run(LocateRequest { queue: queue(), ..Default::default() }).await;
     let (caller, open) = (Caller::keyless("test"), OpenSessionRequest { group: located.group });
     let session = node.service.open_session(&caller, open).await.expect("it opens").session;
-    let request = Some(RequestId { session, sequence: 1, group: located.group, ..Default::default() });
+    let request =
+        Some(RequestId { session, sequence: 1, group: located.group, ..Default::default() });
     let rewind = RewindRequest { request, queue: queue(), to_ms: 1 };
 
     let group = node.service.node().group(machine::GroupId(located.group)).expect("it is open");

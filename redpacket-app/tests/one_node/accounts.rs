@@ -152,8 +152,14 @@ fn guesses_lock_known_and_unknown_usernames_alike_and_recovery_ends_the_lock() {
         node.post("/api/recover", &form, None)
     };
     let other_code = "e".repeat(32);
-    assert_eq!(recover("ann", &other_code, NEW_RECOVERY_CODE).status_and_code(), RECOVERY_CODE_WRONG);
-    assert_eq!(recover("bob", RECOVERY_CODE, NEW_RECOVERY_CODE).status_and_code(), RECOVERY_CODE_WRONG);
+    assert_eq!(
+        recover("ann", &other_code, NEW_RECOVERY_CODE).status_and_code(),
+        RECOVERY_CODE_WRONG
+    );
+    assert_eq!(
+        recover("bob", RECOVERY_CODE, NEW_RECOVERY_CODE).status_and_code(),
+        RECOVERY_CODE_WRONG
+    );
     let same_code = RECOVERY_CODE.replace('-', "");
     let unchanged = recover("ann", RECOVERY_CODE, &same_code).status_and_code();
     assert_eq!(unchanged, (400, 20_043), "the code must change");
