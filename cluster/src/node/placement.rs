@@ -85,7 +85,7 @@ pub(super) async fn apply_moves(
                     members.change(group, GroupChange::Promote { node }).await?;
                 }
                 MembershipChange::TransferLeader => {
-                    drop(members.transfer_leader(group, None).await?)
+                    drop(members.transfer_leader(group, None).await?);
                 }
                 MembershipChange::Remove(node) => {
                     members.change(group, GroupChange::Remove { node }).await?;

@@ -130,7 +130,7 @@ impl Fixture {
                 Ok(MoneyState::Arrived) => return Ok(()),
                 Err(Outcome::Refused { number }) => return Err(number),
                 other => {
-                    assert!(Instant::now() < deadline, "the result is final in time: {other:?}")
+                    assert!(Instant::now() < deadline, "the result is final in time: {other:?}");
                 }
             }
         }

@@ -305,7 +305,7 @@ impl RowSource for RocksRows {
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
         self.read_body_or_record_damage(body, |entry, failure| {
-            self.quarantine.add(body, entry, failure)
+            self.quarantine.add(body, entry, failure);
         })
     }
 }
