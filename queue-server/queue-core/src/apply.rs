@@ -60,8 +60,8 @@ impl QueueMachine {
         self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))
     }
 
-    /// Checks the batch size of a receive, and adds how many more messages may be received and not
-    /// acked in this replication group.
+    /// Checks the batch size of a receive, and builds its options. They include how many more
+    /// unsettled messages this replication group can hold.
     fn receive_options(
         &self,
         count: u32,

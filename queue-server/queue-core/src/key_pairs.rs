@@ -216,7 +216,7 @@ impl KeyPairs {
         Ok(Self(pairs))
     }
 
-    /// Refuses: see [`KeyCommand`].
+    /// For the refusals, see [`KeyCommand`].
     pub(crate) fn apply(
         &mut self,
         now: TimestampMs,

@@ -1,6 +1,6 @@
-//! The row of a message: everything but its body, which is stored under the message's id. Sends,
-//! receives and acks do not read this row. Messages that have nothing but a body are called
-//! *plain*, and share rows (see `packed_messages`).
+//! The row of a message: everything but its body, which is stored under the message's id. The
+//! commands to send, receive and ack do not read this row. Messages that have nothing but a body
+//! are called *plain*, and share rows (see `packed_messages`).
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, Rows, TimestampMs};
@@ -44,8 +44,8 @@ pub struct MessageRow {
     pub group: String,
     /// Its deduplication id, if it has a message group.
     pub dedup_id: String,
-    /// The FIFO sequence number that clients see, or 0 if the message has no message group. It is
-    /// the number of messages that were sent to its first queue, up to and including this one.
+    /// The FIFO sequence number that clients see, or 0 if the message has no message group. It
+    /// counts the messages sent to the queue that the producer sent it to, including this one.
     pub sequence: u64,
 }
 
@@ -90,7 +90,7 @@ pub struct TopicOrigin {
     pub id: MessageId,
     /// Its tags.
     pub tags: Vec<String>,
-    /// The format of its subscription.
+    /// The notification format of its subscription.
     pub format: NotifyFormat,
 }
 
@@ -144,7 +144,7 @@ impl MessageRow {
 
 impl Origin {
     /// Whether the message left the queue `name`, or a partition of it.
-    pub(crate) fn is_queue(&self, name: &str) -> bool {
+    pub(crate) fn is_from_queue(&self, name: &str) -> bool {
         let name = stored_name(name);
         self.name == name || split_partition_name(&self.name).0 == name
     }

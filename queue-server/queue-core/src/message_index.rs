@@ -105,7 +105,7 @@ impl PackedBitmap {
 impl MessageIndex {
     /// The number of ready ranges and the number of id runs in memory.
     pub(crate) fn pieces(&self) -> (usize, usize) {
-        (self.ready.ranges(), self.ids.runs())
+        (self.ready.ranges(), self.ids.run_count())
     }
 
     /// The first ready position within `from..to`.
@@ -210,8 +210,8 @@ impl MessageIndex {
     /// Forgets a page without messages. Returns its packs that have rows.
     fn remove_page(&mut self, page: u64, packing: Packing) -> Vec<u64> {
         let (from, to) = page_span(page);
-        let (bitmap, ends) = (self.bitmaps.remove(&page), self.ids.ends(from, to));
-        self.ids.cut(from, to);
+        let (bitmap, ends) = (self.bitmaps.remove(&page), self.ids.first_and_last(from, to));
+        self.ids.remove_range(from, to);
         self.dirty_ids.insert(page);
         let Some((first, last)) = ends.filter(|_| packing != Packing::None) else {
             return Vec::new();

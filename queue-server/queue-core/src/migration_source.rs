@@ -33,7 +33,7 @@ use crate::reply::Reply;
 use crate::transfer::outbox_stream;
 
 impl QueueMachine {
-    /// Refuses: see [`crate::Command::MigrateQueue`].
+    /// For the refusals, see [`crate::Command::MigrateQueue`].
     pub(crate) fn start_migration(
         &mut self,
         context: &Context,
@@ -93,7 +93,7 @@ impl QueueMachine {
         (context.index.0..).find(is_free).unwrap_or(context.index.0)
     }
 
-    /// Refuses: see [`crate::Command::CancelMigration`].
+    /// For the refusals, see [`crate::Command::CancelMigration`].
     pub(crate) fn cancel_migration(
         &mut self,
         context: &Context,

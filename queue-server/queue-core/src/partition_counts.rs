@@ -3,8 +3,8 @@
 //! own.
 //!
 //! The number is raised only after the new partition was created, so every partition that it counts
-//! exists. It is never lowered while the queue exists, or messages in the last partition would
-//! never be received.
+//! exists. It is never lowered while the queue exists, because messages in the last partition could
+//! no longer be received.
 
 use std::collections::BTreeMap;
 

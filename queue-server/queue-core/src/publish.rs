@@ -27,7 +27,7 @@ use crate::topic_command::Publication;
 type Matches = Vec<(QueueId, Vec<usize>)>;
 
 impl QueueMachine {
-    /// Refuses: see [`crate::TopicCommand::Publish`].
+    /// For the refusals, see [`crate::TopicCommand::Publish`].
     pub(crate) fn publish(
         &mut self,
         context: &Context,
@@ -82,7 +82,7 @@ impl QueueMachine {
         Ok(Reply::Published { ids, copies, readied })
     }
 
-    /// Refuses: see [`crate::TopicCommand::PublishWithKey`].
+    /// For the refusals, see [`crate::TopicCommand::PublishWithKey`].
     pub(crate) fn publish_with_key(
         &mut self,
         context: &Context,

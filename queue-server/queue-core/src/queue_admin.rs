@@ -18,7 +18,7 @@ use crate::reply::Reply;
 use crate::rows::{MachineRow, QueueDefinition};
 
 impl QueueMachine {
-    /// Refuses: see [`crate::Command::CreateQueue`].
+    /// For the refusals, see [`crate::Command::CreateQueue`].
     pub(crate) fn create_queue(
         &mut self,
         context: &Context,
@@ -73,7 +73,7 @@ impl QueueMachine {
         self.dirty.insert(id);
     }
 
-    /// Refuses: see [`crate::Command::SetQueueAttributes`].
+    /// For the refusals, see [`crate::Command::SetQueueAttributes`].
     pub(crate) fn set_attributes(
         &mut self,
         context: &Context,
@@ -113,7 +113,7 @@ impl QueueMachine {
         Ok(Reply::Done)
     }
 
-    /// Refuses: see [`crate::Command::DeleteQueue`].
+    /// For the refusals, see [`crate::Command::DeleteQueue`].
     pub(crate) fn delete_queue(
         &mut self,
         now: TimestampMs,

@@ -41,7 +41,7 @@ struct LaneToServe {
 }
 
 impl Queue {
-    /// Refuses: see [`crate::Command::Receive`].
+    /// For the refusals, see [`crate::Command::Receive`].
     pub(crate) fn receive(
         &mut self,
         context: &Context,
@@ -81,7 +81,7 @@ impl Queue {
         Ok(Reply::Received { deliveries })
     }
 
-    /// Refuses: see [`crate::Command::ReceiveWithKey`].
+    /// For the refusals, see [`crate::Command::ReceiveWithKey`].
     pub(crate) fn receive_with_key(
         &mut self,
         context: &Context,

@@ -103,7 +103,7 @@ impl WorkFinder<'_> {
 }
 
 impl QueueMachine {
-    /// Refuses: see [`crate::TopicCommand::Redrive`].
+    /// For the refusals, see [`crate::TopicCommand::Redrive`].
     pub(crate) fn start_redrive(
         &mut self,
         context: &Context,
@@ -153,7 +153,7 @@ impl QueueMachine {
         self.redrives.get(&queue).into_iter().chain(earlier)
     }
 
-    /// Refuses: see [`crate::TopicCommand::StopRedrive`].
+    /// For the refusals, see [`crate::TopicCommand::StopRedrive`].
     pub(crate) fn stop_redrive(
         &mut self,
         context: &Context,

@@ -29,7 +29,7 @@ use crate::refusal::Refusal;
 use crate::reply::Reply;
 
 impl Queue {
-    /// Refuses: see [`crate::Command::Rewind`].
+    /// For the refusals, see [`crate::Command::Rewind`].
     pub(crate) fn rewind(
         &mut self,
         now: TimestampMs,

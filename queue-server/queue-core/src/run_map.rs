@@ -1,8 +1,8 @@
 //! A map from the positions of messages in a queue to their ids. It is stored as *runs*: ranges in
 //! which both the position and the id increase by one.
 //!
-//! Consecutively sent messages have consecutive ids, so most queues need one entry. An ack deletes
-//! the body by the message id, which the map gives without reading a row.
+//! Consecutively sent messages have consecutive ids, so most queues need one entry. An ack needs
+//! the message id to delete the body, and finds it here without reading a row.
 //!
 //! Invariant: runs that continue each other are merged, so maps with the same contents compare
 //! equal.
@@ -28,7 +28,7 @@ pub(crate) struct RunMap {
 
 impl RunMap {
     /// How many runs are stored.
-    pub(crate) fn runs(&self) -> usize {
+    pub(crate) fn run_count(&self) -> usize {
         self.runs.len()
     }
 
@@ -73,14 +73,14 @@ impl RunMap {
     }
 
     /// The first and the last position within `from..to`.
-    pub(crate) fn ends(&self, from: u64, to: u64) -> Option<(u64, u64)> {
+    pub(crate) fn first_and_last(&self, from: u64, to: u64) -> Option<(u64, u64)> {
         let (first, _) = self.within(from, to).next()?;
         let (last_run_start, run) = self.runs.range(..to).next_back()?;
         Some((first, last_run_start.saturating_add(run.count).min(to).saturating_sub(1)))
     }
 
     /// Removes `from..to`.
-    pub(crate) fn cut(&mut self, from: u64, to: u64) {
+    pub(crate) fn remove_range(&mut self, from: u64, to: u64) {
         let start = self.runs.range(..=from).next_back().map_or(from, |(first, _)| *first).min(to);
         let overlapping: Vec<(u64, MessageRun)> =
             self.runs.range(start..to).map(|(first, run)| (*first, *run)).collect();
@@ -127,7 +127,7 @@ mod tests {
                     next_seq = next_seq.saturating_add(1);
                     next_id = next_id.saturating_add(1);
                 } else if from < to {
-                    map.cut(from, to);
+                    map.remove_range(from, to);
                     model.retain(|seq, _| *seq < from || *seq >= to);
                 }
                 check(&map, &model, from, to);
@@ -143,13 +143,13 @@ mod tests {
             seq.checked_sub(1).and_then(|before| model.get(&before)) == id.checked_sub(1).as_ref()
         };
         assert_eq!(
-            map.runs(),
+            map.run_count(),
             model.iter().filter(|entry| !continues(entry)).count(),
             "adjacent runs are merged"
         );
         let within = |seq: &&u64| (from..to).contains(*seq);
         let ends = model.keys().find(within).copied().zip(model.keys().rfind(within).copied());
-        assert_eq!(map.ends(from, to.max(from)), ends);
+        assert_eq!(map.first_and_last(from, to.max(from)), ends);
         let listed: Vec<(u64, u64)> = map
             .within(from, to)
             .flat_map(|(seq, run)| (seq..seq.saturating_add(run.count)).zip(run.id.0..))

@@ -35,7 +35,7 @@ pub(crate) struct SendCapacity {
 }
 
 impl Queue {
-    /// Refuses: see [`crate::Command::Send`] and [`crate::Command::SendWithKey`].
+    /// For the refusals, see [`crate::Command::Send`] and [`crate::Command::SendWithKey`].
     pub(crate) fn send(
         &mut self,
         context: &Context,

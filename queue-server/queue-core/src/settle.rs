@@ -76,7 +76,7 @@ impl Queue {
             && self.retained.add(seq, self.lanes.floor(lane))
     }
 
-    /// Refuses: see [`crate::Command::Extend`]. Each receipt has its own result.
+    /// For the refusals, see [`crate::Command::Extend`]. Each receipt has its own result.
     pub(crate) fn extend(
         &mut self,
         context: &Context,
@@ -111,7 +111,7 @@ impl Queue {
         );
     }
 
-    /// Refuses: see [`crate::Command::Release`]. Each receipt has its own result.
+    /// For the refusals, see [`crate::Command::Release`]. Each receipt has its own result.
     pub(crate) fn release(
         &mut self,
         context: &Context,

@@ -20,7 +20,7 @@ use crate::subscription::{
 };
 
 impl QueueMachine {
-    /// Refuses: see [`crate::TopicCommand::Subscribe`].
+    /// For the refusals, see [`crate::TopicCommand::Subscribe`].
     pub(crate) fn subscribe(
         &mut self,
         context: &Context,
@@ -64,7 +64,7 @@ impl QueueMachine {
         Ok(Reply::Subscribed { queue })
     }
 
-    /// Refuses: see [`crate::TopicCommand::SetSubscription`].
+    /// For the refusals, see [`crate::TopicCommand::SetSubscription`].
     pub(crate) fn set_subscription(
         &mut self,
         context: &Context,
@@ -112,7 +112,7 @@ impl QueueMachine {
         Ok(Reply::Done)
     }
 
-    /// Refuses: see [`crate::TopicCommand::Unsubscribe`].
+    /// For the refusals, see [`crate::TopicCommand::Unsubscribe`].
     pub(crate) fn unsubscribe(
         &mut self,
         context: &Context,

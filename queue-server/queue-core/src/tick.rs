@@ -34,7 +34,7 @@ struct DelayedMessage {
 }
 
 impl QueueMachine {
-    /// Refuses: see [`crate::Command::Tick`].
+    /// For the refusals, see [`crate::Command::Tick`].
     pub(crate) fn tick(
         &mut self,
         context: &Context,

@@ -119,7 +119,7 @@ impl Queue {
     }
 
     /// Returns up to `count` checks that are due, and schedules the next check of each message.
-    /// Refuses: see [`crate::Command::TakeTransactionChecks`].
+    /// For the refusals, see [`crate::Command::TakeTransactionChecks`].
     pub(crate) fn take_transaction_checks(
         &mut self,
         now: TimestampMs,

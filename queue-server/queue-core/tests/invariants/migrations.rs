@@ -22,9 +22,9 @@ use crate::test_group::{GROUP, START, TestGroup, message, settled_ok, with_dead_
 
 pub(crate) const REMOTE: GroupId = GroupId(9);
 
-/// Delivers up to `max_bytes` of each outbox stream to the other group. Unless `is_acknowledged`,
-/// the sender keeps the records, and sends them again next time. Returns whether any record was
-/// applied.
+/// Delivers up to `max_bytes` of each outbox stream to the other group. If `is_acknowledged` is
+/// false, the sender keeps the records, and sends them again next time. Returns whether any record
+/// was applied.
 pub(crate) fn deliver_outbox_with(
     from: &mut TestGroup,
     to: &mut TestGroup,
@@ -304,7 +304,7 @@ fn migration_completes_when_the_queue_has_no_free_lane() {
     local.receive(queue, 1, 60_000);
     start_migration(&mut local, REMOTE);
     deliver_outbox(&mut local, &mut remote);
-    let target = remote.machine().incoming_queue_id("orders").expect("it is on its way");
+    let target = remote.machine().incoming_queue_id("orders").expect("the migration has started");
     remote.insert_rows((1..=MAX_LANES_PER_QUEUE).map(|number| lane_row(target, number)));
     run_until_idle(&mut local, &mut remote);
     assert_eq!((phase(&local), local.leftover_rows()), (Some(MigrationPhase::Done), 0));
@@ -326,7 +326,7 @@ fn full_incoming_queue_does_not_block_its_migration() {
     run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
     deliver_outbox(&mut local, &mut remote);
     let target = orders_id(&remote);
-    // Full of messages that wait for earlier ones of their message group.
+    // Fill the target queue with messages that wait for earlier ones of their message group.
     remote.send_messages(target, vec![grouped("3"), grouped("4")]);
     let dead = local.receive(source, 1, 60_000)[0];
     assert_eq!(local.release_failed(source, dead.receipt, 0), settled_ok());
@@ -361,7 +361,7 @@ fn unavailable_queue_migrates_before_the_backlog_of_another() {
     local.send_messages(hot, vec![large; 15]);
     local.send_messages(queue, vec![message("out", 0), message("waits", 0)]);
     local.receive(queue, 1, 60_000);
-    // The backlog of the first queue is larger than a tick when the other one is cut over.
+    // When `orders` is cut over, `hot` still has more backlog than one tick can move.
     for name in ["hot", "orders"] {
         assert_eq!(
             local.run(&Command::MigrateQueue { name: name.to_owned(), to: REMOTE }),
@@ -556,7 +556,7 @@ fn deleted_incoming_queue_drops_messages_that_still_arrive() {
 }
 
 #[test]
-fn migration_is_refused_in_precedence() {
+fn migration_refusals_are_checked_in_order() {
     let (mut local, queue, mut remote) = two_groups(Attributes::default());
     let migrate = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) };
     let table = [

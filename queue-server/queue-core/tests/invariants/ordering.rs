@@ -216,7 +216,7 @@ fn peek_lists_lanes_in_order_and_oldest_covers_all() {
 }
 
 #[test]
-fn ordering_attributes_are_refused_in_precedence() {
+fn ordering_attribute_refusals_are_checked_in_order() {
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { dedup_window_s: 1, ..Attributes::default() });
     let long = |bytes: usize| "x".repeat(bytes + 1);

@@ -298,7 +298,7 @@ impl Queue {
     }
 
     /// Drops retained messages of a lane up to `seq`.
-    fn forget(&mut self, lane_key: &LaneKey, seq: u64) {
+    fn drop_retained_up_to(&mut self, lane_key: &LaneKey, seq: u64) {
         let is_removed = |candidate: &Message| {
             candidate.state == State::Retained
                 && candidate.lane_key == *lane_key
@@ -320,7 +320,7 @@ impl Queue {
         let positions: Vec<(LaneKey, u64)> =
             retained.map(|message| (message.lane_key.clone(), message.seq)).collect();
         for (lane_key, seq) in positions {
-            self.forget(&lane_key, seq);
+            self.drop_retained_up_to(&lane_key, seq);
         }
     }
 

@@ -99,7 +99,7 @@ fn broken_transactions() -> [TransactionPolicy; 4] {
 }
 
 #[test]
-fn create_is_refused_in_precedence() {
+fn create_refusals_are_checked_in_order() {
     let (mut test, _) = TestGroup::with_queue(Attributes::default());
     let create = |name: &str, attributes: Attributes| Command::CreateQueue {
         name: name.to_owned(),
@@ -132,7 +132,7 @@ fn create_is_refused_in_precedence() {
 }
 
 #[test]
-fn set_attributes_and_delete_are_refused_in_precedence() {
+fn set_attributes_and_delete_refusals_are_checked_in_order() {
     let (mut test, _) = TestGroup::with_queue(Attributes::default());
     let set = |name: &str, attributes| Command::SetQueueAttributes {
         name: name.to_owned(),
@@ -161,7 +161,7 @@ fn set_attributes_and_delete_are_refused_in_precedence() {
 }
 
 #[test]
-fn send_is_refused_in_precedence() {
+fn send_refusals_are_checked_in_order() {
     let attributes =
         Attributes { max_messages: 2, max_message_bytes: 1_024, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
@@ -271,7 +271,7 @@ fn attempts_row(queue: QueueId) -> impl Fn(u64) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[test]
-fn receive_is_refused_in_precedence() {
+fn receive_refusals_are_checked_in_order() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("x", 0)]);
     let receive =
@@ -379,7 +379,7 @@ fn redelivery_passes_new_messages_at_the_limit() {
 }
 
 #[test]
-fn commands_with_receipts_are_refused_in_precedence() {
+fn receipt_refusals_are_checked_in_order() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let receipt = DeliveryNumber(5);
     let ack = |queue, count| Command::Ack { queue, receipts: vec![receipt; count] };
@@ -435,7 +435,7 @@ fn commands_with_receipts_are_refused_in_precedence() {
 }
 
 #[test]
-fn half_messages_are_refused_in_precedence() {
+fn half_message_refusals_are_checked_in_order() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let attributes = Attributes { max_messages: 200_000, ..Attributes::default() };
     let (mut test, plain) = TestGroup::with_queue(attributes.clone());
@@ -473,7 +473,7 @@ fn half_messages_are_refused_in_precedence() {
 }
 
 #[test]
-fn rewind_is_refused_in_precedence() {
+fn rewind_refusals_are_checked_in_order() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let rewind = |queue, positions| Command::Rewind { queue, to: START, positions };
     assert_refused(

@@ -111,8 +111,8 @@ impl TestGroup {
         self.now = self.now.plus(ms);
     }
 
-    /// Applies ticks until nothing is due. A tick is the command that does the work that depends on
-    /// time. Returns how many of their items changed the state.
+    /// Applies ticks (commands for time-dependent work) until nothing is due. Returns how many tick
+    /// items changed the state.
     pub(crate) fn tick(&mut self) -> u32 {
         let mut total_applied = 0;
         while let Some(command) =

@@ -37,7 +37,7 @@ fn use_up_ids(test: &mut TestGroup) {
 }
 
 #[test]
-fn create_topic_is_refused_in_precedence() {
+fn create_topic_refusals_are_checked_in_order() {
     let mut test = TestGroup::new();
     create_topic(&mut test, "news", TopicAttributes::default());
     let bad = TopicAttributes {
@@ -62,7 +62,7 @@ fn create_topic_is_refused_in_precedence() {
 }
 
 #[test]
-fn set_and_delete_topic_are_refused_in_precedence() {
+fn set_and_delete_topic_refusals_are_checked_in_order() {
     let mut test = TestGroup::new();
     create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "s", pushed());
@@ -132,7 +132,7 @@ fn invalid_subscriptions(filter: FilterKind) -> Vec<(SubscriptionAttributes, Ref
 }
 
 #[test]
-fn subscribe_is_refused_in_precedence() {
+fn subscribe_refusals_are_checked_in_order() {
     for filter in [FilterKind::Tags, FilterKind::Routing] {
         let mut test = TestGroup::new();
         test.create("dead", Attributes::default());
@@ -179,7 +179,7 @@ fn subscribe_is_refused_in_precedence() {
 }
 
 #[test]
-fn set_subscription_and_unsubscribe_are_refused_in_precedence() {
+fn set_subscription_and_unsubscribe_refusals_are_checked_in_order() {
     let mut test = TestGroup::new();
     test.create("dead", Attributes::default());
     create_topic(&mut test, "news", TopicAttributes::default());
@@ -215,7 +215,7 @@ fn set_subscription_and_unsubscribe_are_refused_in_precedence() {
 }
 
 #[test]
-fn publish_is_refused_in_precedence() {
+fn publish_refusals_are_checked_in_order() {
     let mut test = TestGroup::new();
     let small = TopicAttributes { max_message_bytes: 1_024, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", small);
@@ -311,7 +311,7 @@ fn clients_cannot_send_to_the_queue_of_a_subscription() {
 }
 
 #[test]
-fn redrive_and_stop_are_refused_in_precedence() {
+fn redrive_and_stop_refusals_are_checked_in_order() {
     let mut test = TestGroup::new();
     let queue = test.create("orders", Attributes::default());
     let header = |text: &str| Some(Header { name: name(text), value: String::new() });

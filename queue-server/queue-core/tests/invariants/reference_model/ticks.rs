@@ -30,7 +30,7 @@ impl Model {
                 }
             }
             DueWork::Expire { queue, seq } => self.expire(*queue, *seq, now),
-            DueWork::HalfMessage { queue, id } => self.end_half(*queue, *id, now),
+            DueWork::HalfMessage { queue, id } => self.expire_half_message(*queue, *id, now),
             DueWork::DeadLetterByAge { queue: id, seq, .. } => {
                 let (id, seq) = (*id, *seq);
                 let Some(queue) = self.live(id) else { return };
@@ -49,7 +49,7 @@ impl Model {
                     |message: &&Message| message.seq == *seq && message.state == State::Retained;
                 let Some(last) = queue.messages.iter().find(is_wanted).cloned() else { return };
                 if queue.is_too_old_for_rewind(&last, now) {
-                    queue.forget(&last.lane_key, *seq);
+                    queue.drop_retained_up_to(&last.lane_key, *seq);
                 }
             }
             DueWork::Erase { queue } => {
@@ -83,7 +83,7 @@ impl Model {
         queue.messages = remaining;
         queue.totals.expired += expired.len() as u64;
         queue.stale.insert(last.lane_key.clone());
-        queue.forget(&last.lane_key, seq);
+        queue.drop_retained_up_to(&last.lane_key, seq);
         for message in queue.messages.iter_mut().filter(|message| is_in_range(message)) {
             message.is_expired = true;
         }
@@ -92,7 +92,7 @@ impl Model {
         }
     }
 
-    fn end_half(&mut self, id: QueueId, message: MessageId, now: TimestampMs) {
+    fn expire_half_message(&mut self, id: QueueId, message: MessageId, now: TimestampMs) {
         let Some(queue) = self.live(id) else { return };
         let found = queue
             .messages
@@ -227,8 +227,8 @@ impl Model {
         self.arrive(target, message, now);
     }
 
-    /// The index of the source of a dead letter, or of a queue with the same name, if it is not
-    /// full.
+    /// The index of the queue that a dead letter came from, if it is not full. If that queue was
+    /// deleted, a new queue with the same name takes its place.
     fn origin_with_capacity(&self, message: &Message) -> Option<usize> {
         let (id, name) = message.origin.as_ref()?;
         let same = self.queues.iter().position(|queue| queue.id == *id && !queue.is_deleted);
