@@ -123,39 +123,39 @@ impl EpochGuard {
         self.own.lock().is_none()
     }
 
-    /// Whether a node with epoch `theirs` can belong to this node's cluster.
-    pub(crate) fn is_compatible(&self, theirs: ClusterEpoch) -> bool {
-        self.own.lock().is_none_or(|own| own == theirs)
+    /// Whether a node with epoch `peer_epoch` can belong to this node's cluster.
+    pub(crate) fn is_compatible(&self, peer_epoch: ClusterEpoch) -> bool {
+        self.own.lock().is_none_or(|own| own == peer_epoch)
     }
 
-    /// Whether a recovery to epoch `theirs` has made this node's data obsolete.
-    pub(crate) fn is_superseded_by(&self, theirs: ClusterEpoch) -> bool {
-        self.own.lock().is_some_and(|own| own.is_before(theirs))
+    /// Whether a recovery to epoch `peer_epoch` has made this node's data obsolete.
+    pub(crate) fn is_superseded_by(&self, peer_epoch: ClusterEpoch) -> bool {
+        self.own.lock().is_some_and(|own| own.is_before(peer_epoch))
     }
 
     /// Checks the epoch of a request. `writes` is true if the request stores something on this
     /// node. A blank node accepts any epoch, and adopts the epoch of the first request that writes.
     /// Fails for another cluster's epoch, or if the adopted epoch cannot be stored.
-    pub(crate) fn admit(&self, theirs: ClusterEpoch, writes: bool) -> Result<(), String> {
+    pub(crate) fn admit(&self, peer_epoch: ClusterEpoch, writes: bool) -> Result<(), String> {
         let mut own = self.own.lock();
         match *own {
-            Some(cluster_epoch) if cluster_epoch == theirs => Ok(()),
+            Some(cluster_epoch) if cluster_epoch == peer_epoch => Ok(()),
             Some(cluster_epoch) => {
-                self.warn(cluster_epoch, theirs);
+                self.warn(cluster_epoch, peer_epoch);
                 Err(format!(
-                    "cluster epoch mismatch (this node {cluster_epoch}, the caller {theirs}): one \
-                     of the nodes was recovered without the other; empty the data directory of \
+                    "cluster epoch mismatch (this node {cluster_epoch}, the caller {peer_epoch}): \
+                     one of the nodes was recovered without the other; empty the data directory of \
                      the superseded node, and add it with a new node id"
                 ))
             }
             None if !writes => Ok(()),
             None => {
-                if theirs != ClusterEpoch::NONE {
-                    (self.store)(theirs)
+                if peer_epoch != ClusterEpoch::NONE {
+                    (self.store)(peer_epoch)
                         .map_err(|error| format!("cannot store the cluster epoch: {error}"))?;
-                    tracing::info!(cluster_epoch = %theirs, "joining a recovered cluster");
+                    tracing::info!(cluster_epoch = %peer_epoch, "joining a recovered cluster");
                 }
-                *own = Some(theirs);
+                *own = Some(peer_epoch);
                 Ok(())
             }
         }
@@ -167,11 +167,11 @@ impl EpochGuard {
         self.admit(ClusterEpoch::NONE, true)
     }
 
-    fn warn(&self, own: ClusterEpoch, theirs: ClusterEpoch) {
+    fn warn(&self, own: ClusterEpoch, peer_epoch: ClusterEpoch) {
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
             *warned_at = Some(Instant::now());
-            tracing::warn!(%own, %theirs, "refused a node with another cluster epoch");
+            tracing::warn!(%own, %peer_epoch, "refused a node with another cluster epoch");
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
-//!  STORE_IDS         the ids of this data directory and those of its peers (see `store_id`)
+//!  STORE_IDS         the store ids of this node and of its peers (see `store_id`)
 //!  LOCK              locked while the process runs
 //!  DRAINED           marker: an operator has drained this node, so it must lead no group
 //!  RESTORING         marker: the restore of a backup is under way, or was interrupted

@@ -369,7 +369,7 @@ impl RaftNode {
 
     /// Starts recording recent fsyncs, for traces.
     pub fn watch_fsyncs(&self) {
-        self.fsync_histogram.watch();
+        self.fsync_histogram.enable_history();
     }
 
     /// A handle to the log's fsync statistics. It finds individual fsyncs only after

@@ -174,7 +174,7 @@ impl EntryWriter {
         out.u8(VERSION);
         out.u64(now.0);
         out.u64(seed);
-        // Too many commands saturate the count, and decoding the entry fails.
+        // If the count does not fit, `u16::MAX` is written, which the decoder rejects.
         out.u16(u16::try_from(self.commands.len()).unwrap_or(u16::MAX));
         for (request, kind, bytes) in &self.commands {
             request.encode(&mut out);

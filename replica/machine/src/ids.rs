@@ -55,7 +55,7 @@ pub struct GroupId(pub u32);
 impl GroupId {
     /// The directory: the group that maps queue names to the groups that hold the queues.
     pub const DIRECTORY: Self = Self(0);
-    /// Outbox target for records that leave the cluster. The process that leads the group sends
+    /// Outbox target for records that leave the cluster. The leader of the source group delivers
     /// them.
     pub const OUTSIDE: Self = Self(u32::MAX);
 }

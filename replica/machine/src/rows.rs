@@ -7,8 +7,8 @@
 //!  put / delete ──────────────────> changes ┘       └─ after the batch: one write batch
 //! ```
 //! Each command declares the keys that it may read, and these rows are loaded before the batch is
-//! applied. So `apply` never reads from the store, and neither waits nor fails. Reading a row that
-//! the command did not declare is a bug, and panics.
+//! applied. So `apply` never reads from the store: it cannot block on I/O or get an I/O error.
+//! Reading a row that the command did not declare is a bug, and panics.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -351,7 +351,7 @@ impl Rows {
         }
     }
 
-    /// Stores a message body under a new number, or stores a deleted body again under its old one.
+    /// Stores a message body. `body` must be a new number, unless a deleted body is stored again.
     pub fn keep_body(&mut self, body: BodyRef, bytes: Bytes) {
         self.kept_bodies.insert(body, bytes);
     }

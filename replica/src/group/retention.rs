@@ -1,5 +1,5 @@
-//! Log retention: flushes the rows of a group to disk, and purges the log entries that they
-//! include.
+//! Log retention: flushes the rows of a group to disk, and purges the log entries that are applied
+//! to the flushed rows.
 //!
 //! Message bodies are read directly from the log. So before an entry is purged, a flush relocates
 //! the bodies in it that are still needed (live): it copies them into the row store. From oldest to
@@ -20,7 +20,8 @@
 //! If an entry is damaged, the log is purged up to it at once. Its bodies are relocated or fetched
 //! from peers.
 //!
-//! Invariant: an entry is purged only if the flushed rows include it and need no body in it.
+//! Invariant: an entry is purged only after its changes are flushed and its live bodies are
+//! relocated.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -92,7 +93,7 @@ impl Retention {
         }
         let purge_index = group.0.state.retention_index(&group.0.log).max(damaged.unwrap_or(0));
         let purge_index = purge_index.min(applied).min(flushed).min(relocated);
-        if purge_index <= purged || group.0.log.is_held() {
+        if purge_index <= purged || group.0.log.has_purge_hold() {
             return;
         }
         // For a member that needs a snapshot, entries are kept as long as the hard limit allows.
@@ -107,8 +108,8 @@ impl Retention {
         {
             tracing::warn!(group = group.0.id.0, %error, "cannot purge the log");
         }
-        // Raft itself would keep entries for a slow follower without limit. So the append stream of
-        // a follower that is behind this index is ended, and Raft can purge them.
+        // Raft itself would keep entries for a slow follower without limit. Raising `purge_limit`
+        // ends the append stream of any follower behind it, so that Raft can purge those entries.
         group.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
     }
 }

@@ -126,8 +126,8 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// the replica must not start then.
     fn start(&self, group: GroupId) -> io::Result<GroupLogState>;
 
-    /// The index of the oldest entry of a group that lies within the newest `bytes` of the whole
-    /// log, if there is one.
+    /// The index of the group's oldest entry within the last `bytes` bytes of the shared log, if
+    /// there is one.
     fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64>;
 
     /// Verifies about `max_bytes` of the segment files that are no longer written to. A log in

@@ -44,7 +44,7 @@ pub struct FsyncDurations {
 pub(crate) struct FsyncHistogram {
     buckets: [AtomicU64; BUCKETS],
     total_us: AtomicU64,
-    /// The most recent fsyncs, oldest first. Unset until [`Self::watch`] is called.
+    /// The most recent fsyncs, oldest first. Unset until [`Self::enable_history`] is called.
     recent: OnceLock<Mutex<VecDeque<RecentFsync>>>,
 }
 
@@ -69,11 +69,11 @@ impl FsyncHistogram {
     }
 
     /// Starts to record the last fsyncs with their entries.
-    pub(crate) fn watch(&self) {
+    pub(crate) fn enable_history(&self) {
         let _ = self.recent.get_or_init(Mutex::default);
     }
 
-    /// Records an fsync with its entries, if [`Self::watch`] was called.
+    /// Records an fsync with its entries, if [`Self::enable_history`] was called.
     pub(crate) fn record_entries(
         &self,
         fsync: Fsync,
@@ -163,8 +163,8 @@ mod tests {
             ended: start + Duration::from_millis(ms + 1),
         };
         histogram.record_entries(at(0), [(GroupId(1), 9)].into_iter());
-        assert_eq!(histogram.find(GroupId(1), 1), None, "not recorded before `watch`");
-        histogram.watch();
+        assert_eq!(histogram.find(GroupId(1), 1), None, "not recorded before `enable_history`");
+        histogram.enable_history();
         let entries = [(GroupId(1), 3), (GroupId(1), 4), (GroupId(2), 7)];
         histogram.record_entries(at(10), entries.into_iter());
         histogram.record_entries(at(20), [(GroupId(1), 5)].into_iter());

@@ -189,7 +189,7 @@ impl GroupLog {
     }
 
     /// Whether there is a [`PurgeHold`].
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn has_purge_hold(&self) -> bool {
         self.shared.lock().purge_holds > 0
     }
 

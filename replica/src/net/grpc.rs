@@ -1,8 +1,8 @@
 //! The replication protocol over gRPC: the client with its lazily opened channels, and the server.
 //!
-//! Each frame carries the sender's cluster epoch, and the frames of Raft also carry store ids. They
-//! expose a node of another cluster ([`crate::cluster_epoch`]), and one with a replaced data
-//! directory ([`crate::store_id`]).
+//! Each frame carries the sender's cluster epoch, and the frames of Raft also carry store ids. The
+//! receiver uses them to detect a node of another cluster ([`crate::cluster_epoch`]), and one with
+//! a replaced data directory ([`crate::store_id`]).
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -211,7 +211,8 @@ impl Transport for GrpcTransport {
             // An invalid address does not prove that the process is gone.
             let Ok(mut client) = client else { return std::future::pending().await };
             // The call returns `Ok` when the peer announces its stop. An error only means that the
-            // connection ended, so a new connection must be refused as well.
+            // connection ended. The peer then counts as gone only if it also refuses a new
+            // connection.
             while client.wait_closed(Frame::default()).await.is_err() && !is_refused(&address).await
             {
                 sleep(PROBE_INTERVAL).await;
@@ -270,7 +271,8 @@ impl From<StoreIdentity> for wire::StoreIdentity {
     }
 }
 
-/// Adds the store identities to a message for `node`, if that is given.
+/// Adds the store identities of this node and of the receiver `node` to a message. Adds none if
+/// `node` is `None`.
 fn with_store_ids(store_ids: &StoreIds, node: Option<u64>, message: Frame) -> Frame {
     let (from, to) = node.map_or((None, None), |node| store_ids.for_peer(node));
     Frame {
@@ -285,9 +287,9 @@ fn with_store_ids(store_ids: &StoreIds, node: Option<u64>, message: Frame) -> Fr
 fn remembered_store(
     to: Option<wire::StoreIdentity>,
     epoch_guard: &EpochGuard,
-    theirs: ClusterEpoch,
+    peer_epoch: ClusterEpoch,
 ) -> Option<StoreIdentity> {
-    to.map(StoreIdentity::from).filter(|_| epoch_guard.is_compatible(theirs))
+    to.map(StoreIdentity::from).filter(|_| epoch_guard.is_compatible(peer_epoch))
 }
 
 /// Passes messages to the groups of this process.

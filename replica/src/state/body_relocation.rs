@@ -162,7 +162,7 @@ pub(super) fn store_bodies(
         if body_index::find(db, body)?.is_some() {
             state.has_bodies = true;
             batch.put_cf(family, body.0.to_be_bytes(), bytes);
-            // No new index entry, and RocksDB has an older one.
+            // `None` deletes the index entry; `true` means that RocksDB may have stored it.
             index_deletions.push((body, None, true));
         }
     }
@@ -170,8 +170,8 @@ pub(super) fn store_bodies(
     db.write_opt(batch, &no_wal()).map_err(failed)
 }
 
-/// Writes the bodies that are in the log beside the checkpoint in `dir`. Fails if some are damaged.
-/// They are quarantined, so that a later checkpoint can succeed after their repair.
+/// Copies the bodies from the log to a file beside the checkpoint in `dir`. Fails if some are
+/// damaged. They are quarantined, so that a later checkpoint can succeed after their repair.
 pub(super) fn write_snapshot_bodies(
     dir: &Path,
     log: &GroupLog,

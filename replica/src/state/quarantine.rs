@@ -18,7 +18,7 @@ pub(super) struct Quarantine(Mutex<BTreeMap<BodyRef, (BodyIndexEntry, String)>>)
 impl Quarantine {
     pub(super) fn add(&self, body: BodyRef, entry: BodyIndexEntry, failure: &StoreFailure) {
         let mut bodies = self.0.lock();
-        // One more than the limit is enough to report the overflow.
+        // Stores at most one body more than the limit, which is enough to detect an overflow.
         if bodies.len() <= MAX_QUARANTINED_BODIES {
             bodies.entry(body).or_insert_with(|| (entry, failure.0.clone()));
         }

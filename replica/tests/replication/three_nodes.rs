@@ -57,7 +57,7 @@ async fn open_scan_does_not_delay_applying() {
     }
     end_scan.send(()).expect("the scan is open");
     let scanned = scan.await.expect("the scan does not panic").expect("the leader has rows");
-    assert_eq!(scanned, Ok(1), "the scan reads a snapshot from its start");
+    assert_eq!(scanned, Ok(1), "the scan sees the rows as they were when it began");
     cluster.converge(GROUP).await;
     cluster.stop_all().await;
 }

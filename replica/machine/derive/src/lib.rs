@@ -12,7 +12,7 @@
 //! | `#[layout(max = N)]` | field of type `Vec` | a longer list is a decoding error |
 //! | `#[layout(with = module)]` | field | uses `module::encode` and `module::decode` |
 //! | `#[layout(skip)]` | field | is not encoded, and decoded as its default |
-//! | `#[layout(version = 1)]` | struct or enum | a leading byte; other values do not decode |
+//! | `#[layout(version = 1)]` | struct or enum | a version byte; other versions do not decode |
 //! | `#[layout(check = function)]` | struct or enum | validates the value after decoding |
 //! | `#[layout(size_hint = function)]` | struct or enum | implements `Layout::size_hint` |
 //!

@@ -1,4 +1,5 @@
-//! Two groups exchange records, are copied while they run, and continue from the copies.
+//! Tests of backups: two groups exchange records, are copied while they run, and are restored from
+//! the copies.
 //!
 //! If both groups are copied at the same instant, each record arrives exactly once. Copies from two
 //! different instants lose or repeat records, even if the outbox deletes nothing in between. That

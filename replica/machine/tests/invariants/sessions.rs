@@ -13,7 +13,7 @@ use crate::counter::{CounterCommand, TestHost, command, entry, reply};
 
 /// The caller of most tests.
 const OWNER: u64 = 7;
-/// The first key bytes of the rows with sessions, and with cached replies.
+/// The key prefixes of session rows and of cached-reply rows.
 const SESSION_PREFIX: u8 = 0x01;
 const REPLIES_PREFIX: u8 = 0x02;
 
