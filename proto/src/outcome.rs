@@ -8,7 +8,7 @@
 //!  tercet-refusal         number of the refusal
 //!  tercet-leader          host:port of the leader
 //!  tercet-retry-after-ms  time to wait before the next try
-//!  tercet-group           the group that holds the queue, if the request named another one
+//!  tercet-group           the group that holds the queue, if the request named the wrong group
 //! ```
 //!
 //! Callers need to know whether a failed call may have been applied. gRPC status codes cannot
@@ -96,11 +96,11 @@ pub struct Hint {
     pub leader: Option<String>,
     /// Time to wait before the next try.
     pub retry_after: Option<Duration>,
-    /// The group that holds the queue, if the request named another one.
+    /// The group that holds the queue, if the request named the wrong group.
     pub group: Option<u32>,
 }
 
-/// The status of the refusal `number`. `code` is the gRPC code that describes it best.
+/// The status of a refused call. `number` is the error number, and `code` the closest gRPC code.
 #[must_use]
 pub fn refused(code: Code, number: u16, text: &str) -> Status {
     with_outcome(code, text, &Outcome::Refused { number })

@@ -124,7 +124,7 @@ pub fn sum_partitions(overviews: Vec<QueueOverview>) -> Vec<QueueOverview> {
             sums.push(QueueOverview { queue: queue_of(&overview.queue).to_owned(), ..overview });
             continue;
         };
-        // The overview of a single partition has 0 in this field.
+        // `partitions` is still 0 before the first merge, when the sum covers one partition.
         sum.partitions = sum.partitions.max(1) + 1;
         sum.visible += overview.visible;
         sum.leased += overview.leased;

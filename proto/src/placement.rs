@@ -213,8 +213,8 @@ impl Placement {
     }
 
     /// A move to the least loaded node from a node with at least two more replicas, or `None` if
-    /// the loads are balanced. The source votes in more groups than the target, so one of them
-    /// can always move.
+    /// the loads are balanced. The source votes in more groups than the target, so there is always
+    /// a group in which the source votes and the target does not.
     fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
         let candidates = self

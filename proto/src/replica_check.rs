@@ -29,8 +29,8 @@ use crate::admin::v1::{
 use crate::credentials::Authorized;
 use crate::health;
 
-/// The longest write pause of each attempt. Later attempts pause longer, so that slow members can
-/// reach the index.
+/// How long writes may stay paused in the first attempt, the second, and so on. The time grows, so
+/// that slow members can reach the index.
 const WRITE_PAUSE_TIMEOUTS: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),

@@ -143,7 +143,8 @@ impl Client {
     /// wait. The call timeout starts when the wait ends.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
-        // A repeat must not end as `NotApplied`, because its first call may have been applied.
+        // A repeated call cannot be cancelled at this stage. That would report `NotApplied`,
+        // although the original call may have been applied.
         let cancel = receive.cancel.clone().filter(|_| self.repeated_id.is_none());
         let partitions = tokio::select! {
             biased;
@@ -172,9 +173,9 @@ impl Client {
         Ok(reply.messages)
     }
 
-    /// Makes a long poll. An empty reply before the wait is over means that another client received
-    /// the message. The call is then repeated under a new request id, because the empty reply is
-    /// stored under the old one.
+    /// Makes a long poll. The server may reply early without messages, if another client received
+    /// them first. The poll then continues under a new request id, because the server would answer
+    /// the old id with the same empty reply.
     pub(crate) async fn poll<V: RetryableRequest>(
         &self,
         call: V,

@@ -5,9 +5,9 @@ use std::time::Duration;
 use proto::limits as wire;
 
 /// The server remembers the replies of this many sequence numbers of a session. While request N has
-/// no reply, the client does not send request `N + SESSION_SPAN` or a later one.
-pub const SESSION_SPAN: u64 = wire::SESSION_WINDOW as u64;
-/// Idle sessions for long polls that are kept for each group.
+/// no reply, the client does not send request `N + SESSION_WINDOW` or a later one.
+pub const SESSION_WINDOW: u64 = wire::SESSION_WINDOW as u64;
+/// Maximum number of idle long-poll sessions that are kept for each group.
 pub const MAX_IDLE_POLL_SESSIONS: usize = 64;
 /// Maximum number of nodes that a client remembers, configured ones included. When the list is
 /// full, a new node replaces the oldest one that was learned from a redirect.
@@ -51,7 +51,7 @@ pub const PARTITION_BACKOFF_CAP: Duration = Duration::from_millis(200);
 
 /// Time for which a failed node is skipped, even if followers still redirect to it.
 pub const SUSPECT_DURATION: Duration = Duration::from_millis(300);
-/// Interval of tries while the leader of a group is unknown.
+/// Time between attempts while the leader of a group is unknown.
 pub const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(4);
 
 /// HTTP/2 window of one call; large enough that message bodies rarely wait for window updates.

@@ -85,8 +85,8 @@ impl MultiplexedStream {
 
 /// Whether the node might refuse to decode the call. That would end the stream for all calls on it.
 fn is_too_large(call: &Call) -> bool {
-    /// An upper bound for the fields of a message, apart from its headers and attributes. It leaves
-    /// room for the fields of the request.
+    /// An upper bound for the protobuf fields of one message, not counting its headers and
+    /// attributes. It is large enough to also cover the request's own fields.
     const FIELDS_PER_MESSAGE: usize = 32;
     let max_fields: usize = if let Call::Send(send) = call {
         let fields = send

@@ -36,7 +36,7 @@ impl Client {
     pub async fn scale_queue(&self, queue: &str, partitions: u32) -> Result<Vec<u32>, Error> {
         let reply =
             self.run(ScaleQueueRequest { queue: queue.to_owned(), partitions }, DIRECTORY).await?;
-        self.state().forget_queue(queue);
+        self.state().invalidate_queue_route(queue);
         Ok(reply.groups)
     }
 
@@ -227,7 +227,7 @@ impl Client {
             self.with_timeout(PARTITION_TIMEOUT).receive_from(&address, receive.clone()).await;
         match &result {
             // The partition was deleted, perhaps with the whole queue.
-            Err(Error::Refused { .. }) => self.state().forget_queue(queue),
+            Err(Error::Refused { .. }) => self.state().invalidate_queue_route(queue),
             Err(Error::Unknown { request, .. }) => {
                 let (client, request) = (self.clone(), *request);
                 tokio::spawn(async move {

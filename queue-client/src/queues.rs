@@ -35,7 +35,7 @@ impl Client {
         attributes: QueueAttributes,
     ) -> Result<CreateQueueReply, Error> {
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        self.state().forget_queue(&queue);
+        self.state().invalidate_queue_route(&queue);
         self.run(CreateQueueRequest { request: None, queue, attributes, partitions }, DIRECTORY)
             .await
     }
@@ -74,7 +74,7 @@ impl Client {
     /// Deletes a queue with all its messages.
     pub async fn delete_queue(&self, queue: &str) -> Result<(), Error> {
         self.run(DeleteQueueRequest { request: None, queue: queue.to_owned() }, DIRECTORY).await?;
-        self.state().forget_queue(queue);
+        self.state().invalidate_queue_route(queue);
         Ok(())
     }
 

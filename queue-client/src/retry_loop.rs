@@ -473,7 +473,7 @@ impl ClientState {
             Ok(Route {
                 group: reply.group,
                 partitions: reply.partitions.max(1),
-                learned_at: Instant::now(),
+                fetched_at: Instant::now(),
             })
         }
         .boxed()

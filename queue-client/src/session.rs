@@ -9,7 +9,7 @@
 //!
 //! The window of a session limits how far its sequence numbers may advance beyond the oldest
 //! unanswered one. A long poll stays unanswered for up to half a minute. In the shared session it
-//! would stop the window and block later requests, so it gets a session of its own.
+//! would keep the window from advancing and block later requests, so it gets a session of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -171,7 +171,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::limits::SESSION_SPAN;
+    use crate::limits::SESSION_WINDOW;
 
     fn permit(
         group: &Arc<GroupSessions>,
@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn every_waiter_gets_its_own_sequence_number() {
         let (group, session) = (Arc::new(GroupSessions::default()), Arc::new(Session::new(1, 1)));
-        let calls = 8 * SESSION_SPAN;
+        let calls = 8 * SESSION_WINDOW;
         let mut waiters = JoinSet::new();
         for index in 0..calls {
             let permit = permit(&group, &session);
@@ -218,7 +218,7 @@ mod tests {
     async fn a_cancelled_waiter_does_not_lose_a_free_number() {
         let (group, session) = (Arc::new(GroupSessions::default()), Arc::new(Session::new(1, 1)));
         let mut permits = Vec::new();
-        for _ in 0..SESSION_SPAN {
+        for _ in 0..SESSION_WINDOW {
             permits.push(permit(&group, &session).await);
         }
         let mut cancelled = Box::pin(permit(&group, &session));
@@ -233,6 +233,6 @@ mod tests {
             .expect("the next waiter gets the free number")
             .request()
             .sequence;
-        assert_eq!(sequence, SESSION_SPAN + 1);
+        assert_eq!(sequence, SESSION_WINDOW + 1);
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct Route {
     /// The number of partitions. It is 1 for a queue that is not partitioned.
     pub(crate) partitions: u32,
     /// When the route was fetched, or its last refresh started.
-    pub(crate) learned_at: Instant,
+    pub(crate) fetched_at: Instant,
 }
 
 /// The result of [`ClientState::cached_partition_count`].
@@ -74,15 +74,15 @@ impl ClientState {
         self.routes.lock().insert((kind, name.to_owned()), route);
     }
 
-    /// The cached number of partitions of `queue`. If it is stale, only the first caller is to
-    /// refresh it.
+    /// The cached number of partitions of `queue`. If it is stale, `must_refresh` is set for the
+    /// first caller only.
     pub(crate) fn cached_partition_count(&self, queue: &str) -> Option<CachedPartitionCount> {
         let mut routes = self.routes.lock();
         let route = routes.get_mut(&(NameKind::Queue, queue.to_owned()))?;
-        let is_stale = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
+        let is_stale = route.fetched_at.elapsed() > PARTITION_COUNT_TTL;
         if is_stale {
             // Resetting the time ensures that only this caller starts a refresh.
-            route.learned_at = Instant::now();
+            route.fetched_at = Instant::now();
         }
         Some(CachedPartitionCount { partitions: route.partitions, must_refresh: is_stale })
     }
@@ -100,7 +100,7 @@ impl ClientState {
     }
 
     /// Removes a queue from the cache, after it was created, changed or deleted.
-    pub(crate) fn forget_queue(&self, queue: &str) {
+    pub(crate) fn invalidate_queue_route(&self, queue: &str) {
         self.invalidate_route(NameKind::Queue, queue);
     }
 

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::limits::SESSION_SPAN;
+use crate::limits::SESSION_WINDOW;
 
-/// The sequence numbers in flight. `next_sequence` is at most `SESSION_SPAN` above the lowest
+/// The sequence numbers in flight. `next_sequence` is at most `SESSION_WINDOW` above the lowest
 /// unanswered number.
 #[derive(Debug)]
 pub(crate) struct Window {
@@ -24,7 +24,7 @@ impl Window {
 
     /// Whether the next sequence number is within the window.
     pub(crate) fn has_room(&self) -> bool {
-        self.unanswered.first().is_none_or(|lowest| self.next_sequence - lowest < SESSION_SPAN)
+        self.unanswered.first().is_none_or(|lowest| self.next_sequence - lowest < SESSION_WINDOW)
     }
 
     /// Takes the next number; `None` while the window is full.
@@ -60,21 +60,21 @@ mod tests {
     #[test]
     fn span_counts_from_the_lowest_unanswered_number() {
         let mut window = Window::new();
-        for sequence in 1..=SESSION_SPAN {
+        for sequence in 1..=SESSION_WINDOW {
             assert_eq!(window.acquire(), Some(sequence));
         }
-        for answered in 2..=SESSION_SPAN {
+        for answered in 2..=SESSION_WINDOW {
             window.release(answered);
             assert_eq!(window.acquire(), None, "number 1 is unanswered");
         }
         window.release(1);
-        assert_eq!(window.acquire(), Some(SESSION_SPAN + 1));
+        assert_eq!(window.acquire(), Some(SESSION_WINDOW + 1));
     }
 
     #[test]
     fn a_number_is_never_used_twice() {
         let mut window = Window::new();
-        for sequence in 1..=3 * SESSION_SPAN {
+        for sequence in 1..=3 * SESSION_WINDOW {
             assert_eq!(window.acquire(), Some(sequence));
             window.release(sequence);
         }

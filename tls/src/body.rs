@@ -201,18 +201,18 @@ mod tests {
         let budget = Budget::new(100);
         let two_and_a_half = [part(10, 10), part(0, 0), part(50, 20)].concat();
         let mut stream = limited(&budget, true, &[two_and_a_half, vec![7; 30], part(90, 90)]);
-        assert_eq!((read(&mut stream).await, budget.held()), (Ok(45), 45));
-        assert_eq!((read(&mut stream).await, budget.held()), (Ok(30), 55));
+        assert_eq!((read(&mut stream).await, budget.used_bytes()), (Ok(45), 45));
+        assert_eq!((read(&mut stream).await, budget.used_bytes()), (Ok(30), 55));
         assert_eq!(
-            (read(&mut stream).await, budget.held()),
+            (read(&mut stream).await, budget.used_bytes()),
             (Ok(95), 95),
             "the previous message no longer counts"
         );
         let mut other = limited(&budget, false, &[part(90, 90)]);
         assert_eq!(read(&mut other).await, Err(tonic::Code::Unavailable));
-        assert_eq!(budget.held(), 95, "a failed request takes nothing");
+        assert_eq!(budget.used_bytes(), 95, "a failed request takes nothing");
         drop(stream);
-        assert_eq!(budget.held(), 0);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[tokio::test(start_paused = true)]

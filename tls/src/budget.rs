@@ -1,5 +1,5 @@
-//! Budgets for what the clients of a listener can use up. Most count the bytes of request bodies or
-//! of responses. The listeners also use them to count connections and handshakes.
+//! Limits on the resources that the clients of a listener may use. Most budgets count the bytes of
+//! request bodies or of responses. Others count connections or handshakes.
 //!
 //! A [`SharedBudget`] limits each caller to a part of the total, its *share*, so that no caller can
 //! starve the others. Nothing waits for a budget: the request is rejected, and the client retries.
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 /// A limited number of bytes. Clones take from the same budget.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    held: Arc<AtomicUsize>,
+    used: Arc<AtomicUsize>,
     max_bytes: usize,
     /// If this budget is one caller's share of a `SharedBudget`, the total budget of all callers.
     /// Bytes are then taken from both.
@@ -48,7 +48,7 @@ impl Budget {
     /// A budget of `max_bytes` bytes.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
-        Self { held: Arc::default(), max_bytes, total: None }
+        Self { used: Arc::default(), max_bytes, total: None }
     }
 
     /// Takes `bytes`. Returns `None` if the budget has fewer left.
@@ -59,22 +59,22 @@ impl Budget {
 
     /// Bytes taken at the moment.
     #[must_use]
-    pub fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+    pub fn used_bytes(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
     }
 
     fn take(&self, bytes: usize) -> bool {
-        let add = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.max_bytes);
-        let is_taken = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= self.max_bytes);
+        let is_taken = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if is_taken && self.total.as_ref().is_some_and(|total| !total.take(bytes)) {
-            self.held.fetch_sub(bytes, Ordering::Relaxed);
+            self.used.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }
         is_taken
     }
 
     fn release(&self, bytes: usize) {
-        self.held.fetch_sub(bytes, Ordering::Relaxed);
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
         if let Some(total) = &self.total {
             total.release(bytes);
         }
@@ -132,11 +132,11 @@ impl SharedBudget {
             return share.clone();
         }
         if shares.by_caller.len() >= shares.prune_at {
-            shares.by_caller.retain(|_, share| Arc::strong_count(&share.held) > 1);
+            shares.by_caller.retain(|_, share| Arc::strong_count(&share.used) > 1);
             shares.prune_at = 2 * shares.by_caller.len();
         }
         let (total, max_bytes) = (Some(Arc::clone(&self.total)), self.share_bytes);
-        let share = Budget { held: Arc::default(), max_bytes, total };
+        let share = Budget { used: Arc::default(), max_bytes, total };
         shares.by_caller.insert(caller.to_owned(), share.clone());
         share
     }
@@ -174,7 +174,7 @@ mod tests {
     fn each_caller_is_limited_by_its_share_and_by_the_total() {
         let shares = SharedBudget::new(100, 40);
         let (one, two, three) = (shares.of("one"), shares.of("two"), shares.of("three"));
-        let held = one.hold(40).expect("its share");
+        let permit = one.hold(40).expect("its share");
         assert!(
             one.hold(1).is_none() && shares.of("one").hold(1).is_none(),
             "the share is exhausted"
@@ -182,11 +182,11 @@ mod tests {
         let others = [two.hold(40), three.hold(20)];
         assert!(others.iter().all(Option::is_some));
         assert!(three.hold(1).is_none(), "the total is exhausted before its share");
-        assert_eq!(three.held(), 20, "a failed request takes nothing");
-        drop(held);
+        assert_eq!(three.used_bytes(), 20, "a failed request takes nothing");
+        drop(permit);
         assert!(three.hold(20).is_some());
         drop((one, two, three, others));
-        assert_eq!(shares.whole().held(), 0);
+        assert_eq!(shares.whole().used_bytes(), 0);
     }
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
             assert!(budget.of(&caller.to_string()).hold(1).is_some());
         }
         assert!(budget.shares.lock().by_caller.len() <= 2);
-        assert_eq!(budget.of("active").held(), 40);
+        assert_eq!(budget.of("active").used_bytes(), 40);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::protocol::Protocol;
 /// The certificates of one directory.
 pub struct CertReloader {
     folder: PathBuf,
-    owner: Option<CertName>,
+    expected_name: Option<CertName>,
     configs: RwLock<Arc<TlsConfigs>>,
     state: Mutex<ReloadState>,
 }
@@ -62,14 +62,19 @@ pub struct CertStatus {
 }
 
 impl CertReloader {
-    /// Loads a directory. `owner` is the node for which the certificate must be issued.
-    pub fn open(folder: &Path, owner: Option<CertName>) -> Result<Arc<Self>, TlsError> {
+    /// Loads a directory. `expected_name` is the node for which the certificate must be issued.
+    pub fn open(folder: &Path, expected_name: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::read(folder);
-        let configs = TlsConfigs::read(folder, owner.as_ref())?;
+        let configs = TlsConfigs::read(folder, expected_name.as_ref())?;
         let state =
             ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
         let configs = RwLock::new(Arc::new(configs));
-        Ok(Arc::new(Self { folder: folder.to_owned(), owner, configs, state: Mutex::new(state) }))
+        Ok(Arc::new(Self {
+            folder: folder.to_owned(),
+            expected_name,
+            configs,
+            state: Mutex::new(state),
+        }))
     }
 
     /// The current state.
@@ -134,7 +139,7 @@ impl CertReloader {
             return;
         }
         state.stamps = stamps;
-        match TlsConfigs::read(&self.folder, self.owner.as_ref()) {
+        match TlsConfigs::read(&self.folder, self.expected_name.as_ref()) {
             Ok(configs) => {
                 let days = configs.own_expiry_s.saturating_sub(UnixTime::now().as_secs()) / 86_400;
                 tracing::info!(folder = %self.folder.display(), days, "certificates reloaded");
@@ -163,14 +168,14 @@ impl Debug for CertReloader {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.debug_struct("CertReloader")
             .field("folder", &self.folder)
-            .field("owner", &self.owner)
+            .field("expected_name", &self.expected_name)
             .finish_non_exhaustive()
     }
 }
 
 impl TlsConfigs {
-    fn read(folder: &Path, owner: Option<&CertName>) -> Result<Self, TlsError> {
-        let files = CertFiles::read(folder, owner)?;
+    fn read(folder: &Path, expected_name: Option<&CertName>) -> Result<Self, TlsError> {
+        let files = CertFiles::read(folder, expected_name)?;
         let file = folder.join(CERTIFICATE_FILE);
         let invalid = |error: Error| TlsError::certificate(&file, &error);
         let client = client_config(&files).map_err(invalid)?;
@@ -178,7 +183,7 @@ impl TlsConfigs {
         if files.own.is_some() {
             for allows_anonymous in [false, true] {
                 let config = server_config(&files, allows_anonymous)
-                    .map_err(|what| TlsError::certificate(&file, &what))?;
+                    .map_err(|reason| TlsError::certificate(&file, &reason))?;
                 for protocol in Protocol::ALL {
                     let mut config = config.clone();
                     config.alpn_protocols = protocol.alpn();

@@ -4,12 +4,12 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// A file is unreadable or not a PEM file of the expected kind.
-    #[error("{file}: {what}")]
+    #[error("{file}: {reason}")]
     File {
         /// Path of the file.
         file: String,
         /// What is wrong with the file.
-        what: String,
+        reason: String,
     },
     /// Other users can read the private key.
     #[error("{file}: other users can read this private key (mode {mode:o}); run: chmod 600 {file}")]
@@ -20,12 +20,12 @@ pub enum TlsError {
         mode: u32,
     },
     /// The certificate has expired, is from another authority or does not match the key.
-    #[error("{file}: invalid certificate: {what}")]
+    #[error("{file}: invalid certificate: {reason}")]
     Certificate {
         /// Path of the file.
         file: String,
         /// What is wrong with the file.
-        what: String,
+        reason: String,
     },
     /// The certificate is for another node.
     #[error("{file}: the certificate is for {found}, expected {wanted}")]
@@ -40,11 +40,11 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    pub(crate) fn file(file: &std::path::Path, what: &(impl ToString + ?Sized)) -> Self {
-        Self::File { file: file.display().to_string(), what: what.to_string() }
+    pub(crate) fn file(file: &std::path::Path, reason: &(impl ToString + ?Sized)) -> Self {
+        Self::File { file: file.display().to_string(), reason: reason.to_string() }
     }
 
-    pub(crate) fn certificate(file: &std::path::Path, what: &(impl ToString + ?Sized)) -> Self {
-        Self::Certificate { file: file.display().to_string(), what: what.to_string() }
+    pub(crate) fn certificate(file: &std::path::Path, reason: &(impl ToString + ?Sized)) -> Self {
+        Self::Certificate { file: file.display().to_string(), reason: reason.to_string() }
     }
 }

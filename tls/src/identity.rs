@@ -18,8 +18,8 @@ pub struct TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Node `number` of `service` (`queue` or `app`), with the certificates in `folder`. Errors:
-    /// invalid certificates, or those of another node.
+    /// Loads the certificates in `folder` for the node `number` of `service` (`queue` or `app`).
+    /// Fails if they are invalid or were issued for another node.
     pub fn open(
         folder: Option<&Path>,
         service: &'static str,

@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::acceptor::Acceptor;
 use crate::budget::SharedBudget;
 use crate::connection_limiter::ConnectionLimiter;
-use crate::limits::{CONNECTIONS_WAITING, MAX_HANDSHAKES, MAX_HANDSHAKES_PER_ADDRESS};
+use crate::limits::{MAX_HANDSHAKES, MAX_HANDSHAKES_PER_ADDRESS, MAX_PENDING_CONNECTIONS};
 use crate::server_connection::{ConnectionTimeouts, ServerConnection};
 
 /// Accepted connections of one listener.
@@ -25,7 +25,7 @@ impl Incoming {
         limiter: ConnectionLimiter,
         timeouts: ConnectionTimeouts,
     ) -> Self {
-        let (accepted, ready) = mpsc::channel(CONNECTIONS_WAITING);
+        let (accepted, ready) = mpsc::channel(MAX_PENDING_CONNECTIONS);
         tokio::spawn(accept((listener, limiter), acceptor, timeouts, accepted));
         Self(ready)
     }

@@ -13,7 +13,7 @@ pub(crate) const MAX_HANDSHAKES_PER_ADDRESS: usize = 64;
 /// Pause after a failed `accept`, for example without free file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Accepted connections that the server has not taken yet.
-pub(crate) const CONNECTIONS_WAITING: usize = 64;
+pub(crate) const MAX_PENDING_CONNECTIONS: usize = 64;
 /// Interval between log messages about rejected connections.
 pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for a rejected client to read the TLS alert before its connection is closed.

@@ -48,13 +48,14 @@ pub fn check_listeners(listeners: &[Listener], flags: &ListenerFlags<'_>) -> Res
         }
         return Err(if *allows_plain {
             format!(
-                "{flag} listens on {address}, beyond loopback, without TLS: give certificates with \
-                 --tls, or --plain for a trusted network or a proxy that terminates TLS"
+                "{flag} listens on the non-loopback address {address} without TLS: give \
+                 certificates with --tls, or --plain for a trusted network or a proxy that \
+                 terminates TLS"
             )
         } else {
             format!(
-                "{flag} listens on {address}, and gRPC always needs TLS beyond loopback: give \
-                 certificates with --tls"
+                "{flag} listens on the non-loopback address {address}, where gRPC always needs \
+                 TLS: give certificates with --tls"
             )
         });
     }

@@ -100,7 +100,7 @@ impl AsyncWrite for ServerConnection {
         bytes: &[u8],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.write_timeout.timed(outcome, context)
+        self.write_timeout.check(outcome, context)
     }
 
     fn poll_write_vectored(
@@ -109,7 +109,7 @@ impl AsyncWrite for ServerConnection {
         bytes: &[IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
-        self.write_timeout.timed(outcome, context)
+        self.write_timeout.check(outcome, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -119,7 +119,7 @@ impl AsyncWrite for ServerConnection {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         // The TLS layer buffers writes: only a flush shows whether the client reads.
         let outcome = Pin::new(&mut self.stream).poll_flush(context);
-        self.write_timeout.timed(outcome, context)
+        self.write_timeout.check(outcome, context)
     }
 
     fn poll_shutdown(
@@ -127,7 +127,7 @@ impl AsyncWrite for ServerConnection {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), Error>> {
         let outcome = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.write_timeout.timed(outcome, context)
+        self.write_timeout.check(outcome, context)
     }
 }
 

@@ -23,7 +23,7 @@ impl WriteTimeout {
     }
 
     /// Returns the outcome of a write, or a timeout if it has been pending for too long.
-    pub fn timed<T>(
+    pub fn check<T>(
         &mut self,
         outcome: Poll<Result<T, Error>>,
         context: &mut Context<'_>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
-use queue_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_SPAN};
+use queue_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_WINDOW};
 use queue_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -493,7 +493,7 @@ async fn window_waits_for_the_lowest_unanswered_number() {
         // The first call is the one that is delayed.
         node.wait_for_calls("Send", 1).await;
     }
-    for _ in 1..SESSION_SPAN {
+    for _ in 1..SESSION_WINDOW {
         with_test_timeout(calls.join_next())
             .await
             .expect("a call ends")
@@ -504,7 +504,7 @@ async fn window_waits_for_the_lowest_unanswered_number() {
     sequences.sort_unstable();
     assert_eq!(
         sequences,
-        (1..=SESSION_SPAN).collect::<Vec<_>>(),
+        (1..=SESSION_WINDOW).collect::<Vec<_>>(),
         "exactly the window must be in flight"
     );
     resume.notify_one();

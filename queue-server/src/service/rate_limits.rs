@@ -1,9 +1,9 @@
 //! How many calls one key pair may make in a second at this node, over all protocols.
 //!
 //! This is the generic cell rate algorithm (GCRA). Each call advances the key pair's theoretical
-//! arrival time by a second divided by the rate. A call that would move it more than a second ahead
-//! of the clock is refused. A call on a stream costs one clock read and one atomic operation; the
-//! lock is taken once for each stream or single call.
+//! arrival time by `1 s / rate`. A call that would move it more than a second ahead of the clock is
+//! refused. A stream looks up its limit once, under a lock. After that, each of its calls costs one
+//! clock read and one atomic operation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

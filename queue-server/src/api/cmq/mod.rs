@@ -58,7 +58,7 @@ pub(crate) struct TopicMessages {
 }
 
 /// The parameters of a receive. `None` selects the queue's default.
-pub(crate) struct Poll {
+pub(crate) struct ReceiveParams {
     pub(crate) queue: String,
     pub(crate) count: usize,
     pub(crate) wait_s: Option<u64>,
@@ -72,12 +72,12 @@ pub(crate) struct DueTransactionCheck {
     pub(crate) id: u64,
 }
 
-/// Whether the client of a call is still connected.
+/// Signals that the client of a call has disconnected.
 #[derive(Clone)]
-pub(crate) struct Connected(watch::Receiver<()>);
+pub(crate) struct DisconnectSignal(watch::Receiver<()>);
 
-impl Connected {
-    /// The client is connected until the sender is dropped.
+impl DisconnectSignal {
+    /// The signal fires when the returned sender is dropped.
     pub(crate) fn new() -> (watch::Sender<()>, Self) {
         let (sender, receiver) = watch::channel(());
         (sender, Self(receiver))
@@ -106,7 +106,7 @@ impl Cmq {
         let (name, partition) = split_partition_name(name);
         let result = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
         let result =
-            result.map_err(|_| codes::THROTTLED.because("the name was not found in time"))?;
+            result.map_err(|_| codes::THROTTLED.because("the lookup of the name timed out"))?;
         let name = result.map_err(|error| error_of(&error, kind))?;
         Ok(match partition {
             Some(partition) => partition_address(&name, partition),
@@ -155,8 +155,8 @@ impl Cmq {
     pub(crate) async fn receive(
         &self,
         caller: &Caller,
-        Poll { queue, count, wait_s, lease_s }: Poll,
-        client: Connected,
+        ReceiveParams { queue, count, wait_s, lease_s }: ReceiveParams,
+        client: DisconnectSignal,
     ) -> CmqResult<Vec<Message>> {
         check_queue_or_partition(&queue)?;
         let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
@@ -242,7 +242,8 @@ impl Cmq {
             }
             let call = ConfirmHalfRequest { request: None, queue: queue.to_owned(), ids, commit };
             let reply = self.call(caller, NameKind::Queue, call).await;
-            // After a partial success, only `UNKNOWN` does not claim that nothing was applied.
+            // If some commits have already been applied, report `UNKNOWN`. Any other error would
+            // imply that nothing changed.
             let reply =
                 reply.map_err(|error| if is_changed { codes::UNKNOWN.into() } else { error })?;
             for (position, result) in positions.into_iter().zip(reply.results) {
@@ -286,8 +287,8 @@ impl Cmq {
                         checks.extend(reply.messages.iter().map(to_check));
                     }
                     Ok(Err(error)) if is_not_transactional(&error) => {}
-                    // The service has already counted these checks, so they must reach the client
-                    // even if another queue fails.
+                    // Do not return yet. The service has already recorded the checks of the other
+                    // queues as sent, so they must reach the client.
                     Ok(Err(error)) => last_error = Some(error_of(&error, NameKind::Queue)),
                     Err(_) => last_error = Some(codes::UNKNOWN.into()),
                 }

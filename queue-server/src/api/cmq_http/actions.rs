@@ -9,7 +9,7 @@ use queue_core::{NameKind, Permission};
 use super::form::Parameter;
 use super::params::Params;
 use super::responses::Fields;
-use crate::api::cmq::{Cmq, CmqResult, Connected, codes, error_of};
+use crate::api::cmq::{Cmq, CmqResult, DisconnectSignal, codes, error_of};
 use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation, choose_spelling};
 
 /// An action of CMQ's API.
@@ -33,7 +33,7 @@ pub(super) struct ActionCall<'a> {
     /// Derived from the signature, so that a repeated send or publish is stored once. Empty if the
     /// request is unsigned or only reads.
     pub(super) idempotency_key: &'a str,
-    pub(super) client: Connected,
+    pub(super) client: DisconnectSignal,
 }
 
 macro_rules! actions {
@@ -139,7 +139,7 @@ impl Action {
         caller: &Caller,
         mut pairs: Vec<Parameter>,
         idempotency_key: &str,
-        client: Connected,
+        client: DisconnectSignal,
     ) -> CmqResult<Fields> {
         for name in [self.resource_param].into_iter().chain(self.target_param()) {
             let kind = if name == "topicName" { NameKind::Topic } else { NameKind::Queue };

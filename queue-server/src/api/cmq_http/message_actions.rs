@@ -11,8 +11,8 @@ use queue_core::NameKind;
 use super::actions::ActionCall;
 use super::responses::{self, Fields};
 use crate::api::cmq::{
-    CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages, Poll,
-    QUERY_INTERVAL_S, check_bodies, check_queue_name, codes,
+    CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
+    QUERY_INTERVAL_S, ReceiveParams, check_bodies, check_queue_name, codes,
 };
 
 impl ActionCall<'_> {
@@ -57,11 +57,11 @@ impl ActionCall<'_> {
 
     /// The parameters of a receive. A wait out of range is clamped, because a Java SDK sends 30,000
     /// to mean no limit.
-    fn poll(&self, count: usize) -> CmqResult<Poll> {
+    fn poll(&self, count: usize) -> CmqResult<ReceiveParams> {
         let queue = self.params.required("queueName")?.to_owned();
         let clamp = |wait: i64| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S);
         let wait_s = self.params.signed("pollingWaitSeconds")?.map(clamp);
-        Ok(Poll { queue, count, wait_s, lease_s: None })
+        Ok(ReceiveParams { queue, count, wait_s, lease_s: None })
     }
 
     pub(super) async fn delete_message(&self) -> CmqResult<Fields> {

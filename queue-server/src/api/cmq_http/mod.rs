@@ -44,7 +44,7 @@ use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes, key_error};
+use super::cmq::{Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, codes, key_error};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing};
@@ -161,7 +161,7 @@ impl CmqHttp {
             }
         };
         let receiver = pending.subscribe();
-        let (connection, client) = Connected::new();
+        let (connection, client) = DisconnectSignal::new();
         let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
         tokio::spawn(async move {
             let call = action.execute(&cmq, &caller, pairs, &idempotency_key, client);

@@ -681,9 +681,13 @@ async fn unread_responses_hold_a_limited_number_of_bytes() {
     let unknown =
         json!({ "code": 6000, "message": "(10050)server internal error", "requestId": "2" });
     assert_eq!(refused, unknown);
-    assert_eq!((read_frame(first).await.len(), budget.held()), (6_000, 6_000), "it is being sent");
+    assert_eq!(
+        (read_frame(first).await.len(), budget.used_bytes()),
+        (6_000, 6_000),
+        "it is being sent"
+    );
     slot.flushed();
-    assert_eq!(budget.held(), 0);
+    assert_eq!(budget.used_bytes(), 0);
 }
 
 /// How much of an answer a client reads before it disconnects.

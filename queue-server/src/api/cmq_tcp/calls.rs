@@ -9,8 +9,9 @@ use queue_core::{NameKind, Permission, is_queue_name};
 use super::wire::{self, Envelope};
 use super::{cmd, result};
 use crate::api::cmq::{
-    Cmq, CmqError, CmqResult, Connected, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
-    Poll, TopicMessages, check_bodies, check_routing_key, check_tags, codes,
+    Cmq, CmqError, CmqResult, DisconnectSignal, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S,
+    OutgoingMessages, ReceiveParams, TopicMessages, check_bodies, check_routing_key, check_tags,
+    codes,
 };
 use crate::service::{Caller, RequiredPermission, ServiceError, ServiceRefusal};
 
@@ -24,7 +25,7 @@ const STATE_FAILED: i32 = 3;
 pub(super) struct ClientCalls {
     pub(super) cmq: Cmq,
     pub(super) caller: Caller,
-    pub(super) client: Connected,
+    pub(super) client: DisconnectSignal,
 }
 
 /// A successful response to `request`, without a payload.
@@ -256,10 +257,15 @@ fn check_batch(bodies: &[Bytes]) -> CmqResult<()> {
     check_bodies(bodies)
 }
 
-fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> Poll {
+fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> ReceiveParams {
     let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S));
     // Clients send a lease of 0 to select the queue's default.
-    Poll { queue: queue.to_owned(), count, wait_s, lease_s: lease_s.filter(|lease| *lease > 0) }
+    ReceiveParams {
+        queue: queue.to_owned(),
+        count,
+        wait_s,
+        lease_s: lease_s.filter(|lease| *lease > 0),
+    }
 }
 
 fn seconds(ms: u64) -> i64 {

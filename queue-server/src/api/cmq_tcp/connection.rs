@@ -29,7 +29,7 @@ use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
 use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use crate::api::cmq::{Cmq, Connected, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
+use crate::api::cmq::{Cmq, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
 use crate::api::limits::WRITE_STALL_TIMEOUT;
 use crate::service::KeyRing;
 
@@ -62,7 +62,7 @@ type InFlight = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
 struct Connection {
     cmq: Cmq,
     keys: Arc<KeyRing>,
-    client: Connected,
+    client: DisconnectSignal,
     /// `None` until the client has logged in.
     calls: Option<ClientCalls>,
     /// The size limit of a frame. The login raises it.
@@ -88,7 +88,7 @@ where
     let max_frame_bytes = Arc::new(AtomicUsize::new(MAX_LOGIN_BYTES));
     let reading = tokio::spawn(read_requests(reader, Arc::clone(&max_frame_bytes), requests));
     let writing = tokio::spawn(write_responses(writer, queued));
-    let (connected, client) = Connected::new();
+    let (connected, client) = DisconnectSignal::new();
     let mut connection = Connection {
         cmq,
         keys,

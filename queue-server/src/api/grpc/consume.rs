@@ -25,17 +25,17 @@ use crate::service::{
 
 /// Maximum unused credits on one stream.
 const MAX_CREDITS: u32 = 10_000;
-/// How long one receive waits. The key pair is checked again after each receive.
+/// How long one receive waits. The caller's permission is checked again after each receive.
 const RECEIVE_WAIT_MS: u32 = 1_000;
 /// Replies that are buffered for a client that does not read.
 const MAX_BUFFERED_REPLIES: usize = 2;
-/// The first and the longest pause while the budget for responses is exhausted. It doubles each
-/// time.
+/// Backoff while the memory budget for responses is exhausted. It doubles from the minimum to the
+/// maximum.
 const MIN_BUDGET_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BUDGET_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The settings from the first request, and the unused credits.
-struct ConsumeStream {
+struct Consumer {
     service: QueueService,
     caller: Caller,
     queue: String,
@@ -53,7 +53,7 @@ pub(super) async fn consume(
 ) -> Result<BoxStream<'static, Result<ConsumeReply, Status>>, Status> {
     let first = requests.message().await?.unwrap_or_default();
     let ConsumeRequest { queue, credits, lease_ms } = first;
-    let mut consumer = ConsumeStream { service, caller, queue, lease_ms, credits: 0 };
+    let mut consumer = Consumer { service, caller, queue, lease_ms, credits: 0 };
     consumer.authorize()?;
     consumer.service.check_local_leader(&consumer.queue).await?;
     consumer.grant(credits)?;
@@ -67,7 +67,7 @@ pub(super) async fn consume(
     Ok(stream.map(move |messages| messages.map(reply)).boxed())
 }
 
-impl ConsumeStream {
+impl Consumer {
     fn authorize(&self) -> ServiceResult<()> {
         self.caller.authorize(&RequiredPermission::one(Permission::Receive, &self.queue))
     }

@@ -158,7 +158,7 @@ mod tests {
         let messages = vec![Message { attributes: vec![attribute], ..Default::default() }];
         let outcome = Some(Outcome::Receive(ReceiveReply { messages }));
         assert_eq!(send(&mut replies, ExchangeReply { correlation: 1, outcome }).await, Ok(()));
-        assert!(budget.held() >= 6_000, "{} bytes", budget.held());
+        assert!(budget.used_bytes() >= 6_000, "{} bytes", budget.used_bytes());
     }
 
     fn future_bytes<F>(_: impl Fn(Arc<StreamClient>, ExchangeRequest) -> F) -> usize {

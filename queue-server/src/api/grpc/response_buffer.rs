@@ -227,7 +227,7 @@ mod tests {
         let budget = Budget::new(10_000);
         let mut large =
             buffer_unary(response_of(6_000), &budget).await.into_body().into_data_stream();
-        assert_eq!(budget.held(), 6_000);
+        assert_eq!(budget.used_bytes(), 6_000);
         let refused = buffer_unary(response_of(5_000), &budget).await;
         let status = Status::from_header_map(refused.headers()).expect("it has a status");
         assert!(matches!(outcome_of(&status), Outcome::Unknown(_)), "{status:?}");
@@ -235,10 +235,10 @@ mod tests {
             buffer_unary(response_of(100), &budget).await.into_body().into_data_stream();
         assert_eq!((read(&mut small).await, read(&mut small).await), (Some(100), None));
         assert_eq!(read(&mut large).await, Some(6_000));
-        assert_eq!(budget.held(), 6_000, "it is being sent");
-        assert_eq!((read(&mut large).await, budget.held()), (None, 0));
+        assert_eq!(budget.used_bytes(), 6_000, "it is being sent");
+        assert_eq!((read(&mut large).await, budget.used_bytes()), (None, 0));
         drop(buffer_unary(response_of(6_000), &budget).await);
-        assert_eq!(budget.held(), 0, "its client is gone");
+        assert_eq!(budget.used_bytes(), 0, "its client is gone");
     }
 
     #[tokio::test(start_paused = true)]
@@ -247,7 +247,7 @@ mod tests {
         let mut body =
             buffer_unary(response_of(6_000), &budget).await.into_body().into_data_stream();
         sleep(WRITE_STALL_TIMEOUT * 2).await;
-        assert_eq!(budget.held(), 0);
+        assert_eq!(budget.used_bytes(), 0);
         assert!(body.next().await.is_some_and(|frame| frame.is_err()), "the client gets an error");
     }
 
@@ -257,7 +257,7 @@ mod tests {
         let (mut replies, mut stream) = reply_stream::<u8>(&budget, 2);
         assert!(replies.send(1, 3_000).await.is_ok());
         assert_eq!(stream.next().await.map(Result::ok), Some(Some(1)));
-        assert_eq!(budget.held(), 3_000, "it is being sent");
+        assert_eq!(budget.used_bytes(), 3_000, "it is being sent");
         assert!(replies.send(2, 3_000).await.is_ok());
         assert!(matches!(replies.send(3, 5_000).await, Err(SendFailure::NoRoom(3))));
         assert!(replies.send(4, 1_000).await.is_ok());
@@ -265,12 +265,12 @@ mod tests {
             matches!(replies.send(5, 1_000).await, Err(SendFailure::Disconnected)),
             "two replies are unread"
         );
-        assert_eq!(budget.held(), 3_000, "the buffered replies are dropped");
+        assert_eq!(budget.used_bytes(), 3_000, "the buffered replies are dropped");
         assert!(
             stream.next().await.is_some_and(|reply| reply.is_err()),
             "the client gets an error"
         );
-        assert_eq!(budget.held(), 0);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[tokio::test]
@@ -282,7 +282,7 @@ mod tests {
         }
         drop(stream);
         assert_eq!(
-            (Arc::strong_count(&reply), budget.held()),
+            (Arc::strong_count(&reply), budget.used_bytes()),
             (1, 0),
             "the replies are freed although the sender still exists"
         );

@@ -86,8 +86,9 @@ rpcs! { Queue
             &self,
             request: Request<ReceiveRequest>,
         ) -> Result<Response<ReceiveReply>, Status> {
-            let (caller, _call) =
-                (caller_of(&request)?, self.long_calls.begin(request.extensions().get())?);
+            let caller = caller_of(&request)?;
+            // The call counts toward the limit of long calls until this guard is dropped.
+            let _call = self.long_calls.begin(request.extensions().get())?;
             let reply = self.service.call_leader(&caller, request.into_inner()).await?;
             Ok(Response::new(reply))
         }

@@ -49,7 +49,7 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         bytes: &[u8],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.write_timeout.timed(outcome, context)
+        self.write_timeout.check(outcome, context)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -75,6 +75,6 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         bytes: &[std::io::IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
-        self.write_timeout.timed(outcome, context)
+        self.write_timeout.check(outcome, context)
     }
 }

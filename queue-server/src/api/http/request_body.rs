@@ -70,7 +70,7 @@ impl BodyBuffers {
     /// Bytes of the budget that are in use.
     #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
-        self.budget.whole().held()
+        self.budget.whole().used_bytes()
     }
 
     /// Drops the body of a refused request as it arrives, for a short time.

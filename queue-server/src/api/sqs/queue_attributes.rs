@@ -231,7 +231,8 @@ impl SqsCall<'_> {
         settings
     }
 
-    /// Refuses a CreateQueue that would change a given attribute of the existing queue.
+    /// For a CreateQueue of a queue that already exists: fails if an attribute in the request
+    /// differs from its current value.
     pub(super) fn check_same_attributes(
         &self,
         queue: &str,
