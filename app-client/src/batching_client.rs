@@ -65,7 +65,7 @@ struct BatchSender {
 impl BatchSender {
     async fn run(self: Arc<Self>, mut queue: mpsc::Receiver<QueuedTransfer>) {
         while let Some(first_transfer) = queue.recv().await {
-            // Callers that were answered together queue their next transfers during this yield.
+            // Yield, so that the callers of the previous batch can queue their next transfers.
             tokio::task::yield_now().await;
             let mut batch = vec![first_transfer];
             while batch.len() < MAX_TRANSFERS_PER_CALL

@@ -124,8 +124,8 @@ impl Endpoints {
             // If the leader is not in the list, the next node is tried.
             leader = hint.leader.and_then(|leader| self.channel_for(&leader));
             if leader.is_none() {
-                // Of the calls that fail at one node, only the first advances the index. Otherwise
-                // they could advance it by a full round, back to the node that has failed.
+                // If several calls fail on the same node, only the first advances the index.
+                // Otherwise the index could wrap around to the failed node again.
                 let (next, relaxed) = (index.wrapping_add(1), Ordering::Relaxed);
                 let _ = self.current.compare_exchange(index, next, relaxed, relaxed);
             }

@@ -20,7 +20,7 @@ const COUNTER_BITS: u32 = 16;
 /// roughly in time order.
 const BLOCK_MS: u64 = 1_000;
 
-/// One generator is enough for a program. Ids of different generators do not collide.
+/// Generates ids. One generator is enough for a program; ids of different ones do not collide.
 #[derive(Debug)]
 pub struct IdGenerator {
     /// The random part of every id, which distinguishes this generator from the others.

@@ -65,7 +65,7 @@ fn decode_all(bytes: &Bytes) {
         );
     }
     if let Ok(request) = PlaceOrderRequest::decode(bytes.clone())
-        && let Ok(place) = decode::place(&request, |_| OrderId(1))
+        && let Ok(place) = decode::place_order(&request, |_| OrderId(1))
     {
         assert_eq!(decode::order(&Bytes::new(), &request.number, |_| OrderId(1)), Ok(place.order));
         check_round_trip([(false, Operation::PlaceOrder(place))]);

@@ -4,7 +4,7 @@
 //! | read | returns |
 //! |---|---|
 //! | `read_local` | what this node has applied |
-//! | `read_max_staleness` | a state with bounded staleness |
+//! | `read_bounded_stale` | a state with bounded staleness |
 //! | `read_linearizable` | everything that was acknowledged before the call |
 //! | `read_linearizable_with_time` | the same, with the current time of the group |
 //!
@@ -215,7 +215,7 @@ impl<M: TimeCommand> Shard<M> {
 
     /// Reads a state that includes everything that was acknowledged more than `max_age` ago.
     /// Errors: `NotApplied`.
-    pub(crate) async fn read_max_staleness<T>(
+    pub(crate) async fn read_bounded_stale<T>(
         &self,
         max_age: Duration,
         read: impl FnOnce(&ShardState<'_, M>) -> T,

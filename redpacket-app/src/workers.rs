@@ -38,7 +38,7 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
     let opener = &app.packet_opener;
     let queues = &opener.queues;
     for shard in app.shards.ledger_shards() {
-        // The default stream has the paid packets, and `ORDER_EVENTS` has the webhooks.
+        // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
         for stream in [OutboxStream::default(), ORDER_EVENTS] {
             let (queues, webhooks) = (queues.clone(), app.webhooks.clone());
             let shard = Arc::clone(shard);

@@ -91,7 +91,7 @@ impl AuditSlice {
 /// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardAudit {
-    /// Invariants that do not hold.
+    /// The violated invariants.
     pub discrepancies: Vec<Discrepancy>,
     /// The input for the reconciliation with other shards and with the packets.
     pub summary: ShardSummary,

@@ -97,7 +97,7 @@ impl Transaction<'_> {
     /// An operation that was applied before this chain still returns its stored result.
     ///
     /// `is_unterminated` means that the batch ends with a linked item. That item is refused with
-    /// `ChainOpen`, and nothing is applied.
+    /// `ChainUnterminated`, and nothing is applied.
     ///
     /// `LinkedFailed` is never stored. If the refusal of the failed operation is stored, every
     /// repeat of the chain fails too.
@@ -109,7 +109,7 @@ impl Transaction<'_> {
     ) {
         // The position of the item that was refused, and its refusal.
         let mut failure =
-            is_unterminated.then(|| (chain.len().saturating_sub(1), Refusal::ChainOpen));
+            is_unterminated.then(|| (chain.len().saturating_sub(1), Refusal::ChainUnterminated));
         if failure.is_none() {
             self.begin_chain();
             let start = results.len();

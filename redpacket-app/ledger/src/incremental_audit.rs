@@ -13,7 +13,7 @@
 //!  journal up to N      no gaps, hashes, serial numbers   + each change  + each line + each id
 //!  accounts, chunk by chunk, with their statements        - balance      - each line
 //!  transfers up to N                                                                 - each id
-//!  journal after N      if booked before the chunk's read + each change
+//!  journal after N      if already in the balances read   + each change
 //!  end                                                    = 0            = 0         = 0
 //! ```
 //!
@@ -49,7 +49,7 @@ const MAX_DISCREPANCIES: usize = 64;
 /// The result of an incremental audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IncrementalAuditReport {
-    /// Invariants that do not hold.
+    /// The violated invariants.
     pub discrepancies: Vec<Discrepancy>,
     /// Number of journal entries read.
     pub entries: u64,
@@ -354,8 +354,8 @@ impl IncrementalAudit {
         decode_error.map_or(Ok(()), Err)?;
         let mut next = None;
         if let Some(last_key) = last_key {
-            // A chunk that is not full is the last one. Reading on until a chunk is empty might
-            // never end, because new accounts may be opened all the time.
+            // A chunk that is not full is the last one. If only an empty chunk ended this step, it
+            // might never end, because new accounts may be opened all the time.
             next = (read_count >= budget).then(|| Key::from([last_key.as_ref(), &[0]].concat()));
             self.add_chunk(last_key, journal_end);
         }

@@ -264,7 +264,7 @@ impl OpenPage {
 
     /// Hashes and encodes the page. `previous` is the hash of the preceding page.
     pub(crate) fn to_row(&self, previous: ChainHash) -> PageRow {
-        let (time_buffer, time_length) = varint::bytes_of(self.at.0);
+        let (time_buffer, time_length) = varint::encode_to_array(self.at.0);
         let body: [&[u8]; 3] = [
             time_buffer.get(..time_length).unwrap_or_default(),
             &[self.count],

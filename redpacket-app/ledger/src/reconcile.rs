@@ -35,9 +35,9 @@ pub struct ShardSummary {
     /// The account of this shard that received each share. The key is `Credit` if the escrow is in
     /// this shard, and `IncomingShare` if it is in another.
     pub payees: BTreeMap<IdempotencyKey, AccountId>,
-    /// Payments sent to a group.
+    /// The payments that this shard sent, by target group and currency.
     pub sent: BTreeMap<(GroupId, Currency), PaymentSummary>,
-    /// Payments received from a group.
+    /// The payments that this shard received, by source group and currency.
     pub received: BTreeMap<(GroupId, Currency), PaymentSummary>,
     /// The amounts that could not be credited, by source group and payment.
     pub suspense_items: BTreeMap<(GroupId, PaymentId), Fen>,
@@ -134,7 +134,7 @@ pub(crate) const fn cross_shard_payment(entry: &JournalEntry) -> Option<(Payment
 /// The result of comparing all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reconciliation {
-    /// Invariants that do not hold.
+    /// The violated invariants.
     pub discrepancies: Vec<Discrepancy>,
     /// Payments that have left their shard and not arrived, by source and target.
     pub in_transit: BTreeMap<(GroupId, GroupId), Vec<(PaymentId, Fen)>>,

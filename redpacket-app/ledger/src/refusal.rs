@@ -31,7 +31,7 @@ macro_rules! refusals {
 
             /// The refusal with this number.
             #[must_use]
-            pub const fn numbered(number: u16) -> Option<Self> {
+            pub const fn from_number(number: u16) -> Option<Self> {
                 match number {
                     $($number => Some(Self::$name),)+
                     _ => None,
@@ -55,7 +55,7 @@ refusals! {
     /// Another operation of the linked chain was refused, so none of them was applied.
     LinkedFailed = 2, "another operation of the linked chain was refused";
     /// The last item of the batch has `is_linked` set, but no item follows it.
-    ChainOpen = 3, "the last operation of the batch is linked to a missing one";
+    ChainUnterminated = 3, "the last operation of the batch is linked to a missing one";
     /// The id was used for a different operation.
     IdReused = 4, "the id was used for a different operation";
     /// The packet was refunded with another amount or to another account.
@@ -123,7 +123,7 @@ refusals! {
     /// The balance, with incoming holds, would exceed the account's `max_balance`.
     MaxBalanceExceeded = 35, "the balance would exceed the limit of the account";
     /// A balance would exceed [`crate::limits::MAX_BALANCE_FEN`], the limit for all accounts.
-    BalanceLimit = 36, "a balance would exceed the general limit";
+    BalanceLimit = 36, "a balance would exceed the ledger-wide maximum";
     /// The account cannot be closed, because it has holds.
     HasHolds = 37, "the account has holds";
     /// The account cannot be closed, because credits are on their way to it.
@@ -161,13 +161,14 @@ refusals! {
     /// [`crate::BatchItem::is_first_attempt`].
     InsufficientUntilCredited = 53,
         "the available balance is too low until pending credits are booked";
-    /// The next attempt at the payment password is not allowed yet.
+    /// The payment password is temporarily locked after too many wrong attempts.
     PasswordLocked = 54, "too many wrong payment passwords: wait before the next attempt";
 }
 
 impl Refusal {
-    /// Whether the same operation could succeed later, for example after a top-up. It lists only
-    /// the refusals of operations that store them, so `DayLimit`, for example, is left out.
+    /// Whether the same operation could succeed later, for example after a top-up. This decides
+    /// whether a refusal is stored. `DayLimit` and similar refusals are not listed, because the
+    /// operations that return them never store a refusal.
     pub(crate) const fn is_temporary(self) -> bool {
         matches!(
             self,
@@ -191,6 +192,6 @@ impl Layout for Refusal {
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Self::numbered(input.u16()?).ok_or(DecodeError::Invalid("refusal"))
+        Self::from_number(input.u16()?).ok_or(DecodeError::Invalid("refusal"))
     }
 }

@@ -12,7 +12,7 @@ use crate::varint;
 
 /// Bytes of a typical result: two tags, and a number below 2^35.
 const RESULT_BYTES: usize = 7;
-/// Bytes that are enough for a reply without its results.
+/// Upper bound on the size of a reply, not counting its results.
 const HEADER_BYTES: usize = 32;
 
 /// What an operation did. The journal entry with the given number has the details.
@@ -42,10 +42,10 @@ pub enum Effect {
     /// The account or the order is closed.
     #[layout(tag = 8)]
     Closed,
-    /// The pending credit is in the index of its account.
+    /// The pending credit was added to its account's index, or was already in it.
     #[layout(tag = 9)]
     PendingCreditAdded,
-    /// The pending credit is not in the index of its account.
+    /// The pending credit was removed from its account's index, or was not in it.
     #[layout(tag = 10)]
     PendingCreditRemoved,
     /// The account's limits or password hash are set.
@@ -62,7 +62,7 @@ pub enum Effect {
     /// a reply: a repeat gets the refusal as an error.
     #[layout(tag = 14)]
     Refused(Refusal),
-    /// The attempt at a password was counted, or the count was reset.
+    /// The account's count of payment password attempts was incremented or reset.
     #[layout(tag = 15)]
     Counted,
 }

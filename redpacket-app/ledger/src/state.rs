@@ -17,8 +17,8 @@ use crate::rows;
 /// Invariant: all fields except `held` add up to zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct BalanceSums {
-    /// The balance of the issue account: minus the net amount that has entered the ledger through
-    /// this shard.
+    /// The balance of the issue account: the net amount that has entered the ledger through this
+    /// shard, negated.
     pub issue: i128,
     /// The sum of all customers' accounts.
     pub customers: i128,
@@ -106,7 +106,7 @@ impl State {
     }
 
     /// Updates the sums for an amount that moves from `debit` to `credit`.
-    pub(crate) fn move_sum(
+    pub(crate) fn update_sums(
         &mut self,
         currency: Currency,
         debit: AccountKey,

@@ -65,7 +65,7 @@ impl EntryKind {
         Self::Payment,
     ];
 
-    fn numbered(number: u64) -> Result<Self, DecodeError> {
+    fn from_number(number: u64) -> Result<Self, DecodeError> {
         let kind = usize::try_from(number).ok().and_then(|number| Self::ALL.get(number));
         kind.copied().ok_or(DecodeError::Invalid("kind of a statement line"))
     }
@@ -112,7 +112,7 @@ impl StatementTail {
     pub(crate) fn push(&mut self, (number, kind): StoredLine) -> Option<StatementRow> {
         let delta = number.0.wrapping_sub(self.last.0);
         let (line, length) =
-            varint::bytes_of(delta.wrapping_shl(KIND_BITS) | u64::from(kind as u8));
+            varint::encode_to_array(delta.wrapping_shl(KIND_BITS) | u64::from(kind as u8));
         let start = usize::from(self.length);
         let end = start.saturating_add(length);
         let free = self.bytes.get_mut(start..end).zip(line.get(..length));
@@ -179,7 +179,7 @@ fn decode_first_number(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
 fn decode_lines(lines: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
     let mut decoded = Vec::with_capacity(usize::from(STATEMENT_TAIL_LINES));
     let mut decode_error = None;
-    visit_lines(lines, &mut |(number, kind)| match EntryKind::numbered(kind) {
+    visit_lines(lines, &mut |(number, kind)| match EntryKind::from_number(kind) {
         Ok(kind) => decoded.push((number, kind)),
         Err(error) => decode_error = Some(error),
     })?;

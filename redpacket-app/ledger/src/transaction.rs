@@ -241,7 +241,7 @@ impl<'a> Transaction<'a> {
             credit_balance,
         };
         self.state.last = number;
-        self.state.move_sum(money.currency, debit, credit, money.amount);
+        self.state.update_sums(money.currency, debit, credit, money.amount);
         let line = (number, entry.kind());
         self.set_balance(debit, debit_slot, debit_balance, line);
         self.set_balance(credit, credit_slot, credit_balance, line);

@@ -7,7 +7,7 @@ use machine::{DecodeError, Reader, TimestampMs, Writer};
 
 use crate::ids::JournalNumber;
 
-/// Bytes of the longest integer.
+/// Maximum length of an encoded integer.
 pub(crate) const MAX_VARINT_BYTES: usize = 10;
 
 /// A type that is stored as a variable-length integer: `#[layout(with = varint)]`.
@@ -59,7 +59,7 @@ impl Varint for JournalNumber {
 }
 
 /// Encodes an integer into a buffer, and returns the buffer and the encoded length.
-pub(crate) fn bytes_of(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
+pub(crate) fn encode_to_array(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
     let mut bytes = [0; MAX_VARINT_BYTES];
     let mut length: usize = 0;
     for byte in &mut bytes {
@@ -80,7 +80,7 @@ pub(crate) fn encode<T: Varint>(value: &T, out: &mut Writer) {
     if let Ok(small @ 0..0x80) = u8::try_from(value) {
         return out.u8(small);
     }
-    let (bytes, length) = bytes_of(value);
+    let (bytes, length) = encode_to_array(value);
     out.raw(bytes.get(..length).unwrap_or_default());
 }
 
@@ -127,7 +127,7 @@ mod tests {
                 assert_eq!(decode(&mut input), Ok(value));
                 assert_eq!(Fen::decode(&mut input), Ok(Fen(value.cast_signed())));
                 assert_eq!(input.end(), Ok(()));
-                let end = bytes_of(value).1.saturating_sub(1);
+                let end = encode_to_array(value).1.saturating_sub(1);
                 assert!(decode::<u64>(&mut Reader::new(bytes.slice(..end))).is_err());
             }
         }

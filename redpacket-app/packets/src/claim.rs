@@ -12,7 +12,7 @@
 //!
 //! The share row is the source of truth for a credit; a message in the queue only triggers the
 //! transfer in the ledger. Shares that are not credited are indexed by how long they have waited,
-//! and the leader queues those again that have waited too long. `MarkQueued` restarts the wait.
+//! and the leader requeues any that have waited too long. `MarkQueued` restarts the wait.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};

@@ -42,7 +42,7 @@ pub struct PacketCounts {
     pub uncredited: u64,
     /// Refunds that the ledger has not booked.
     pub refunds: u64,
-    /// The amounts.
+    /// The totals in fen.
     pub fen: PacketAmounts,
 }
 
@@ -70,7 +70,7 @@ impl PacketCounts {
         self.fen.uncredited = self.fen.uncredited.minus(fen);
     }
 
-    /// Counts a packet of which the last share was claimed.
+    /// Counts a packet that has sold out: all its shares are claimed.
     pub(crate) const fn sell_out(&mut self) {
         self.live = self.live.saturating_sub(1);
     }

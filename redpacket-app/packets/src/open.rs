@@ -38,7 +38,7 @@ pub(crate) fn open(
     // counts as a non-member.
     let chat = packet.terms.kind.chat().filter(|chat| command.chat == Some(*chat));
     let is_member = chat.is_some_and(|chat| context.is_member(chat, command.user));
-    if !packet.terms.kind.admits(command.user, is_member) {
+    if !packet.terms.kind.is_recipient(command.user, is_member) {
         return Err(Refusal::NotRecipient);
     }
     if packet.terms.password.is_some() && packet.terms.password != command.password {

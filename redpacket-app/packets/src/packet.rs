@@ -68,7 +68,7 @@ impl PacketType {
     /// Whether `user` can open the packet. `is_member` is whether the user is in
     /// [`PacketType::chat`].
     #[must_use]
-    pub fn admits(&self, user: UserId, is_member: bool) -> bool {
+    pub fn is_recipient(&self, user: UserId, is_member: bool) -> bool {
         match self {
             Self::Direct { recipient } => *recipient == user,
             Self::GroupEqual { .. } | Self::GroupLucky { .. } => is_member,
@@ -85,7 +85,7 @@ pub struct PacketPasswordHash(pub [u8; 32]);
 /// have the same terms.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct PacketTerms {
-    /// The payment.
+    /// The order that paid for the packet.
     pub order: OrderId,
     /// The sender.
     pub sender: UserId,

@@ -102,7 +102,7 @@ pub fn grab(
         Some(chat) => is_member(source, chat, user)?,
         None => false,
     };
-    if !packet.terms.kind.admits(user, is_member) {
+    if !packet.terms.kind.is_recipient(user, is_member) {
         return Ok(GrabResult::Refused(Refusal::NotRecipient));
     }
     if let Err(refusal) = progress.check_available(&packet, now) {

@@ -24,7 +24,7 @@ macro_rules! refusals {
                 self as u16
             }
 
-            const fn numbered(number: u16) -> Option<Self> {
+            const fn from_number(number: u16) -> Option<Self> {
                 match number {
                     $($number => Some(Self::$name),)*
                     _ => None,
@@ -110,6 +110,6 @@ impl Layout for Refusal {
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Self::numbered(input.u16()?).ok_or(DecodeError::Invalid("refusal"))
+        Self::from_number(input.u16()?).ok_or(DecodeError::Invalid("refusal"))
     }
 }

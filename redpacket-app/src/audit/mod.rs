@@ -1,8 +1,7 @@
-//! The full audit: checks the invariants of the money over all shards of the ledger and all packet
-//! groups.
+//! The full audit: checks the accounting invariants across all ledger shards and packet groups.
 //!
 //! ```text
-//!  snapshot of the packets ──> of the ledger ──> of the packets again ──> check
+//!  packets snapshot ──> ledger snapshot ──> second packets snapshot ──> check
 //! ```
 //!
 //! The shards cannot be read at the same moment while payments continue. But the order of writes is

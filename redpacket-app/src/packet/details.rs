@@ -50,7 +50,7 @@ fn load_details(
         Some(chat) => read::is_member(rows, chat, user)?,
         None => false,
     };
-    if !(is_in_chat || terms.sender == user || terms.kind.admits(user, is_in_chat)) {
+    if !(is_in_chat || terms.sender == user || terms.kind.is_recipient(user, is_in_chat)) {
         return Ok(Err(Refusal::NotRecipient));
     }
     let mut users = vec![terms.sender];

@@ -1,4 +1,4 @@
-//! The packet service: grabs and opens, users and chats, lists, and the state that phones show.
+//! The packet service: grabs and opens, users and chats, lists, and the state that clients show.
 //!
 //! A *grab* checks whether a packet has a share left, and an *open* takes one. No money moves here:
 //! an open stores a *claim*, and [`crate::tenpay`] then books the *credit* that pays the share into

@@ -231,7 +231,7 @@ impl QueuedCredit for PacketOpener {
                 // status makes a repeated open return "waiting".
                 tokio::spawn(async move {
                     if let Err(failure) = credit_status.mark_queued(&owned_credit).await {
-                        tracing::debug!(%failure, "status update failed: left to the sweep");
+                        tracing::debug!(%failure, "status update failed; the sweep will retry");
                     }
                 });
                 true

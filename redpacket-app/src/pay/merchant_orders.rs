@@ -295,7 +295,7 @@ fn return_reason(
     };
     // The journal entry of a reversal stores the error number in its code.
     let code = view.journal_entry(number)?.map_or(0, |entry| entry.code);
-    Ok(Some(Refusal::numbered(code).unwrap_or(Refusal::OrderClosed)))
+    Ok(Some(Refusal::from_number(code).unwrap_or(Refusal::OrderClosed)))
 }
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ impl PaymentPasswords {
         max_age: Duration,
     ) -> Result<Option<PasswordHash>, Failure> {
         let account = wallet_of(user);
-        let read = self.shards.ledger_for(account).read_max_staleness(max_age, |state| {
+        let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
             LedgerView::over(state.rows).password_hash(account)
         });
         Ok(read.await??)

@@ -4,8 +4,8 @@
 //!  outbox record ─> signed ─> topic webhooks-X ─> the merchant's subscription ─> POST, with retries
 //! ```
 //!
-//! The body contains an id, a time and a signature, which the Standard Webhooks specification puts
-//! in headers: `{"id", "timestamp", "signature", "payload"}`. The signature is an HMAC over
+//! The body is `{"id", "timestamp", "signature", "payload"}`. This differs from the Standard
+//! Webhooks specification, which puts the first three in headers. The signature is an HMAC over
 //! "id.timestamp.payload".
 //!
 //! The queue server delivers the requests. Its subscriptions provide leases, exponential backoff
@@ -82,7 +82,8 @@ impl WebhookPublisher {
             let keys = self.keys.webhook_keys(merchant).map_err(|error| error.to_string())?;
             let (key, body) = (routing_key(merchant), signed_body(&event, now, &keys));
             let published = self.queues.publish(&topic(merchant), &key, vec![body]).await;
-            publish_result(&event, published, &self.dropped).map_err(|error| error.to_string())
+            handle_publish_result(&event, published, &self.dropped)
+                .map_err(|error| error.to_string())
         });
         futures::stream::iter(publications)
             .buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT)
@@ -111,7 +112,7 @@ fn signed_body(
 /// done. An event that the topic refuses, or that this node's key may not publish, is dropped and
 /// counted: retries would block the events of all other merchants in the outbox. After any other
 /// error, such as a wrong clock or an unknown key, the event is published again.
-fn publish_result(
+fn handle_publish_result(
     event: &WebhookEvent,
     published: Result<(), Error>,
     dropped: &AtomicU64,
@@ -195,7 +196,7 @@ mod tests {
         let event = event_from_record(&paid()).expect("it concerns a merchant");
         for (published, is_done, count) in table {
             let dropped = AtomicU64::new(0);
-            let result = publish_result(&event, published.clone(), &dropped);
+            let result = handle_publish_result(&event, published.clone(), &dropped);
             assert_eq!((result.is_ok(), dropped.into_inner()), (is_done, count), "{published:?}");
         }
     }

@@ -85,16 +85,16 @@ impl Accounts {
 
     /// An account as it is now. Refuses: `AccountUnknown`.
     pub(crate) async fn read(&self, account: ledger::AccountId) -> Result<AccountView, Failure> {
-        self.read_max_staleness(account, Duration::ZERO).await
+        self.read_bounded_stale(account, Duration::ZERO).await
     }
 
     /// Reads an account from a state that is at most `max_age` old. Refuses: `AccountUnknown`.
-    pub(crate) async fn read_max_staleness(
+    pub(crate) async fn read_bounded_stale(
         &self,
         account: ledger::AccountId,
         max_age: Duration,
     ) -> Result<AccountView, Failure> {
-        let read = self.shards.ledger_for(account).read_max_staleness(max_age, |state| {
+        let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let row = view.account(AccountKey::Customer(account))?;
             Ok::<_, machine::LoadError>((
@@ -130,7 +130,7 @@ impl Accounts {
         query: &StatementQuery,
         max_age: Duration,
     ) -> Result<StatementPage, Failure> {
-        let read = self.shards.ledger_for(account).read_max_staleness(max_age, |state| {
+        let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let exists = view.account(AccountKey::Customer(account))?.is_some();
             Ok::<_, machine::LoadError>((exists, view.statement(account, query)?))

@@ -1,7 +1,7 @@
 //! Records in a packet's group that a share is credited or queued. A *credit* is the ledger
 //! transfer that pays an opened share into the user's wallet.
 //!
-//! A phone gets "arrived" as soon as the ledger has booked the credit; the status is updated
+//! The client sees "arrived" as soon as the ledger has booked the credit; the status is updated
 //! afterwards. If that update is lost, the periodic sweep ([`crate::packet::sweep`]) queues the
 //! credit, the ledger ignores the duplicate, and the queue's consumer updates the status. So these
 //! updates have a low priority and share a log entry with other commands.
@@ -49,10 +49,10 @@ impl CreditStatusUpdater {
     }
 
     /// Marks a credit as booked, in the background. If too many updates are waiting, this one is
-    /// dropped, and the sweep makes up for it.
+    /// dropped, and the periodic sweep corrects the status later.
     pub(crate) fn mark_credited_later(&self, packet: PacketId, share: u16) {
         if self.background.try_send((packet, share)).is_err() {
-            tracing::debug!("too many status updates wait: left to the sweep");
+            tracing::debug!("too many pending status updates; the sweep will retry");
         }
     }
 
@@ -78,7 +78,7 @@ async fn run(shards: Arc<ShardMap>, mut updates: mpsc::Receiver<(PacketId, u16)>
         tokio::spawn(async move {
             let command = Command::MarkCredited { packet, share };
             if let Err(failure) = update(&shards, BACKGROUND_LEVEL, packet, command).await {
-                tracing::debug!(%failure, "status update failed: left to the sweep");
+                tracing::debug!(%failure, "status update failed; the sweep will retry");
             }
             drop(permit);
         });

@@ -128,7 +128,7 @@ impl PendingCredits {
     ) -> Result<(), Failure> {
         let key = AccountKey::Customer(payer);
         let shard = self.shards.ledger_for(payer);
-        let read = shard.read_max_staleness(refused_at.elapsed(), |state| {
+        let read = shard.read_bounded_stale(refused_at.elapsed(), |state| {
             LedgerView::over(state.rows).account(key)
         });
         let available = read.await??.map_or(0, |account| account.available().0);

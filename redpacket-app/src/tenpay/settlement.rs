@@ -13,7 +13,7 @@ use crate::shard_map::LedgerShard;
 /// The progress of a credit, payment or refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SettlementState {
-    /// The money is booked on the target account, or on the account that an operator has chosen.
+    /// The money is credited to the target account, or to an account that an operator chose.
     Settled,
     /// The money has left the source account, and the outbox delivers it to the target's shard.
     InTransit,

@@ -130,17 +130,17 @@ impl Model {
                 Ok("booked")
             }
             Operation::Hold(body) => self.hold(body, now),
-            Operation::PostHold(body) => self.post(body, now),
+            Operation::PostHold(body) => self.post_hold(body, now),
             Operation::VoidHold(VoidHold { hold, debit, credit, .. }) => {
                 self.active_hold(hold.0, *debit, customer(*credit), now)?.is_active = false;
                 Ok("voided")
             }
-            Operation::PayPacket(body) => self.pay(body),
+            Operation::PayPacket(body) => self.pay_packet(body),
             Operation::SettleOrCancel(order) => {
                 let cancel = || (None, Ok("cancelled"));
                 self.results.entry(IdempotencyKey::Order(*order)).or_insert_with(cancel).1
             }
-            Operation::CreditShare(body) => self.credit(body),
+            Operation::CreditShare(body) => self.credit_share(body),
             Operation::RefundPacket(RefundPacket { packet, payer, money, .. }) => {
                 self.debit_escrow(packet.0, *payer, money.amount)?;
                 *self.balances.entry(payer.0).or_default() += money.amount.0;
@@ -257,7 +257,7 @@ impl Model {
         }
     }
 
-    fn post(&mut self, body: &PostHold, now: u64) -> ModelResult {
+    fn post_hold(&mut self, body: &PostHold, now: u64) -> ModelResult {
         let credit = customer(body.credit);
         let active = self.active_hold(body.hold.0, body.debit, credit, now)?;
         let fen = body.amount.map_or(active.fen, |amount| amount.0);
@@ -270,7 +270,7 @@ impl Model {
         Ok("booked")
     }
 
-    fn pay(&mut self, body: &PayPacket) -> ModelResult {
+    fn pay_packet(&mut self, body: &PayPacket) -> ModelResult {
         self.check_debit_account(body.payer)?;
         if self.escrows.contains_key(&body.packet.0) {
             return Err(Refusal::PacketExists);
@@ -293,7 +293,7 @@ impl Model {
         Ok(())
     }
 
-    fn credit(&mut self, body: &CreditShare) -> ModelResult {
+    fn credit_share(&mut self, body: &CreditShare) -> ModelResult {
         self.debit_escrow(body.share.packet.0, body.payer, body.money.amount)?;
         let fen = body.money.amount.0;
         if body.to_group != self.group {

@@ -143,7 +143,7 @@ fn a_linked_chain_is_applied_as_a_whole_or_not_at_all() {
         ),
         (
             vec![(LINKED, transfer(2, ANN, BEN, 300)), (LINKED, pay(4, 1, ANN, 5))],
-            vec![linked_failed(), refused(Refusal::ChainOpen)],
+            vec![linked_failed(), refused(Refusal::ChainUnterminated)],
         ),
         (
             vec![

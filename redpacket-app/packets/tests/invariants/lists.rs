@@ -135,7 +135,7 @@ fn members_and_chats_are_listed_by_id() {
     group.check();
 }
 
-/// The lists of a user as text, and the ids of the user and of everything in the lists.
+/// Returns a user's lists as debug text, and a set of ids: the user's own and those in the lists.
 fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let sent = lists::sent(store, user, None, 9).expect("rows");
     let direct_packets = lists::direct_to(store, user, None, 9).expect("rows");

@@ -1,5 +1,5 @@
-//! Refunds of orphaned payments. A payment is orphaned if the record that should have created its
-//! packet was lost. `RefundOrphanedPayment` then creates a closed packet in its place.
+//! Refunds of orphaned payments. A payment is orphaned if its packet was never created, because
+//! the outbox record for it was lost. `RefundOrphanedPayment` then creates a closed packet instead.
 
 use machine::Machine;
 use packets::limits::DEFAULT_LIFETIME_MS;

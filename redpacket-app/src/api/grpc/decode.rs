@@ -51,7 +51,7 @@ pub(crate) fn account(bytes: &Bytes) -> Decoded<AccountId> {
 }
 
 /// Refuses: `BadId`.
-pub(crate) fn transfer(bytes: &Bytes) -> Decoded<TransferId> {
+pub(crate) fn transfer_id(bytes: &Bytes) -> Decoded<TransferId> {
     id(bytes).map(TransferId)
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn money(fen: i64, number: u32) -> Decoded<Money> {
 /// Refuses: `BadId`, `BadField`.
 pub(crate) fn transfer_request(request: &TransferRequest) -> Decoded<Transfer> {
     Ok(Transfer {
-        id: transfer(&request.id)?,
+        id: transfer_id(&request.id)?,
         debit: account(&request.debit)?,
         credit: account(&request.credit)?,
         money: money(request.amount_fen, request.currency)?,
@@ -211,7 +211,7 @@ pub(crate) fn merchant_number(number: &str) -> Decoded<&str> {
 
 /// A new order; `id_of` derives its id from the merchant's order number. Refuses: `BadId`,
 /// `BadField`.
-pub(crate) fn place(
+pub(crate) fn place_order(
     request: &PlaceOrderRequest,
     id_of: impl FnOnce(&str) -> OrderId,
 ) -> Decoded<PlaceOrder> {

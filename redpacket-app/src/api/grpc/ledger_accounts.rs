@@ -62,7 +62,7 @@ pub(super) async fn get(
     request: &GetAccountRequest,
 ) -> Result<GetAccountReply, Failure> {
     let account = decode::account(&request.account)?;
-    let view = app.accounts.read_max_staleness(account, staleness(request.max_stale_ms)?).await?;
+    let view = app.accounts.read_bounded_stale(account, staleness(request.max_stale_ms)?).await?;
     let customer = view.account.customer();
     Ok(GetAccountReply {
         kind: customer

@@ -43,7 +43,7 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
 }
 
 pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferReply, Failure> {
-    let (id, hold) = (decode::transfer(&request.id)?, decode::transfer(&request.hold)?);
+    let (id, hold) = (decode::transfer_id(&request.id)?, decode::transfer_id(&request.hold)?);
     let (debit, credit) = match find_hold(app, hold, id).await? {
         FoundHold::Live(accounts) => accounts,
         // A repeated call: the hold is gone, and the accounts are in the journal entry.
@@ -59,7 +59,7 @@ pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferRep
 }
 
 pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, Failure> {
-    let (id, hold) = (decode::transfer(&request.id)?, decode::transfer(&request.hold)?);
+    let (id, hold) = (decode::transfer_id(&request.id)?, decode::transfer_id(&request.hold)?);
     let (debit, credit) = match find_hold(app, hold, id).await? {
         FoundHold::Live(accounts) => accounts,
         FoundHold::Ended { is_voided: true, .. } => return Ok(VoidReply {}),

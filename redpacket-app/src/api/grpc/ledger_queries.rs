@@ -154,7 +154,7 @@ pub(super) async fn get_transfer(
     app: &App,
     request: &GetTransferRequest,
 ) -> Result<GetTransferReply, Failure> {
-    let (id, account) = (decode::transfer(&request.id)?, decode::account(&request.account)?);
+    let (id, account) = (decode::transfer_id(&request.id)?, decode::account(&request.account)?);
     let shard = app.shards.ledger_for(account);
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);

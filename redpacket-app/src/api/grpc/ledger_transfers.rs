@@ -25,7 +25,7 @@ pub(super) async fn fund_or_withdraw(
 ) -> Result<TransferReply, Failure> {
     let account = decode::account(account)?;
     let transfer = ExternalTransfer {
-        id: decode::transfer(id)?,
+        id: decode::transfer_id(id)?,
         account,
         money: decode::money(fen, currency)?,
         memo: 0,
@@ -55,7 +55,8 @@ pub(super) async fn retry_suspense_item(
     request: &RetrySuspenseItemRequest,
 ) -> Result<TransferReply, Failure> {
     let group = GroupId(request.group);
-    let (id, item_number) = (decode::transfer(&request.id)?, ledger::JournalNumber(request.number));
+    let (id, item_number) =
+        (decode::transfer_id(&request.id)?, ledger::JournalNumber(request.number));
     let shard = app.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);

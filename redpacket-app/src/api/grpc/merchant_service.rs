@@ -32,7 +32,7 @@ impl Merchants for ApiService {
 
     async fn place_order(&self, request: Request<PlaceOrderRequest>) -> Reply<Order> {
         let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
-        let place = decode::place(request.get_ref(), |number| app.order_id(merchant, number));
+        let place = decode::place_order(request.get_ref(), |number| app.order_id(merchant, number));
         let place = place.map_err(packet_status)?;
         reply(app.orders.place(place).await.map(|order| encode::order(&order)))
     }

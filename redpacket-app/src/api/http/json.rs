@@ -224,7 +224,7 @@ pub(super) fn timeline(page: &ListPage<TimelineItem>, user: UserId) -> Value {
         let TimelineItem { item, sender_name, claims, luckiest } = entry;
         json!({
             "packet": packet(&encode_packet::item(cursor.packet, item, sender_name)),
-            "is_for_user": item.packet.terms.kind.admits(user, true),
+            "is_for_user": item.packet.terms.kind.is_recipient(user, true),
             "claims": claims.iter().map(claim).collect::<Vec<_>>(),
             "luckiest": luckiest.as_ref().map(claim),
             "refund_fen": item.progress.refund.0, "ended_ms": item.progress.ended.0,
