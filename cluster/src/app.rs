@@ -6,7 +6,7 @@ use crate::connection;
 use crate::error::Error;
 
 /// Connections to these addresses, made when they are first used. Calls start at the address with
-/// the index `first`. Errors: there is no address.
+/// the index `first`. Fails if there is no address.
 pub fn app_endpoints(addresses: Vec<String>, first: usize) -> Result<Endpoints, Error> {
     let connect = |address: String| connection::channel(&address).map(|channel| (address, channel));
     let nodes = addresses.into_iter().map(connect).collect::<Result<Vec<_>, Error>>()?;

@@ -94,7 +94,7 @@ pub(crate) enum TercetCommand {
     /// Audit of the ledger, and credits in suspense.
     #[command(subcommand)]
     Ledger(LedgerCommand),
-    /// Check the invariants of the money. Exits with 1 if one is broken.
+    /// Check the ledger's invariants. Exits with 1 if one is broken.
     #[command(after_help = "Example: tercet audit --server 10.0.0.1:7401")]
     Audit,
     /// Consistency checks.

@@ -154,7 +154,7 @@ impl ClusterDir {
         path.join(FILE).exists()
     }
 
-    /// Opens the directory of a cluster, and uses its credentials for all calls. Errors: it has no
+    /// Opens the directory of a cluster, and uses its credentials for all calls. Fails if it has no
     /// cluster.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();

@@ -121,8 +121,8 @@ fn endpoint(address: &str) -> Result<Endpoint, Error> {
     Ok(endpoint.tcp_nodelay(true).connect_timeout(STATUS_TIMEOUT))
 }
 
-/// An endpoint for the operator's calls. The timeout ends with the headers of the response, so it
-/// does not limit a stream such as a backup.
+/// An endpoint for the operator's calls. The timeout covers only the wait for the response headers,
+/// so it does not limit a stream such as a backup.
 fn admin_endpoint(address: &str) -> Result<Endpoint, Error> {
     Ok(endpoint(address)?.timeout(ADMIN_CALL_TIMEOUT))
 }
@@ -133,17 +133,17 @@ fn with_credentials(channel: Channel, address: &str) -> Authorized {
     InterceptedService::new(channel, credentials)
 }
 
-/// A connection without a key pair, made when it is first used. Users of the app connect like this.
+/// Connects lazily, without a key pair, as the users of the payment app do.
 pub fn channel(address: &str) -> Result<Channel, Error> {
     Ok(connector().channel(&endpoint(address)?))
 }
 
-/// A connection with the key pair, made when it is first used.
+/// Connects lazily, with the key pair.
 pub fn authorized(address: &str) -> Result<Authorized, Error> {
     Ok(with_credentials(connector().channel(&admin_endpoint(address)?), address))
 }
 
-/// A connection with the key pair, made now. Errors: the node cannot be reached, or its certificate
+/// Connects immediately, with the key pair. Fails if the node cannot be reached, or its certificate
 /// is not trusted.
 pub async fn connected(address: &str) -> Result<Authorized, Error> {
     let channel = connector().connected(&admin_endpoint(address)?).await;

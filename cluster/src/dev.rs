@@ -149,7 +149,7 @@ pub(crate) async fn run(options: &CommonOptions, mut args: DevArgs) -> Result<bo
                 cert::init_local(&directory)?;
             }
             if keys {
-                key::create_operator(&directory.operator_key())?;
+                key::create_operator_key(&directory.operator_key())?;
             }
             let cluster = local::up(&directory, &layout).await?;
             output.list(&node_records(&directory, &cluster));

@@ -27,8 +27,8 @@ use crate::units::{self, millis};
 /// Commands of `tercet key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Write the operator's key pair of a new cluster into a file. It has all permissions; each
-    /// node gets the file with --operator-key.
+    /// Create the operator's key pair for a new cluster, and write it to a file. The key pair has
+    /// all permissions. Pass the file to each node with --operator-key.
     #[command(after_help = "Example: tercet key init operator.key")]
     Init {
         /// The new file.
@@ -99,7 +99,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
     match command {
         KeyCommand::Init { file } => {
             let name = file.display().to_string();
-            if !create_operator(&file)? {
+            if !create_operator_key(&file)? {
                 return Err(Error::Other(format!("{name} exists; choose a new file")));
             }
             let text = format!("operator's key pair written to {name}");
@@ -134,7 +134,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
         KeyCommand::Revoke { id, confirmation } => {
             let mut client = connect(options).await?;
             confirmation
-                .confirm(&format!("Delete key pair {id}? Its programs lose access at once."))?;
+                .confirm(&format!("Delete key pair {id}? Its clients lose access at once."))?;
             client.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(to_error)?;
             output.result(&format!("key pair {id} deleted"), &Record::default().with("id", id));
         }
@@ -169,7 +169,7 @@ async fn connect(options: &CommonOptions) -> Result<KeysClient<Authorized>, Erro
 
 /// Writes a new key pair for the operator to `file`. Returns `false`, and changes nothing, if the
 /// file exists.
-pub(crate) fn create_operator(file: &Path) -> Result<bool, Error> {
+pub(crate) fn create_operator_key(file: &Path) -> Result<bool, Error> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(file);
     let mut output = match created {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(false),

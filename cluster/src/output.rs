@@ -274,7 +274,7 @@ impl Confirmation {
         stdin().is_terminal()
     }
 
-    /// Prompts on a terminal. Errors: the answer is no, or there is no terminal.
+    /// Prompts on a terminal. Fails if the answer is no, or there is no terminal.
     pub(crate) fn confirm(self, question: &str) -> Result<(), Error> {
         if self.yes {
             return Ok(());

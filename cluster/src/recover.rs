@@ -6,8 +6,8 @@
 //!  recover unlock    the restarted payment server is read-only until this audit passes
 //! ```
 //!
-//! If the cluster had more nodes than a group has replicas, there may be no node that has every
-//! group. Then the server refuses, and the cluster must be restored from a backup.
+//! The surviving node needs a replica of every group. In a large cluster there may be no such node.
+//! Then the recovery is refused, and the cluster must be restored from a backup.
 
 use std::path::{Path, PathBuf};
 
@@ -45,8 +45,8 @@ pub(crate) enum RecoverCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Audit the app of a recovered cluster, and make it writable if that passes. Exits with 1 if
-    /// not.
+    /// Audit the payment server of a recovered cluster, and make it writable if the audit passes.
+    /// Exits with 1 if the audit fails.
     #[command(after_help = "Example: tercet recover unlock")]
     Unlock,
 }

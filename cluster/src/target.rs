@@ -112,7 +112,7 @@ impl ClusterOptions {
         }
     }
 
-    /// The nodes of the cluster. Errors: there is no such cluster, or no node responds.
+    /// The nodes of the cluster. Fails if there is no such cluster, or no node responds.
     pub(crate) async fn nodes(&self) -> Result<ClusterFile, Error> {
         match self.resolve()? {
             Location::Directory(directory) => ClusterDir::open(&directory)?.cluster(),
@@ -163,7 +163,8 @@ where
     }
 }
 
-/// A cluster that is polled. While discovery fails, the last known list of nodes is used.
+/// Discovers the nodes of a cluster again on each poll. While discovery fails, the last known list
+/// of nodes is used.
 #[derive(Debug)]
 pub(crate) struct PolledCluster<'a> {
     options: &'a ClusterOptions,
@@ -175,7 +176,7 @@ impl<'a> PolledCluster<'a> {
         Ok(Self { options, nodes: options.nodes().await? })
     }
 
-    /// The nodes as they are known now.
+    /// Refreshes the list of nodes and returns it.
     pub(crate) async fn nodes(&mut self) -> &ClusterFile {
         if let Ok(now) = self.options.nodes().await {
             let before = std::mem::take(&mut self.nodes);
@@ -196,7 +197,7 @@ fn current_or_previous(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeE
     if are_all_unnamed && !before.is_empty() { before } else { now }
 }
 
-/// All nodes that the nodes at these addresses report. Errors: none of them responds.
+/// All nodes that the nodes at these addresses report. Fails if none of them responds.
 async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
     let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;

@@ -20,7 +20,7 @@ use opentelemetry_sdk::trace::{
 
 /// The instrumentation scope of all spans.
 pub(crate) const SCOPE: &str = "tercet";
-/// The most spans that may wait for export or be in an export.
+/// The maximum number of spans that are queued or being exported.
 const MAX_PENDING_SPANS: u16 = 8_192;
 const EXPORT_INTERVAL: Duration = Duration::from_millis(500);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -26,8 +26,8 @@ impl fmt::Debug for MetricsAccess {
 
 impl MetricsAccess {
     /// Reads the token from `TERCET_METRICS_TOKEN`. Without a token the metrics are disabled,
-    /// except in a local cluster, where every caller has all permissions anyway. An error is a
-    /// message for the operator.
+    /// except in a local cluster, where every caller has all permissions anyway. Fails, with a
+    /// message for the operator, if the token is too short.
     pub fn from_env(is_local_cluster: bool) -> Result<Self, String> {
         Self::new(&std::env::var(TOKEN_VARIABLE).unwrap_or_default(), is_local_cluster)
     }
@@ -43,8 +43,8 @@ impl MetricsAccess {
         Ok(Self { token, is_local_cluster })
     }
 
-    /// Checks the `Authorization` header of a request. An error is the body for a response with
-    /// status 401.
+    /// Checks the `Authorization` header of a request. On failure, returns the body for the 401
+    /// response.
     pub fn check(&self, authorization: Option<&str>) -> Result<(), &'static str> {
         let bearer = authorization.and_then(|header| header.strip_prefix("Bearer "));
         let matches_bearer = |token: &str| {

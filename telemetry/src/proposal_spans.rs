@@ -1,9 +1,9 @@
 //! Spans for a command on its way through Raft.
 //!
 //! The spans are recorded after the command has ended, with explicit times. There are two reasons:
-//! one fsync serves many requests, and a receive belongs to the traces of its messages, which are
-//! known only at its end. `tracing` cannot backdate spans, so this file uses the OpenTelemetry API
-//! directly.
+//! one fsync serves many requests, and the span of a receive joins the traces of the messages that
+//! it returns, which are known only after it has ended. `tracing` cannot backdate spans, so this
+//! file uses the OpenTelemetry API directly.
 
 use std::ops::Range;
 use std::time::Instant;

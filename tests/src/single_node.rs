@@ -24,7 +24,7 @@ const MIN_PORT: u16 = 10_000;
 /// The start of the ephemeral port range, if `/proc` does not show it.
 const DEFAULT_EPHEMERAL_PORT_START: u16 = 32_000;
 /// Id and secret of the operator's key pair on a node started with [`SingleNode::with_keys`].
-pub const OPERATOR: (&str, &str) = ("AKIDoperator", "a-secret-of-no-worth");
+pub const OPERATOR: (&str, &str) = ("AKIDoperator", "operator-test-secret");
 
 /// The key pairs that a node accepts besides those created with `tercet key create`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl SingleNode {
         Self { dir, child, grpc, http, tcp }
     }
 
-    /// Waits until the node serves.
+    /// Waits until `/readyz` reports that the node is ready.
     #[must_use]
     pub fn wait_until_ready(self) -> Self {
         let deadline = Instant::now() + TIMEOUT;

@@ -34,8 +34,8 @@ const PAUSED_GROUP: u32 = GROUPS;
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
-/// The name of a queue, or the id of an account, determines its group. At most this many are tried
-/// to find one in the first group.
+/// The name of a queue, or the id of an account, determines its group. At most this many names or
+/// ids are tried to find one in the first group.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
 /// Attempts to pause a ledger group. An attempt fails if the group's leader changes.
 const MAX_PAUSE_ATTEMPTS: u32 = 5;
@@ -87,7 +87,7 @@ pub(crate) struct FaultResult {
 
 /// Injects a fault. Returns when the cluster works again.
 ///
-/// Errors: the group has no leader, or a killed server does not start again.
+/// Fails if the group has no leader, or a killed server does not start again.
 pub(crate) async fn inject(
     fault: LocalFault,
     directory: &ClusterDir,
@@ -219,7 +219,7 @@ pub(crate) struct TestAccount {
 }
 
 impl TestAccount {
-    /// Opens an account. Errors: none was placed in the first group.
+    /// Opens accounts until one is placed in the first group. Fails if none is.
     pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
         let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
         for _ in 0..MAX_PLACEMENT_ATTEMPTS {

@@ -29,7 +29,7 @@ use crate::settings::LoadSettings;
 const CONCURRENT_OPENS: usize = 1_024;
 /// An account's id determines its group. At most this many random ids are tried per account.
 const IDS_PER_ACCOUNT: usize = 64;
-/// The group that is paid with `--across`.
+/// The group of the payees if `--across` is given.
 const SECOND_GROUP: u32 = FIRST_GROUP + 1;
 /// Opening balance of an account that pays.
 const FUND_FEN: i64 = 1_000_000_000_000;
@@ -41,7 +41,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Transfer money between accounts, then to a single account.
 ///
-/// With --transfers: many transfers, and their cost as the ledger grows.
+/// With --transfers, measure how the cost of a transfer changes as the ledger grows.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench ledger --batch 500 -o json
@@ -56,7 +56,7 @@ pub(crate) struct LedgerBenchmark {
     /// Pay accounts of another group. A phase ends when all payments have arrived.
     #[arg(long)]
     across: bool,
-    /// Make a call for each transfer instead of sharing calls with concurrent ones.
+    /// Make one call per transfer instead of batching concurrent transfers.
     #[arg(long)]
     own_calls: bool,
     /// Use random ids of transfers instead of increasing ones.
@@ -80,7 +80,7 @@ struct BenchmarkAccounts {
 
 /// How a producer's transfers reach the ledger.
 enum TransferClient {
-    /// Concurrent transfers share calls.
+    /// Concurrent transfers are batched into one call.
     Batching(BatchingClient),
     /// One call per batch.
     Calls(Arc<Endpoints>),
@@ -131,8 +131,8 @@ impl LedgerBenchmark {
         Ok(is_ok)
     }
 
-    /// Measures one phase: transfers money until `until` ends. With `is_single_payee`, all
-    /// transfers go to the same account.
+    /// Measures one phase: transfers money until the future `until` completes. With
+    /// `is_single_payee`, all transfers go to the same account.
     async fn run_phase(
         &self,
         name: &str,

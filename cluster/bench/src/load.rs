@@ -64,7 +64,7 @@ impl LoadShape {
 }
 
 /// Starts calls at a rate that may change over time, until `stop` is true, and waits for the last
-/// replies. `rate` receives the time since the start. Units: calls per second.
+/// replies. `rate` maps the time since the start to calls per second.
 pub async fn open_loop<C, F>(
     rate: impl Fn(Duration) -> f64 + Send + 'static,
     max_in_flight: usize,

@@ -31,7 +31,8 @@ struct MessageState {
 pub struct MessageLog {
     messages: Vec<MessageState>,
     confirmed: u64,
-    /// Confirmed messages that no consumer has acknowledged, with or without a reply.
+    /// Confirmed messages that no consumer has acknowledged. An acknowledgement counts even if it
+    /// got no reply.
     outstanding: u64,
     duplicates: u64,
     returned: u64,
@@ -162,7 +163,7 @@ impl MessageLog {
         (self.longest_gap, self.last_confirm) = (Duration::ZERO, start);
     }
 
-    /// The longest time without a confirmed send so far, this moment included.
+    /// The longest time without a confirmed send so far, including the current gap.
     pub fn longest_gap(&mut self) -> Duration {
         self.update_gap();
         self.longest_gap

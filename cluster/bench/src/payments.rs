@@ -9,10 +9,10 @@ use tercet::audit;
 use crate::limits::ERRORS_SHOWN;
 use crate::reference_model::{PaymentTotals, StatementDifferences};
 
-/// What the users did, and what is wrong with their money.
+/// The totals of a payment load, and the results of checking the users' accounts.
 #[derive(Debug)]
 pub(crate) struct PaymentResults {
-    /// What the users did.
+    /// The numbers of users, packets and shares.
     pub(crate) totals: PaymentTotals,
     /// Differences between their account statements and the reference model.
     pub(crate) differences: StatementDifferences,
@@ -21,7 +21,7 @@ pub(crate) struct PaymentResults {
 }
 
 impl PaymentResults {
-    /// Describes every error in the users' money. Empty if there is none.
+    /// Describes every statement difference and failed audit check. Empty if there is none.
     pub(crate) fn errors(&self) -> Vec<String> {
         let failed_items = self.audit.items.iter().filter(|item| !item.ok);
         let mut errors: Vec<String> = self.differences.iter().cloned().collect();

@@ -1,4 +1,5 @@
-//! Load on a queue of any system: producers send numbered messages, consumers acknowledge them.
+//! A load generator for any message broker: producers send numbered messages, consumers acknowledge
+//! them.
 //!
 //! A run consists of phases, and each phase returns a [`PhaseResult`]. Latency starts at the time
 //! at which a message should have been sent. It ends with the queue's confirmation in a send phase,
@@ -144,7 +145,7 @@ impl<C: QueueClient> QueueLoad<C> {
         })
     }
 
-    /// Sends messages until `until` ends. The queue keeps them.
+    /// Sends messages until the future `until` completes. The queue keeps them.
     pub async fn send(&self, name: &str, until: impl Future<Output = ()>) -> PhaseResult {
         let phase = self.new_phase(PhaseKind::OneWay);
         let costs = self.produce(&phase, until).await;
@@ -187,9 +188,9 @@ impl<C: QueueClient> QueueLoad<C> {
         result
     }
 
-    /// Sends and receives at the same time until `until` ends. Then waits until the queue is empty,
-    /// or until no message has arrived for `max_idle`. The returned flag is `true` if the queue
-    /// became empty.
+    /// Sends and receives at the same time until the future `until` completes. Then waits until the
+    /// queue is empty, or until no message has arrived for `max_idle`. The returned flag is `true`
+    /// if the queue became empty.
     pub async fn end_to_end(
         &self,
         until: impl Future<Output = ()>,
@@ -205,7 +206,7 @@ impl<C: QueueClient> QueueLoad<C> {
         (result, is_drained)
     }
 
-    /// Runs the producers until `until` ends, after a warm-up that is not measured.
+    /// Runs the producers until the future `until` completes, after a warm-up that is not measured.
     async fn produce(
         &self,
         phase: &Arc<QueuePhase>,

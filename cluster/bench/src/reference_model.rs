@@ -10,8 +10,8 @@ use proto::packet::v1::{Claim, CreditState, StatementLine, StatementLineKind};
 
 use crate::packet_client::{Id, PacketOffer, hex};
 
-/// A posting is identified by its kind and by the order (packet sent) or the packet (share
-/// received).
+/// The kind of a posting and an id: the order id for a packet that was sent, or the packet id for a
+/// share that was received.
 type PostingKey = (StatementLineKind, Id);
 
 /// A posting that a statement must contain.

@@ -291,7 +291,7 @@ fn next_action(users: &SimulatedUsers, rng: &mut StdRng) -> (usize, UserAction) 
     let action = match rng.random_range(0..REQUEST_MIX_TOTAL) {
         0 => users.send_action(rng),
         1..=3 => users.open_action(rng),
-        _ => users.look_action(rng),
+        _ => users.read_action(rng),
     };
     let kind = match action {
         UserAction::Send { .. } => SEND,

@@ -34,7 +34,7 @@ pub struct TercetQueue {
 }
 
 impl TercetQueue {
-    /// Connects when first used. Errors: an address is invalid.
+    /// Connects when first used. Fails if an address is invalid.
     pub fn new(config: ClientConfig, queue: &str) -> Result<Self, queue_client::Error> {
         let client = Client::new(config)?;
         let producer = Producer::new(&client, queue, ProducerConfig::default());

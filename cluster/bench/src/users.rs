@@ -173,17 +173,18 @@ impl SimulatedUsers {
         UserAction::Send { offer, chat: Arc::clone(chat), openers }
     }
 
-    /// Opens the newest packet that a user has not opened yet. Falls back to [`Self::look_action`].
+    /// An action that opens the newest packet that a user has yet to open. Falls back to
+    /// [`Self::read_action`].
     pub(crate) fn open_action(&self, rng: &mut StdRng) -> UserAction {
         let next_open = self.unopened.lock().pop();
         match next_open {
             Some((user, packet)) => UserAction::Open { user, packet },
-            None => self.look_action(rng),
+            None => self.read_action(rng),
         }
     }
 
-    /// Looks at a recent packet, or at the user's own list.
-    pub(crate) fn look_action(&self, rng: &mut StdRng) -> UserAction {
+    /// A read-only action: it reads a recent packet, or lists the packets that a user has opened.
+    pub(crate) fn read_action(&self, rng: &mut StdRng) -> UserAction {
         let recent = self.recent.lock();
         if recent.is_empty() || rng.random_ratio(1, 10) {
             return UserAction::List { user: self.random_user(rng) };
@@ -373,13 +374,13 @@ async fn fetch_audit(cluster: &ClusterFile) -> Result<AuditReply, Error> {
     }
 }
 
-/// Runs a load of 60 simulated users until `meanwhile` ends, then checks all accounts.
+/// Runs a load of 60 simulated users until `scenario` ends, then checks all accounts.
 ///
-/// Errors: the users cannot be registered, `meanwhile` fails, or no audit is possible.
+/// Fails if the users cannot be registered, `scenario` fails, or no audit is possible.
 pub(crate) async fn run_small_load<T>(
     cluster: &ClusterFile,
     seed: u64,
-    meanwhile: impl Future<Output = Result<T, Error>>,
+    scenario: impl Future<Output = Result<T, Error>>,
 ) -> Result<(PaymentResults, T), Error> {
     let mut rng = StdRng::seed_from_u64(seed);
     let count = CHATS * USERS_PER_CHAT;
@@ -415,7 +416,7 @@ pub(crate) async fn run_small_load<T>(
             }
         });
     }
-    let result = meanwhile.await;
+    let result = scenario.await;
     stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
     let result = result?;

@@ -26,7 +26,7 @@ pub(super) struct OlderBackup {
 }
 
 impl OlderBackup {
-    /// Reads an older backup. Errors: the directory is not a backup.
+    /// Reads an older backup. Fails if the directory is not a backup.
     pub(super) fn read(directory: &Path, progress: &mut Progress) -> Result<Self, Error> {
         let backup = Backup::open(directory)?;
         let (mut valid_chunks, mut bytes) = (BTreeSet::new(), 0);
@@ -85,7 +85,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Creates the directory. Errors: it exists.
+    /// Creates the directory. Fails if it already exists.
     pub(super) fn create(directory: &Path, older: Option<OlderBackup>) -> Result<Self, Error> {
         if let Some(parent) = directory.parent() {
             fs::create_dir_all(parent).map_err(Error::on(parent))?;

@@ -24,7 +24,7 @@ const AUTHORITY_KEY_FILE: &str = "ca.key";
 pub(super) const NAMES_FILE: &str = "names";
 /// Certificates are backdated by this much, because clocks differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// Bytes of the public key that an authority's name includes.
+/// The name of an authority includes this many bytes of its public key.
 const KEY_ID_BYTES: usize = 8;
 
 /// Whether a directory holds an authority, and not the remains of an interrupted `init`.
@@ -54,11 +54,12 @@ pub(super) struct CertificateRequest<'a> {
 }
 
 impl Authority {
-    /// Creates an authority. Errors: the directory has one.
+    /// Creates an authority. Fails if the directory already holds one.
     pub(super) fn init(directory: &Path, days: u32) -> Result<(), Error> {
         if is_complete(directory) {
             let name = directory.display();
-            let reason = format!("{name} has a certificate authority; choose another directory");
+            let reason =
+                format!("{name} already has a certificate authority; use another directory");
             return Err(Error::Other(reason));
         }
         let key = KeyPair::generate().map_err(|error| to_error(&error))?;
@@ -71,7 +72,7 @@ impl Authority {
         replace_file(directory, AUTHORITY_KEY_FILE, &key.serialize_pem())
     }
 
-    /// Opens an authority. Errors: a file cannot be read, or the key is invalid.
+    /// Opens an authority. Fails if a file cannot be read, or the key is invalid.
     pub(super) fn open(directory: &Path) -> Result<Self, Error> {
         let read = |name: &str| {
             let path = directory.join(name);
@@ -83,7 +84,8 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(authority_params(&key), key), trusted })
     }
 
-    /// Issues a certificate with a new key. Errors: a name is invalid, or a file cannot be written.
+    /// Issues a certificate with a new key. Fails if a name is invalid, or a file cannot be
+    /// written.
     pub(super) fn issue(
         &self,
         directory: &Path,
@@ -91,7 +93,7 @@ impl Authority {
     ) -> Result<(), Error> {
         let CertificateRequest { subject, hosts, days } = request;
         if !subject.is_valid() {
-            let reason = "the name of a client can have lower-case letters, digits and hyphens";
+            let reason = "a client name may contain only lower-case letters, digits and hyphens";
             return Err(Error::Other(reason.to_owned()));
         }
         let is_reserved =

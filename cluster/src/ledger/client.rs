@@ -63,7 +63,7 @@ pub(crate) struct LedgerCalls {
 }
 
 impl LedgerCalls {
-    /// A client that connects when it is first used. Errors: there are no app nodes, or the
+    /// A client that connects when it is first used. Fails if there are no app nodes, or the
     /// credential is malformed or would be sent to another machine without TLS.
     pub(crate) fn new(cluster: &ClusterFile) -> Result<Self, Error> {
         let credential = std::env::var(CREDENTIAL_VARIABLE).ok().filter(|key| !key.is_empty());

@@ -28,7 +28,7 @@ const RETRY_ID_PREFIX: u128 = 0x7061_726b_6564 << 80;
 /// Commands of `tercet ledger`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LedgerCommand {
-    /// Check the invariants of the money; same as `tercet audit`.
+    /// Check the ledger's invariants; same as `tercet audit`.
     #[command(after_help = "Example: tercet ledger audit")]
     Audit,
     /// Credits that could not be booked to their accounts.
@@ -42,7 +42,7 @@ pub(crate) enum SuspenseCommand {
     /// List all credits in suspense, the oldest first. Exits with 1 if there are any.
     #[command(after_help = "Example: tercet ledger suspense list")]
     List,
-    /// Book a credit again: to its account, or to another one.
+    /// Retry a credit, to its original account or to another one.
     #[command(after_help = "Example: tercet ledger suspense retry 1 77")]
     Retry {
         /// Group of the credit, as `list` shows it.
@@ -121,7 +121,7 @@ async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     Ok(records)
 }
 
-/// The groups of the ledger. Errors: no app node responds.
+/// The groups of the ledger. Fails if no app node responds.
 async fn ledger_groups(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
     let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
     let replicas =

@@ -104,7 +104,7 @@ pub async fn up(
     Ok(cluster)
 }
 
-/// Adds the nodes that the cluster lacks. Errors: the options contradict the nodes that exist.
+/// Adds the nodes that the cluster lacks. Fails if the options contradict the nodes that exist.
 fn add_missing_nodes(
     cluster: &mut ClusterFile,
     options: &LocalClusterOptions,
@@ -182,7 +182,7 @@ pub async fn kill_node(directory: &ClusterDir, name: &str, signal: Signal) -> Re
     Ok(())
 }
 
-/// The name of the node that the selector currently matches. Errors: its group has no leader.
+/// The name of the node that the selector currently matches. Fails if its group has no leader.
 async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String, Error> {
     let (kind, group) = match target {
         NodeSelector::Node(name) => return Ok(name.clone()),

@@ -65,7 +65,7 @@ impl Process {
             && read("stat").is_ok_and(|stat| stat_matches(&stat))
     }
 
-    /// Sends a signal. Errors: the node is not running.
+    /// Sends a signal. Fails if the node is not running.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Error> {
         let not_running = || Error::NodeNotRunning { node: self.node.clone() };
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or_else(not_running)?;

@@ -14,7 +14,7 @@ use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 /// A process that is missing in this many successive polls has ended.
 const EXITED_AFTER_MISSED_POLLS: u32 = 3;
 
-/// Waits until every node is ready. Errors: one ended, or took too long.
+/// Waits until every node is ready. Fails if a node exits or the wait times out.
 pub(super) async fn wait_until_all_ready(
     directory: &ClusterDir,
     cluster: &ClusterFile,
@@ -24,7 +24,7 @@ pub(super) async fn wait_until_all_ready(
     Ok(())
 }
 
-/// Waits until a node is ready. Errors: it ended, or took too long.
+/// Waits until a node is ready. Fails if it exits or the wait times out.
 pub(super) async fn wait_until_ready(
     directory: &ClusterDir,
     kind: NodeKind,

@@ -66,7 +66,7 @@ async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> 
     spread_leaders(members).await.map(drop)
 }
 
-/// The placement of the queue groups. Errors: no node reports it.
+/// The placement of the queue groups. Fails if no node reports it.
 fn known_placement(views: &[NodeView]) -> Result<Placement, Error> {
     let placement = placement(views);
     if placement.0.is_empty() {
@@ -207,7 +207,7 @@ pub(super) async fn transfer_leader(
     Ok(true)
 }
 
-/// The nodes among which a leader is transferred. Errors: `to` is not one of them.
+/// The nodes among which a leader is transferred. Fails if `to` is not one of them.
 fn transfer_candidates<'a>(
     cluster: &'a ClusterFile,
     to: Option<&str>,

@@ -67,7 +67,7 @@ impl<'a> Members<'a> {
         admin::fetch_statuses(self.nodes).await
     }
 
-    /// All groups. Errors: no node responds.
+    /// All groups. Fails if no node responds.
     pub(super) async fn groups(&self) -> Result<Vec<u32>, Error> {
         let groups: Vec<u32> = plan::groups(&self.statuses().await).into_keys().collect();
         if groups.is_empty() {
@@ -84,7 +84,7 @@ impl<'a> Members<'a> {
             .ok_or_else(|| Error::NodeNotFound { node: node.to_owned(), known: names().join(", ") })
     }
 
-    /// Makes a change. Errors: it was refused, or its outcome is not known in time.
+    /// Makes a change. Fails if it is refused, or its outcome is not known in time.
     pub(super) async fn change(&self, group: u32, change: GroupChange<'_>) -> Result<(), Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
         loop {
@@ -140,7 +140,7 @@ impl<'a> Members<'a> {
         timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| timed_out())
     }
 
-    /// The members of a group, according to its leader. Errors: it has no leader for a long time.
+    /// The members of a group, according to its leader. Fails if it has no leader for a long time.
     pub(super) async fn group_members(&self, group: u32) -> Result<GroupMembers, Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
         loop {

@@ -1,5 +1,5 @@
-//! `tercet node` and `tercet group`: the command lines that change which nodes are members of the
-//! Raft groups, and which lead them. `commands` implements them with these modules:
+//! `tercet node` and `tercet group`: commands that change the members and leaders of Raft groups.
+//! `commands` implements them with these modules:
 //!
 //! ```text
 //!  command ──> members    one change of one group, repeated until its outcome is known
@@ -31,8 +31,8 @@ pub(crate) enum NodeCommand {
     /// List all nodes.
     #[command(after_help = "Example: tercet node list -o wide")]
     List,
-    /// Add a node. It takes its share of the queue groups; an app node joins every group. A local
-    /// cluster starts it.
+    /// Add a node. A queue node takes its share of the queue groups; an app node joins every app
+    /// group. In a local cluster, this also starts the node.
     #[command(after_help = "Examples:
   tercet node add --dir /var/tmp/test
   tercet node add --server 10.0.0.1:7101 --name 4 --address 10.0.0.4:7101")]
@@ -49,7 +49,8 @@ pub(crate) enum NodeCommand {
         /// Name of the node.
         node: String,
     },
-    /// Remove a node from all groups after other nodes have copied them. A local cluster stops it.
+    /// Remove a node from all groups after other nodes have copied its replicas. In a local
+    /// cluster, this also stops the node.
     #[command(after_help = "Example: tercet node remove 2")]
     Remove {
         /// Name of the node.
@@ -87,8 +88,8 @@ pub(crate) enum NodeCommand {
     CheckStop {
         /// Name of the node.
         node: String,
-        /// Time to wait until it can stop. There is no wait for a node that is the only voter of a
-        /// group.
+        /// Maximum time to wait until the node can stop. The check fails at once if the node is the
+        /// only voter of a group.
         #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
         wait: Duration,
     },
@@ -130,7 +131,7 @@ pub(crate) enum GroupCommand {
     TransferLeader {
         /// Number of the group.
         group: u32,
-        /// Name of the node [default: the one with the most entries].
+        /// Name of the node [default: the one with the longest log].
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         /// The group belongs to the app. Queue and app number their groups separately.

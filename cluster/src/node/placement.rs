@@ -102,8 +102,8 @@ pub(super) async fn apply_moves(
     Ok(())
 }
 
-/// Adds a node to the directory. It votes there while the directory has fewer voters than a group
-/// has replicas.
+/// Adds a node to the directory group as a learner. Promotes it if that group has fewer than
+/// `REPLICAS` voters.
 pub(super) async fn join_directory(
     members: &Members<'_>,
     entry: &NodeEntry,
@@ -134,7 +134,7 @@ pub(super) async fn leave_directory(
     apply_moves(members, &moves, &mut Progress::default()).await
 }
 
-/// The moves that take every replica of `node` to `successor`.
+/// Plans the move of every replica on `node` to `successor`.
 pub(super) fn replacement_moves(
     placement: &Placement,
     node: &str,

@@ -8,7 +8,7 @@ use super::messages::parse_name_value;
 use crate::output::Record;
 use crate::units;
 
-/// Whether each message gets a timeline.
+/// Turns message tracing on or off.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct TraceOption {
     /// Record the timeline of each message, for `tercet message trace`.
@@ -49,7 +49,8 @@ pub(crate) struct AttributeOptions {
     /// Acknowledged messages are kept this long for a rewind; 0s keeps none.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     rewind: Option<u32>,
-    /// Messages with the same deduplication id within this time are kept once; 0s keeps all.
+    /// Drop a message if its deduplication id was already sent within this time; 0s turns
+    /// deduplication off.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     dedup_window: Option<u32>,
     /// Whether a deduplication id is compared only within its message group.

@@ -76,7 +76,7 @@ pub(crate) fn sign_cmq(host: &str, pairs: &str) -> String {
 /// Checks that the node serves gRPC and HTTP, and that its memory is within the limit.
 async fn assert_serving(node: &SingleNode, initial_memory: u64) {
     let client = node.client().await;
-    // The queue exists after the first check.
+    // This fails if an earlier call has already created the queue.
     let _ = client.create_queue("fine", QueueAttributes::default()).await;
     let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
     client.send("fine", vec![message]).await.expect("send");
@@ -289,7 +289,8 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
             (node.http.clone(), format!("Action=ListQueue&SecretId=AKID{number}&Signature=x"));
         flood.spawn(async move {
             for _ in 0..50 {
-                // The node may still count the dropped connections and close this one. Retry.
+                // Until the node notices that the earlier connections are closed, it may reject
+                // this one as over the limit. Retry.
                 let response = loop {
                     match post_cmq(&http, unknown_key.as_bytes()).await {
                         closed if closed.is_empty() => {}

@@ -20,7 +20,7 @@ const HOUR_MS: i64 = 3_600_000;
 /// Sum of the weights of all faults in [`inject_fault`].
 const TOTAL_FAULT_WEIGHT: u32 = 22;
 /// A corruption fault damages every nth committed entry.
-const CORRUPT_NTH: u64 = 3;
+const CORRUPT_INTERVAL: u64 = 3;
 
 /// Injects faults of all kinds. One interval in four is long enough for the cluster to recover.
 pub(crate) async fn random_faults(run: &QueueRun, rng: &mut StdRng) {
@@ -98,7 +98,7 @@ pub(crate) async fn inject_fault<M: Machine>(
             format!("continue the member replacement, or start one for node {leaving}")
         }
         18 => {
-            cluster.corrupt_entries(node, CORRUPT_NTH);
+            cluster.corrupt_entries(node, CORRUPT_INTERVAL);
             format!("corrupt entries on the disk of {node}")
         }
         _ => inject_disk_fault(harness, rng, node).await?,

@@ -41,9 +41,9 @@ pub(crate) enum QueueBug {
 }
 
 /// A planted panic hits every nth log entry.
-const PANICS_NTH: u64 = 61;
+const PANIC_INTERVAL: u64 = 61;
 /// A bug that affects only some commands hits every nth log entry.
-const TRIGGERS_NTH: u64 = 7;
+const TRIGGER_INTERVAL: u64 = 7;
 
 thread_local! {
     /// A simulation runs on one thread, so this applies to all its replicas.
@@ -72,7 +72,7 @@ pub(crate) fn can_panic() -> bool {
 fn should_panic(index: u64) -> bool {
     let (last_index, count) = LAST_PANIC.get();
     let count = if last_index == index { count + 1 } else { 1 };
-    let panics = index.is_multiple_of(PANICS_NTH)
+    let panics = index.is_multiple_of(PANIC_INTERVAL)
         && (is_planted(QueueBug::Panics)
             || is_planted(QueueBug::PanicsOnSomeReplicas) && count <= 2);
     if panics {
@@ -104,7 +104,7 @@ impl QueueUnderTest {
 
     /// If the planted bug drops this command, returns the reply that pretends success.
     fn fake_reply(&self, context: &Context, command: &Command) -> Option<Reply> {
-        let is_triggered = context.index.0.is_multiple_of(TRIGGERS_NTH);
+        let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
         match command {
             Command::Send { messages, .. } if is_planted(QueueBug::LosesSends) && is_triggered => {
                 let ids = (0..messages.len() as u64)
@@ -166,13 +166,13 @@ impl Machine for QueueUnderTest {
         let extra_command = match &command {
             Command::Send { .. }
                 if is_planted(QueueBug::DuplicatesSends)
-                    && context.index.0.is_multiple_of(TRIGGERS_NTH) =>
+                    && context.index.0.is_multiple_of(TRIGGER_INTERVAL) =>
             {
                 Some(command.clone())
             }
             Command::Send { queue, .. }
                 if is_planted(QueueBug::DropsDeadLetters)
-                    && context.index.0.is_multiple_of(TRIGGERS_NTH) =>
+                    && context.index.0.is_multiple_of(TRIGGER_INTERVAL) =>
             {
                 self.0
                     .queue_id("dead")
@@ -191,7 +191,7 @@ impl Machine for QueueUnderTest {
                     delivery.deadline = context.now.plus(requested_lease_ms.unwrap_or(0));
                 }
                 if is_planted(QueueBug::ReusesReceipts)
-                    && context.index.0.is_multiple_of(TRIGGERS_NTH)
+                    && context.index.0.is_multiple_of(TRIGGER_INTERVAL)
                 {
                     delivery.receipt = DeliveryNumber(delivery.receipt.0 - 3);
                 }

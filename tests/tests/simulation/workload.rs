@@ -18,10 +18,10 @@ use crate::queue_machine::has_ready;
 use crate::run::QueueRun;
 
 /// Processing always fails for every nth message of the standard queue.
-const POISON_NTH: u64 = 11;
+const POISON_INTERVAL: u64 = 11;
 
 pub(crate) const fn is_poison(number: MessageNumber) -> bool {
-    (number & 0xffff_ffff).is_multiple_of(POISON_NTH)
+    (number & 0xffff_ffff).is_multiple_of(POISON_INTERVAL)
 }
 
 /// Sends messages until the faults are healed.

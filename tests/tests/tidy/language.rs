@@ -123,8 +123,8 @@ fn is_vendored(file: &SourceFile) -> bool {
     file.has_parent("vendor") || file.path.ends_with(".min.js") || file.stem() == "package-lock"
 }
 
-/// Checks that the ratio `count / total` is at most `max / per`. Returns no violations if it is,
-/// and otherwise all `places` followed by a summary.
+/// If `count / total` exceeds `max / per`, returns the source locations in `places`, followed by a
+/// summary. Otherwise returns no violations.
 fn check_ratio(
     what: &str,
     (count, total): (usize, usize),

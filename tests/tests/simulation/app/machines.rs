@@ -32,7 +32,7 @@ pub(crate) enum AppBug {
     DropsIncomingPayments,
     /// Allows a balance to fall below zero.
     Overdraws,
-    /// Books the first transfer of a chain of linked transfers although the chain is refused.
+    /// Books the first transfer of an all-or-nothing batch although the batch is refused.
     BooksPartialChains,
     /// Acknowledges some credits of shares without booking them.
     DropsCredits,
@@ -45,7 +45,7 @@ pub(crate) enum AppBug {
 }
 
 /// A bug that affects only some commands hits every nth log entry.
-const TRIGGERS_NTH: u64 = 3;
+const TRIGGER_INTERVAL: u64 = 3;
 
 thread_local! {
     /// A simulation runs on one thread, so this applies to all its replicas.
@@ -114,7 +114,7 @@ impl LedgerUnderTest {
         };
         let first = JournalNumber(self.0.journal_end().0.0 + 1);
         let body = ReplyBody::Single(Ok(Effect::Booked(first)));
-        (is_dropped && context.index.0.is_multiple_of(TRIGGERS_NTH)).then_some(Reply {
+        (is_dropped && context.index.0.is_multiple_of(TRIGGER_INTERVAL)).then_some(Reply {
             at: context.now,
             first,
             body,
@@ -122,7 +122,7 @@ impl LedgerUnderTest {
     }
 
     fn transfer(&mut self, context: &Context, mut transfer: Transfer, rows: &mut Rows) -> Reply {
-        let is_triggered = context.index.0.is_multiple_of(TRIGGERS_NTH);
+        let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
         if is_planted(AppBug::BooksWrongAmounts) {
             transfer.money.amount.0 += 1;
         }
