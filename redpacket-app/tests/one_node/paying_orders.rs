@@ -144,7 +144,10 @@ impl Fixture {
                     other => assert!(Instant::now() < deadline, "an answer in time: {other:?}"),
                 },
                 Ok(_) => {
-                    assert!(Instant::now() < deadline, "the payment arrives or is returned in time");
+                    assert!(
+                        Instant::now() < deadline,
+                        "the payment arrives or is returned in time"
+                    );
                 }
             }
         }
