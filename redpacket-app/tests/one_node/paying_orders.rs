@@ -5,7 +5,9 @@
 use std::time::Instant;
 
 use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{RestrictAccountRequest, RetrySuspenseItemRequest};
+use proto::ledger::v1::{
+    CloseAccountRequest, RestrictAccountRequest, RetrySuspenseItemRequest, WithdrawRequest,
+};
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{BalanceRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
@@ -217,8 +219,8 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     assert_eq!(fixture.pay().await, Ok(()), "a repeat has the first result");
     assert_eq!(fixture.balance().await, 700, "a repeat pays nothing");
 
-    // A refund that would exceed the payer's maximum balance becomes a suspense item: the ledger
-    // keeps the money until an operator retries the refund.
+    // A refund to a closed account becomes a suspense item: the ledger keeps the money until an
+    // operator books it to another account.
     let mut refund_state = async || {
         let refund = RefundOrderRequest {
             merchant: id(merchant),
@@ -234,14 +236,16 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
             .into_inner()
             .state()
     };
-    fixture.set_max_balance(PAYER, 700).await;
+    let withdraw =
+        WithdrawRequest { id: id(6), account: id(PAYER), amount_fen: 700, ..Default::default() };
+    fixture.ledger_client.withdraw(withdraw).await.expect("the account is emptied");
+    let close = CloseAccountRequest { account: id(PAYER) };
+    fixture.ledger_client.close_account(close).await.expect("the account is closed");
     assert_ne!(refund_state().await, MoneyState::Arrived);
     let (group, number) = wait_for_suspense_item(&mut fixture.ledger_client, PAYER).await;
     assert_eq!(refund_state().await, MoneyState::Suspended);
-    fixture.set_max_balance(PAYER, 0).await;
-    let retry = RetrySuspenseItemRequest { id: id(7), group, number, account: bytes::Bytes::new() };
+    let retry = RetrySuspenseItemRequest { id: id(7), group, number, account: id(merchant) };
     fixture.ledger_client.retry_suspense_item(retry).await.expect("the refund is booked");
-    assert_eq!(fixture.balance().await, 800);
     assert_eq!(refund_state().await, MoneyState::Arrived);
 
     assert_audit_passes(channel).await;
