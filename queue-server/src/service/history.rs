@@ -199,7 +199,8 @@ impl QueueService {
                     .await??;
                 let last_position = positions.last().copied();
                 let is_last_round = positions.len() < MAX_REWIND_POSITIONS;
-                let round_request = match is_last_round {
+                // An id that was used or has expired must be refused before anything is rewound.
+                let round_request = match is_last_round || !group.is_new(request) {
                     true => std::mem::replace(&mut request, RequestId::NONE),
                     false => RequestId::NONE,
                 };

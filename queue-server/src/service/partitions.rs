@@ -7,9 +7,10 @@
 //!                     └──> orders.2 ───────────────────────────────────┘
 //! ```
 //!
-//! The partitions are called in order, so nothing has changed if the first one refuses. A partition
-//! is counted in the directory (the Raft group that maps names to groups) only after it is created,
-//! and the first partition is deleted last. A retry therefore completes an interrupted change.
+//! Most calls reach the partitions in order, so nothing has changed if the first one refuses. A
+//! partition is counted in the directory (the Raft group that maps names to groups) only after it
+//! is created, and the first partition is deleted last. A retry therefore completes an interrupted
+//! change.
 //!
 //! A purge and a rewind also reach the first partition last. As for a deletion, a used request id
 //! then shows that the other partitions are done, and a retry does not change them again.
@@ -159,6 +160,9 @@ impl QueueService {
         let is_repeat = !group.is_new(request);
         if is_repeat || has_queue {
             Ok(is_repeat)
+        } else if group.with_machine(|machine| machine.migrated_queue_id(&queue).is_some())? {
+            // The call itself would get this refusal, after which the client takes a new id.
+            Err(Refusal::QueueMigrated.into())
         } else {
             Err(self.missing_queue_error(group, &queue, request).await)
         }

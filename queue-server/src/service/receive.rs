@@ -244,7 +244,11 @@ impl QueueService {
         }
         match self.at_leader_of(&group, call).await {
             Ok(reply) => Ok((!reply.messages.is_empty()).then_some(reply)),
-            Err(error @ ServiceError::Unknown { .. }) => Err(error),
+            // A receive with a key may get leases from only one partition. Without a key, any
+            // leases that the remote partition has granted simply expire.
+            Err(error @ ServiceError::Unknown { .. }) if !call.idempotency_key.is_empty() => {
+                Err(error)
+            }
             Err(_) => {
                 group.refresh_leader();
                 Ok(None)

@@ -249,14 +249,16 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
         let receipts = node.run(receive).await.messages.iter().map(|it| it.receipt).collect();
         node.run(AckRequest { request: None, queue: queue(), receipts }).await;
     }
-    let located = node.run(LocateRequest { queue: queue(), ..Default::default() }).await;
-    let (caller, open) = (Caller::keyless("test"), OpenSessionRequest { group: located.group });
-    let session = node.service.open_session(&caller, open).await.expect("it opens").session;
-    let request =
-        Some(RequestId { session, sequence: 1, group: located.group, ..Default::default() });
-    let rewind = RewindRequest { request, queue: queue(), to_ms: 1 };
+    let request = node.new_request_id("q").await;
+    let rewind = RewindRequest { request: Some(request), queue: queue(), to_ms: 1 };
 
-    let group = node.service.node().group(machine::GroupId(located.group)).expect("it is open");
+    let unknown_session = Some(RequestId { session: request.session ^ 1, ..request });
+    let invalid = RewindRequest { request: unknown_session, ..rewind.clone() };
+    assert!(node.service.call(&Caller::keyless("test"), invalid).await.is_err());
+    let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
+    assert_eq!(counters.map(|counters| counters.rewound), Some(0), "a refusal changes nothing");
+
+    let group = node.service.node().group(machine::GroupId(request.group)).expect("it is open");
     let mut applied = group.applied_index();
     applied.mark_unchanged();
     tokio::select! {

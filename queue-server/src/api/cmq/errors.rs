@@ -2,8 +2,8 @@
 //! text.
 //!
 //! Applications compare `code` and `message` literally, so each text is written once, as Tencent
-//! prints it, misspellings included. Source: CMQ documentation 406/5903; the module code of 4460 is
-//! undocumented, see `docs/decisions/cmq-protocol.md`.
+//! prints it, misspellings included. Source: CMQ documentation 406/5903; it has no module code
+//! for 4460.
 //!
 //! Invariant: code 6000 means that the outcome is unknown. With any other code nothing was applied.
 
