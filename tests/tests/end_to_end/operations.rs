@@ -111,7 +111,12 @@ fn restart(cluster: &LocalCluster, node: &str) {
 #[test]
 fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
     let cluster = LocalCluster::start();
-    cluster.run_ok(&["node", "check-stop", "2"]);
+    // `dev up` can return before the followers have caught up with their new groups.
+    let deadline = Instant::now() + TIMEOUT;
+    while !cluster.run(&["node", "check-stop", "2"]).status.success() {
+        assert!(Instant::now() < deadline, "a node of a healthy cluster may not stop");
+        std::thread::sleep(Duration::from_millis(100));
+    }
     assert!(
         !cluster.run(&["node", "remove", "3", "--yes"]).status.success(),
         "removed a node although three replicas are required"
