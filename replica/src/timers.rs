@@ -19,9 +19,10 @@ pub struct RaftTimers {
 impl Default for RaftTimers {
     fn default() -> Self {
         // An election starts after 800 ms of silence, so that clients wait less than a second. Slow
-        // disks and busy processors do not delay heartbeats for that long. The range of the
+        // disks and busy processors rarely delay heartbeats for that long. The range of the
         // election timeout can be small, because pre-votes and ordered node ids prevent split
-        // votes. Heartbeats are most of the work of an idle node; two of them fit into a lease.
-        Self { heartbeat_ms: 200, min_election_ms: 390, max_election_ms: 410 }
+        // votes. Heartbeats are most of the work of an idle node, so their interval is only a
+        // little shorter than the lease. Under load the appends extend the lease too.
+        Self { heartbeat_ms: 330, min_election_ms: 390, max_election_ms: 410 }
     }
 }

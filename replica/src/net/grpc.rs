@@ -34,6 +34,7 @@ use crate::store_id::{StoreIdentity, StoreIds};
 
 /// Short, because peers are close and a dead one must not delay an election.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
+/// The interval of HTTP/2 pings, and their timeout. A connection without calls sends none.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// How often a peer is probed after its connection has ended.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -120,7 +121,6 @@ impl GrpcTransport {
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
-            .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES);
         let channel = connector.channel(&endpoint);
