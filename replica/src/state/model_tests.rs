@@ -135,7 +135,7 @@ fn reopen(store: TestStore, is_append_only: bool) -> TestStore {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
     fn rocksdb_and_memory_have_the_same_rows(

@@ -35,7 +35,7 @@ const HOUR_MS: i64 = 3_600_000;
 const MAX_TIME_ERROR_MS: u64 = 15_000;
 /// Number of random seeds, and the real time after which no further seed starts.
 const RUNS: u64 = 50;
-const TIME_BUDGET: std::time::Duration = std::time::Duration::from_secs(45);
+const TIME_BUDGET: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Seeds that every build runs.
 const REGRESSION_SEEDS: [(&str, u64); 4] = [

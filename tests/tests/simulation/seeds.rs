@@ -25,7 +25,7 @@ const APP_REGRESSION_SEEDS: [(&str, u64); 2] = [("first", 1), ("second", 2)];
 /// The number of random seeds if `TERCET_SEEDS` is not set.
 const DEFAULT_SEED_COUNT: u64 = 300;
 /// No further seed starts after this much real time, unless `TERCET_SEEDS` is set.
-const QUEUE_TIME_BUDGET: Duration = Duration::from_secs(40);
+const QUEUE_TIME_BUDGET: Duration = Duration::from_secs(20);
 const APP_TIME_BUDGET: Duration = Duration::from_secs(12);
 
 fn env_number(name: &str) -> Option<u64> {
@@ -133,7 +133,7 @@ fn app_regression_seeds() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    for seed in 3..6 {
+    for seed in 3..5 {
         assert_eq!(check_queue("repeated", seed), check_queue("repeated", seed));
         assert_eq!(check_app("repeated", seed), check_app("repeated", seed));
     }

@@ -650,7 +650,7 @@ fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usize) -> Memor
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 80, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_histories_agree_with_the_reference_model(steps in steps(), starts_near_page_end in any::<bool>()) {

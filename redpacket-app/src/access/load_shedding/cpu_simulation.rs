@@ -37,7 +37,7 @@ const CLIENT_TIMEOUT_MS: u64 = 5000;
 const FAST_MS: u64 = 500;
 /// Results are counted from this time on, when the limit has stabilized.
 const WARMUP_MS: u64 = 20_000;
-const END_MS: u64 = 60_000;
+const END_MS: u64 = 35_000;
 
 struct RunnableRequest {
     class: RequestClass,

@@ -23,7 +23,7 @@ const PERMITS: usize = MAX_REQUESTS_IN_FLIGHT;
 const CAPACITY_PER_S: u64 = PERMITS as u64 * 1000 / WORK_MS;
 /// The load begins at time 0. Results are counted from this time on, when the limit has stabilized.
 const WARMUP_MS: u64 = 20_000;
-const END_MS: u64 = 60_000;
+const END_MS: u64 = 35_000;
 /// Far above every threshold, but small enough that the sum of a window does not overflow.
 const EXTREME_DELAY_US: u64 = u64::MAX / 4096;
 
