@@ -15,7 +15,7 @@ use tercet::output::{self, Output, Progress};
 use tercet_bench::load::LoadShape;
 use tercet_bench::messages::MessageSummary;
 use tercet_bench::queue::{QueueLoad, QueueLoadShape};
-use tercet_bench::tercet_queue::TercetQueue;
+use tercet_bench::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
 use tokio::signal::unix::Signal;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -62,6 +62,11 @@ pub(crate) struct MessageCheck {
     /// Bytes of a message.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(16..))]
     size: u16,
+    /// Lease of a delivered message. A delivery that a fault interrupts is repeated after this
+    /// time. Units: seconds.
+    #[arg(long, default_value_t = DEFAULT_LEASE_S)]
+    #[arg(value_parser = clap::value_parser!(u64).range(4..=120))]
+    lease_secs: u64,
     /// After the load, fail if the queue is not empty and delivers nothing for this long. Units:
     /// seconds.
     #[arg(long, default_value_t = 180, value_parser = clap::value_parser!(u64).range(1..=86_400))]
@@ -117,6 +122,8 @@ impl MessageCheck {
         };
         let servers = cluster.of(NodeKind::Queue).iter().map(|node| node.pid).collect();
         let connections = connect(&cluster, &queue, clients, Duration::ZERO)?;
+        let lease = Duration::from_secs(self.lease_secs);
+        let connections = connections.into_iter().map(|client| client.with_lease(lease)).collect();
         let load = QueueLoad::new(connections, shape, servers);
         load.messages().lock().restart_gap(start);
 

@@ -113,6 +113,8 @@ mod tests {
             ("scenario --dir D --fault kill-queue --seed 1 -o json", true),
             ("scenario --fault all", false),
             ("check messages --dir D --secs 20 --messages 1000000 --rate 5000", true),
+            ("check messages --lease-secs 10", true),
+            ("check messages --lease-secs 0", false),
             ("check payments --dir D --secs 20 --seed 7 -o json", true),
             ("demo --keep --json F --dir D --secs 20 --seed 7", true),
             ("simulate --seeds 1000 --from 7 --jobs 2", true),

@@ -15,9 +15,8 @@ use tokio::time::timeout;
 
 use crate::queue::{DeliveryRecorder, QueueClient};
 
-/// The lease of a delivered message. It must outlast the client's retries of an acknowledgement.
-/// Otherwise a message could be delivered again while it is being acknowledged.
-const LEASE: Duration = Duration::from_secs(40);
+/// The default lease of a delivered message.
+pub const DEFAULT_LEASE_S: u64 = 40;
 /// How often a consumer without messages checks whether it should end.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of messages that a stream may deliver ahead.
@@ -31,6 +30,7 @@ pub struct TercetQueue {
     queue: Arc<str>,
     /// Messages get random delays up to this. Units: milliseconds.
     max_delay_ms: u64,
+    lease: Duration,
 }
 
 impl TercetQueue {
@@ -38,7 +38,14 @@ impl TercetQueue {
     pub fn new(config: ClientConfig, queue: &str) -> Result<Self, queue_client::Error> {
         let client = Client::new(config)?;
         let producer = Producer::new(&client, queue, ProducerConfig::default());
-        Ok(Self { client, producer, queue: queue.into(), max_delay_ms: 0 })
+        let lease = Duration::from_secs(DEFAULT_LEASE_S);
+        Ok(Self { client, producer, queue: queue.into(), max_delay_ms: 0, lease })
+    }
+
+    /// Sets the lease of delivered messages.
+    #[must_use]
+    pub fn with_lease(self, lease: Duration) -> Self {
+        Self { lease, ..self }
     }
 
     /// Delays each message by a random time of at most `longest`.
@@ -67,7 +74,10 @@ impl TercetQueue {
                 messages.iter().map(|message| deliveries.deliver(&message.body, message.id));
             let numbers = numbers.collect();
             let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
-            let (client, queue) = (self.client.clone(), Arc::clone(&self.queue));
+            // The lease must outlast the retries of an acknowledgement. Otherwise a message could
+            // be delivered again while it is being acknowledged.
+            let client = self.client.with_timeout(self.lease * 3 / 4);
+            let queue = Arc::clone(&self.queue);
             acks.spawn(acknowledge(client, queue, messages, numbers, deliveries.clone()));
             // Let the server deliver the next messages while these are being acknowledged.
             stream.grant(count).await?;
@@ -92,7 +102,7 @@ impl QueueClient for TercetQueue {
     async fn consume(&self, deliveries: DeliveryRecorder) -> Result<(), String> {
         let credits = u32::try_from(deliveries.prefetch.min(MAX_PREFETCH)).unwrap_or(u32::MAX);
         let mut acks = JoinSet::new();
-        let result = match self.client.consume(&self.queue, credits, Some(LEASE)).await {
+        let result = match self.client.consume(&self.queue, credits, Some(self.lease)).await {
             Ok(stream) => self.consume_stream(stream, &deliveries, &mut acks).await,
             Err(error) => Err(error),
         };

@@ -21,6 +21,8 @@ impl CheckedLoad {
     pub(crate) fn start(cluster: &LocalCluster) -> Self {
         let mut command = Command::new(binary("tercet-bench"));
         command.args("check messages --secs 600 --messages 1001 --rate 2000 -o json".split(' '));
+        // The check ends only when the deliveries that a fault has interrupted are repeated.
+        command.args(["--lease-secs", "10"]);
         command.arg("--dir").arg(cluster.path()).stdout(Stdio::piped());
         let load = Self { process: KillOnDrop(command.spawn().expect("start the load")) };
         let has_sent = || {
