@@ -11,12 +11,19 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use proto::ledger::v1::ledger_client::LedgerClient;
+use proto::ledger::v1::{AccountKind, OpenAccountRequest};
 use queue_client::{Client, NewMessage, QueueAttributes, Receive};
 use tests::local::{LocalCluster, binary, output_text};
+use tonic::Status;
+use tonic::transport::Endpoint;
+
+use crate::fixtures::id;
 
 const MESSAGES: usize = 300;
 const QUEUE: &str = "kept";
 const TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs `tercet`, which must succeed. Returns its standard output and error.
 fn expect_success(cluster: &LocalCluster, args: &[&str]) -> String {
@@ -186,8 +193,34 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     assert!(expect_failure(&cluster, &["recover", "run", "3"]).contains("in use"));
 }
 
-#[test]
-fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
+/// Makes one attempt to open an account through node a3. The commands would retry for 30 s.
+async fn open_account(cluster: &LocalCluster) -> Result<(), Status> {
+    let file = cluster.cluster_file();
+    let nodes = file["app"].as_array().expect("list of nodes");
+    let node = nodes.iter().find(|node| node["node"] == "a3").expect("a3 is a member");
+    let address = format!("http://{}", node["grpc"].as_str().expect("address"));
+    let channel = Endpoint::try_from(address).expect("address").timeout(TIMEOUT).connect_lazy();
+    let request =
+        OpenAccountRequest { account: id(100), kind: AccountKind::User.into(), currency: 0 };
+    LedgerClient::new(channel).open_account(request).await.map(drop)
+}
+
+/// Checks that a write fails although the node retries it until its own timeout.
+async fn expect_no_writes(cluster: &LocalCluster) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let status = open_account(cluster).await.expect_err("a write succeeded in read-only mode");
+        // The last retry and the timeout race. Other errors, such as an overload, prove nothing.
+        if ["read-only", "no reply in time"].iter().any(|text| status.message().contains(text)) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{status}");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let cluster = LocalCluster::start_with_app();
     cluster.bench_ok(&["check", "payments", "--secs", "3"]);
     let deadline = Instant::now() + TIMEOUT;
@@ -220,10 +253,7 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
         }
         let status = cluster.run(&["cluster", "status", "-o", "json"]);
         assert!(String::from_utf8_lossy(&status.stdout).contains("\"read_only\":true"));
-        assert!(
-            !cluster.bench(&["check", "payments", "--secs", "1"]).status.success(),
-            "payments succeeded in read-only mode"
-        );
+        expect_no_writes(&cluster).await;
         assert!(
             expect_success(&cluster, &["audit"]).starts_with("ok: "),
             "audits must work in read-only mode"
@@ -246,6 +276,11 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
         "unlock must be repeatable"
     );
     cluster.wait_until_healthy();
+    let deadline = Instant::now() + TIMEOUT;
+    while let Err(status) = open_account(&cluster).await {
+        assert!(Instant::now() < deadline, "no write after the unlock: {status}");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
     // With three replicas again, any node may die.
     cluster.run_ok(&["node", "add", "--app"]);
     cluster.run_ok(&["node", "add", "--app"]);
