@@ -66,18 +66,18 @@ async fn without_a_majority_only_stale_reads_succeed() {
         let stale = balance(&node, user, HOUR_MS).await.expect("stale read");
         assert_eq!(stale, BALANCE_FEN, "user {user}");
     }
-    // The reads run concurrently, because each waits for a majority until its deadline.
+    // The reads run concurrently, because each waits for a majority until its deadline. The last
+    // one needs a majority because the data is older than 1 ms.
     let mut reads = JoinSet::new();
-    for user in 1..=USERS {
+    for (user, max_stale_ms) in (1..=USERS).map(|user| (user, LINEARIZABLE)).chain([(1, 1)]) {
         let node = node.clone();
-        reads.spawn(async move { (user, balance(&node, user, LINEARIZABLE).await) });
+        reads.spawn(async move { (user, max_stale_ms, balance(&node, user, max_stale_ms).await) });
     }
-    for (user, result) in reads.join_all().await {
-        let status = result.expect_err("a linearizable read needs a majority");
-        assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "user {user}: {status}");
+    for (user, max_stale_ms, result) in reads.join_all().await {
+        let read = format!("user {user}, max_stale_ms {max_stale_ms}");
+        let status = result.expect_err(&read);
+        assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "{read}: {status}");
     }
-    let status = balance(&node, 1, 1).await.expect_err("the data is older than 1 ms");
-    assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "{status}");
     cluster.run_ok(&["dev", "start", "a2"]);
     let deadline = Instant::now() + TIMEOUT;
     for user in 1..=USERS {
