@@ -46,8 +46,8 @@ fn run_transfers(cluster: &LocalCluster) {
         &accounts,
         "--producers",
         "1",
-        "--window",
-        "16",
+        "--rate",
+        "200",
         "--secs",
         "1",
     ]));
