@@ -22,6 +22,8 @@ use crate::fixtures::numbered_message;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const QUEUE: &str = "orders";
+/// Pause between two sends. Without it the sender takes all processor time.
+const SEND_PAUSE: Duration = Duration::from_millis(10);
 const METRICS_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// The operator's credentials for a cluster that requires certificates and key pairs.
@@ -83,6 +85,7 @@ impl BackgroundSender {
                 }
                 client.send(QUEUE, vec![numbered_message(number)]).await.expect("send");
                 acknowledged.lock().insert(number);
+                tokio::time::sleep(SEND_PAUSE).await;
             }
         });
         Self { sent, stop, task }

@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// nodes that share one disk and a few cores.
 const GAP_ALLOWANCE: Duration = Duration::from_secs(3);
 const BASELINE_FACTOR: u32 = 4;
+/// Pause between two sends of a producer. Without it the producers take all processor time.
+const SEND_PAUSE: Duration = Duration::from_millis(15);
 
 /// A send that the cluster has acknowledged.
 pub(crate) struct AcknowledgedSend {
@@ -70,6 +72,7 @@ impl Traffic {
                     client.send(queue, vec![message]).await.expect("send");
                     let acknowledged_at = Instant::now();
                     sent.lock().push(AcknowledgedSend { queue_index, number, acknowledged_at });
+                    tokio::time::sleep(SEND_PAUSE).await;
                 }
             })
         };
@@ -107,7 +110,7 @@ pub(crate) async fn drain(client: &Client) -> BTreeSet<u64> {
     for queue in QUEUES {
         loop {
             let lease = Some(Duration::from_secs(600));
-            let options = Receive { max_messages: 32, lease, ..Receive::default() };
+            let options = Receive { max_messages: 128, lease, ..Receive::default() };
             let messages = client.receive(queue, options).await.expect("receive");
             if messages.is_empty() {
                 break;
