@@ -21,6 +21,8 @@ const MAX_GROWTH_BYTES: u64 = 12 * 1024 * 1024;
 const MAX_ANONYMOUS_BYTES: u64 = 112 * 1024 * 1024;
 /// How long to wait for the memory to shrink. The allocator returns unused pages after a second.
 const SAMPLING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the memory is sampled after the first fill.
+const BASELINE_DURATION: Duration = Duration::from_secs(4);
 
 /// The largest anonymous resident memory of any queue node.
 fn anonymous_bytes(cluster: &LocalCluster) -> u64 {
@@ -38,8 +40,8 @@ fn anonymous_bytes(cluster: &LocalCluster) -> u64 {
 }
 
 /// Samples the memory until it is at most `target` or the time is up. Returns the minimum.
-async fn lowest_anonymous_bytes(cluster: &LocalCluster, target: u64) -> u64 {
-    let deadline = Instant::now() + SAMPLING_TIMEOUT;
+async fn lowest_anonymous_bytes(cluster: &LocalCluster, target: u64, timeout: Duration) -> u64 {
+    let deadline = Instant::now() + timeout;
     let mut minimum = anonymous_bytes(cluster);
     while minimum > target && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -71,10 +73,10 @@ async fn memory_does_not_grow_with_the_backlog() {
     client.create_queue("deep", QueueAttributes::default()).await.expect("create the queue");
     fill_queue(&client).await;
     // A target of 0 is never reached, so this samples for the whole timeout.
-    let before = lowest_anonymous_bytes(&cluster, 0).await;
+    let before = lowest_anonymous_bytes(&cluster, 0, BASELINE_DURATION).await;
     fill_queue(&client).await;
     let target = MAX_ANONYMOUS_BYTES.min(before + MAX_GROWTH_BYTES);
-    let after = lowest_anonymous_bytes(&cluster, target).await;
+    let after = lowest_anonymous_bytes(&cluster, target, SAMPLING_TIMEOUT).await;
     eprintln!("{} KiB after one fill, {} KiB after another", before / 1024, after / 1024);
     assert!(
         after <= before + MAX_GROWTH_BYTES,
