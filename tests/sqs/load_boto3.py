@@ -41,7 +41,7 @@ def produce():
         for entry in sqs.send_message_batch(QueueUrl=url, Entries=entries)["Successful"]:
             sent[body + entry["Id"]] = {entry["MessageId"]}
         print("progress", flush=True)
-        if stop.wait(0.02):
+        if stop.wait(0.1):
             return
 
 
