@@ -16,8 +16,8 @@ use super::support::{SECOND_MEMBER, assert_accepts_flags, is_installed, lint, ru
 fn build_release(kind: &str, out: &Path) -> PathBuf {
     let binaries = binary("tercet").parent().expect("a directory").to_owned();
     let mut release = Command::new(root().join("deploy/release"));
-    release.args(["--only", kind, "--binaries"]).arg(binaries).arg(out);
-    run_ok(release.env("DPKG_DEB_COMPRESSOR_TYPE", "none")).trim().into()
+    release.args(["--fast", "--only", kind, "--binaries"]).arg(binaries).arg(out);
+    run_ok(&mut release).trim().into()
 }
 
 #[test]

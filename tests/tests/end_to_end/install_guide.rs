@@ -15,9 +15,8 @@ fn the_install_guide_works_as_written() {
     let directory = temp_dir();
     let binaries = binary("tercet").parent().expect("a directory").to_owned();
     let mut release = Command::new(root().join("deploy/release"));
-    release.args(["--only", "deb", "--binaries"]).arg(binaries).arg(directory.path());
-    let built =
-        release.env("DPKG_DEB_COMPRESSOR_TYPE", "none").output().expect("run deploy/release");
+    release.args(["--fast", "--only", "deb", "--binaries"]).arg(binaries).arg(directory.path());
+    let built = release.output().expect("run deploy/release");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     let mut guide = Command::new(root().join("tests/deploy/install-guide"));
     guide.arg(String::from_utf8_lossy(&built.stdout).trim()).arg(directory.path());
