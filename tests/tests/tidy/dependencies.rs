@@ -31,10 +31,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet-bench", &["tercet", "queue-client", "app-client", "proto"]),
 ];
 
+/// The first word of the name of each crate of openraft and RocksDB.
+pub(crate) const ENGINES: [&str; 3] = ["openraft", "rocksdb", "librocksdb"];
+
 /// Whether a crate name or an identifier names an "engine": openraft, RocksDB or one of their
 /// companion crates.
 pub(crate) fn is_engine(name: &str) -> bool {
-    matches!(name.split(['-', '_']).next(), Some("openraft" | "rocksdb" | "librocksdb"))
+    name.split(['-', '_']).next().is_some_and(|first_word| ENGINES.contains(&first_word))
 }
 
 fn check_engines(crates: &[WorkspaceCrate]) -> Vec<String> {

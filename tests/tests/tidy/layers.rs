@@ -5,7 +5,7 @@
 //! use. The rules apply only to code. Comments and strings may mention anything.
 
 use crate::assert_no_violations;
-use crate::dependencies::is_engine;
+use crate::dependencies::{ENGINES, is_engine};
 use crate::repository::{SourceFile, files};
 use crate::rust_source::RustSource;
 
@@ -20,12 +20,16 @@ const CLOCK_FILE: &str = "replica/src/clock.rs";
 const CLIENT_DIRECTORIES: [&str; 4] = ["app-client", "cluster", "queue-client", "tests"];
 
 /// Reports `problem` once for each line that has a matching token. `is_match` gets the token's
-/// index.
+/// index. Lexing is slow, so a file is skipped unless its text contains one of the `keywords`.
 fn find_tokens(
     file: &SourceFile,
+    keywords: &[&str],
     problem: &str,
     is_match: impl Fn(&RustSource, usize) -> bool,
 ) -> Vec<String> {
+    if file.extension() != "rs" || !keywords.iter().any(|keyword| file.text.contains(keyword)) {
+        return Vec::new();
+    }
     let source = file.rust();
     let matches = (0..source.tokens.len()).filter(|index| is_match(source, *index));
     let mut violations: Vec<_> =
@@ -38,9 +42,8 @@ fn check_engines(file: &SourceFile) -> Vec<String> {
     if file.is_under("replica") {
         return Vec::new();
     }
-    find_tokens(file, "only replica may use openraft and RocksDB", |source, index| {
-        is_engine(&source.tokens[index].text)
-    })
+    let problem = "only replica may use openraft and RocksDB";
+    find_tokens(file, &ENGINES, problem, |source, index| is_engine(&source.tokens[index].text))
 }
 
 fn check_protobuf(file: &SourceFile) -> Vec<String> {
@@ -50,7 +53,7 @@ fn check_protobuf(file: &SourceFile) -> Vec<String> {
         return Vec::new();
     }
     let problem = "only api, service and convert modules may use protobuf types";
-    find_tokens(file, problem, |source, index| {
+    find_tokens(file, &["proto"], problem, |source, index| {
         if !source.matches(index, &["proto", "::"]) {
             return source.matches(index, &["use", "proto", "as"]);
         }
@@ -69,17 +72,19 @@ fn check_wall_clock(file: &SourceFile) -> Vec<String> {
     }
     // `UNIX_EPOCH` alone only converts a given timestamp. Together with `elapsed` it reads the
     // clock.
-    let has_elapsed = file.rust().tokens.iter().any(|token| token.text == "elapsed");
-    find_tokens(file, &format!("only {CLOCK_FILE} may read the wall clock"), |source, index| {
+    let has_elapsed = || file.rust().tokens.iter().any(|token| token.text == "elapsed");
+    let problem = format!("only {CLOCK_FILE} may read the wall clock");
+    find_tokens(file, &["SystemTime", "UNIX_EPOCH"], &problem, |source, index| {
         source.matches(index, &["SystemTime"])
-            || (has_elapsed && source.matches(index, &["UNIX_EPOCH"]))
+            || (source.matches(index, &["UNIX_EPOCH"]) && has_elapsed())
     })
 }
 
 /// Forbids reading `CARGO_MANIFEST_DIR` at compile time. Several checkouts can share a target
 /// directory, so that path may belong to another checkout.
 fn check_build_path(file: &SourceFile) -> Vec<String> {
-    find_tokens(file, "read CARGO_MANIFEST_DIR at run time", |source, index| {
+    let problem = "read CARGO_MANIFEST_DIR at run time";
+    find_tokens(file, &["CARGO_MANIFEST_DIR"], problem, |source, index| {
         source.matches(index, &["env", "!", "(", "\"CARGO_MANIFEST_DIR\""])
     })
 }
