@@ -4,7 +4,7 @@
 //! and can be counted: pronouns for people, and verbs of speech. For comparison, the projects
 //! restate and openraft have 2 to 4 of each kind in 10,000 words of comments.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::LazyLock;
 
 use regex_lite::Regex;
@@ -87,10 +87,9 @@ fn comments(file: &SourceFile) -> Vec<(usize, &str)> {
 ///
 /// The `snake_case` words cover the metrics, log fields and variables that occur in strings,
 /// dashboards and documents.
-fn names(file: &SourceFile) -> BTreeSet<(usize, &str)> {
+fn names(file: &SourceFile) -> Vec<(usize, &str)> {
     let identifiers = file.rust().tokens.iter().filter(|token| token.is_word());
-    let mut names: BTreeSet<_> =
-        identifiers.map(|token| (token.line, token.text.as_str())).collect();
+    let mut names: Vec<_> = identifiers.map(|token| (token.line, token.text.as_str())).collect();
     names.extend(captures(file, "name"));
     for (line, text) in (1..).zip(file.text.lines()).filter(|(_, text)| text.contains('_')) {
         names.extend(words(text).filter(|word| word.contains('_')).map(|word| (line, word)));
@@ -198,20 +197,23 @@ fn check_long_lines(files: &[SourceFile]) -> Vec<String> {
 fn check_retired_words(files: &[SourceFile], word_list: &str) -> Vec<String> {
     let retired: BTreeSet<&str> = word_list.lines().filter(|line| !line.starts_with('#')).collect();
     // Most names occur many times, so those that have passed are not checked again.
-    let mut clean_names = BTreeSet::from(FOREIGN_NAMES);
+    let mut clean_names = HashSet::from(FOREIGN_NAMES);
     let mut violations = Vec::new();
     for file in files {
+        let mut found = BTreeSet::new();
         for (line, name) in [(1, file.path.as_str())].into_iter().chain(names(file)) {
             if clean_names.contains(name) {
                 continue;
             }
             let mut parts = name_parts(name).map(str::to_ascii_lowercase);
             if let Some(word) = parts.find(|part| retired.contains(part.as_str())) {
-                violations
-                    .push(file.violation(line, &format!("retired word \"{word}\" in {name}")));
+                found.insert((line, name, word));
             } else {
                 clean_names.insert(name);
             }
+        }
+        for (line, name, word) in found {
+            violations.push(file.violation(line, &format!("retired word \"{word}\" in {name}")));
         }
     }
     violations

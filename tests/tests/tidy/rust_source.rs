@@ -2,7 +2,9 @@
 //!
 //! The rules use tokens and not a syntax tree, because they also apply inside macro calls.
 
-use proc_macro2::{LexError, Span, TokenStream, TokenTree};
+use std::ops::Range;
+
+use proc_macro2::{LexError, TokenStream, TokenTree};
 
 /// An identifier, a keyword, a literal with its quotes, a bracket, `::` or a punctuation character.
 pub(crate) struct Token {
@@ -58,31 +60,35 @@ impl RustSource {
 
     fn add_stream(&mut self, text: &str, stream: TokenStream, depth: usize) {
         for tree in stream {
+            // Each query of a span searches the lexer's tables, so there is only this one.
+            let range = tree.span().byte_range();
             // The lexer turns a doc comment into an attribute with the comment's span.
-            let rest = &text[tree.span().byte_range().start..];
-            if rest.starts_with("//") || rest.starts_with("/*") {
+            if let [b'/', b'/' | b'*', ..] = &text.as_bytes()[range.start..] {
                 continue;
             }
             if let TokenTree::Group(group) = &tree {
-                self.add_token(text, group.span_open(), depth);
+                self.add_token(text, range.start..range.start + 1, depth);
                 self.add_stream(text, group.stream(), depth + 1);
-                self.add_token(text, group.span_close(), depth);
+                self.add_token(text, range.end - 1..range.end, depth);
             } else {
-                self.add_token(text, tree.span(), depth);
+                self.add_token(text, range, depth);
             }
         }
     }
 
-    fn add_token(&mut self, text: &str, span: Span, depth: usize) {
-        let range = span.byte_range();
+    fn add_token(&mut self, text: &str, range: Range<usize>, depth: usize) {
         let is_adjacent = self.end_offset == range.start;
-        self.add_comments(text, range.start);
+        // A single byte between two tokens is white space.
+        if range.start > self.end_offset + 1 {
+            self.add_comments(text, range.start);
+        }
+        let line = self.end_line + count_newlines(text, self.end_offset..range.start);
+        self.end_line = line + count_newlines(text, range.clone());
         self.end_offset = range.end;
-        self.end_line = span.end().line;
         match (self.tokens.last_mut(), &text[range]) {
             (Some(last), ":") if is_adjacent && last.text == ":" => last.text.push(':'),
             (_, token) => {
-                self.tokens.push(Token { text: token.to_owned(), line: span.start().line, depth });
+                self.tokens.push(Token { text: token.to_owned(), line, depth });
             }
         }
     }
@@ -97,6 +103,14 @@ impl RustSource {
             }
         }
     }
+}
+
+fn count_newlines(text: &str, range: Range<usize>) -> usize {
+    let mut count = 0;
+    for byte in &text.as_bytes()[range] {
+        count += usize::from(*byte == b'\n');
+    }
+    count
 }
 
 #[test]
@@ -114,5 +128,8 @@ fn tokens_and_comments_are_separated() {
     let comments: Vec<_> =
         source.comments.iter().map(|(line, comment)| (*line, comment.as_str())).collect();
     assert_eq!(comments, [(1, "One é"), (2, "Two"), (3, "Three"), (4, "Four"), (5, "five */")]);
+    let source = RustSource::lex("a(\"é\n\"\n) // One\nb").expect("the sample is valid");
+    let lines: Vec<usize> = source.tokens.iter().map(|token| token.line).collect();
+    assert_eq!((lines, source.comments), (vec![1, 1, 1, 3, 4], vec![(3, "One".to_owned())]));
     assert!(RustSource::lex("fn broken( {").is_err());
 }
