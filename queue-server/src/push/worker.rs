@@ -412,7 +412,28 @@ fn read_notifications(
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_filter_has_the_nodes_before_a_dispatcher_runs() {
+        let (test_node, _) = TestNode::starting();
+        let (node, filter) = (Arc::clone(test_node.service.node()), AddressFilter::default());
+        let tls = TlsClient::new(&[]).expect("there is no file to read");
+        let (_stop, stopped) = watch::channel(false);
+        // The lookup of a numeric address completes at once, without a DNS query.
+        let address = SocketAddr::from(([8, 8, 8, 8], 7101));
+        let pushes = run(node, filter.clone(), vec![address.to_string()], tls, stopped).boxed();
+        assert!(filter.allows(address));
+        // This task occupies the only worker thread, so the tasks that `run` spawns have to wait.
+        let check = tokio::spawn(async move {
+            assert_eq!(pushes.now_or_never(), None);
+            assert!(!filter.allows(address));
+        });
+        check.await.expect("the address of the node is rejected");
+    }
 
     #[tokio::test]
     async fn a_node_keeps_its_addresses_while_its_name_does_not_resolve() {
