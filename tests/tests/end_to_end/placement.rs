@@ -142,6 +142,35 @@ async fn check_partitioned_queue(grpc: &str) {
     );
 }
 
+/// Checks that each node receives from both partitions while both have a backlog, even if it hosts
+/// only one of them.
+async fn check_no_partition_starves(client: &Client, nodes: impl Iterator<Item = String>) {
+    // Each receive starts at a random partition, so a few are enough.
+    const MAX_RECEIVES: usize = 40;
+    for partition in 0..2 {
+        let name = format!("{PARTITIONED_QUEUE}.{partition}");
+        let message = NewMessage { body: Bytes::from(name.clone()), ..NewMessage::default() };
+        client.send(&name, vec![message; 2 * MAX_RECEIVES]).await.expect("send");
+    }
+    for grpc in nodes {
+        let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
+        let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));
+        let (mut bodies, mut receives) = (BTreeSet::new(), 0);
+        while bodies.len() < 2 {
+            assert!(receives < MAX_RECEIVES, "{grpc} receives only from {bodies:?}");
+            receives += 1;
+            let call = ReceiveRequest {
+                queue: PARTITIONED_QUEUE.to_owned(),
+                max_messages: 1,
+                wait_ms: Some(5_000),
+                ..Default::default()
+            };
+            let received = node.receive(call).await.expect("call").into_inner().messages;
+            bodies.extend(received.iter().map(|message| message.body.clone()));
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     let cluster = Arc::new(LocalCluster::start());
@@ -180,6 +209,7 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
         check_node(&address(node, "grpc"), &address(node, "http")).await;
         check_partitioned_queue(&address(node, "grpc")).await;
     }
+    check_no_partition_starves(&client, nodes.iter().map(|node| address(node, "grpc"))).await;
     // Under load the replicas are at different indexes, so the check has to align them.
     run_blocking(&cluster, &["check", "replicas"]).await;
     let sent = traffic.stop().await;
