@@ -22,6 +22,10 @@ pub(crate) struct TestNode {
 impl TestNode {
     /// A node that accepts calls but has not opened its groups yet.
     pub(crate) fn starting() -> (Self, Config) {
+        Self::starting_with_groups(1)
+    }
+
+    fn starting_with_groups(groups: u32) -> (Self, Config) {
         let data = tempfile::tempdir().expect("a temporary folder can be made");
         let folder = data.path().display().to_string();
         let flags = ["--node", "1", "--member", "1=127.0.0.1:1", "--data", &folder];
@@ -29,7 +33,8 @@ impl TestNode {
             .map(|(flag, port)| format!("{flag}=127.0.0.1:{port}"));
         let args = flags.into_iter().chain(addresses.iter().map(String::as_str));
         let config = Config::try_parse_from(std::iter::once("queue-server").chain(args));
-        let config = config.expect("the flags are valid");
+        let mut config = config.expect("the flags are valid");
+        config.groups = groups;
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
         let replica =
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
@@ -39,7 +44,12 @@ impl TestNode {
 
     /// Starts a node and waits until it serves. It needs a runtime with several threads.
     pub(crate) async fn start() -> Self {
-        let (test_node, config) = Self::starting();
+        Self::start_with_groups(1).await
+    }
+
+    /// As [`Self::start`], with this many Raft groups for queues.
+    pub(crate) async fn start_with_groups(groups: u32) -> Self {
+        let (test_node, config) = Self::starting_with_groups(groups);
         let node = test_node.service.node();
         node.open_groups(&config).await.expect("the groups open");
         let until = Instant::now() + Duration::from_secs(20);

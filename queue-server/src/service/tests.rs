@@ -323,3 +323,24 @@ async fn an_applied_change_of_attributes_is_not_refused_after_the_queue_is_delet
     node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
     assert_eq!(node.run(set).await.attributes, None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_request_id_of_the_old_group_is_refused_after_the_first_partition_has_migrated() {
+    let node = TestNode::start_with_groups(2).await;
+    node.create("q", QueueAttributes::default(), 2).await;
+    let (queue, request) = (|| "q".to_owned(), node.new_request_id("q").await);
+    let group = if request.group == 1 { 2 } else { 1 };
+    node.run(MigrateQueueRequest { request: None, queue: queue(), group }).await;
+    let migrated = async {
+        let progress = GetMigrationRequest { queue: queue() };
+        while node.run(progress.clone()).await.phase() != MigrationPhase::Done {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), migrated).await.expect("the migration ends");
+
+    // After this refusal a client retries with a request id of the new group.
+    let purge = PurgeQueueRequest { request: Some(request), queue: queue() };
+    let reply = node.service.call(&Caller::keyless("test"), purge).await;
+    assert_eq!(reply, Err(Refusal::QueueMigrated.into()));
+}
