@@ -2,7 +2,8 @@
 //! error. The tests in `tests/sqs` cover the actions with AWS's own clients.
 
 use std::fmt::Debug;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -11,6 +12,7 @@ use axum::middleware::from_fn_with_state;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use queue_core::{Grant, Permission, Refusal};
+use replica::AdmissionController;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tracing::field::Field;
@@ -20,6 +22,7 @@ use super::errors::SqsError;
 use super::response::SqsProtocol;
 use super::signature::{SigV4, format_timestamp};
 use super::{MAX_HTTP_LONG_POLL_BYTES, MAX_REQUEST_BYTES, Sqs, dispatch};
+use crate::node::Node;
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, ServiceError, ServiceRefusal, pair};
 
@@ -29,7 +32,7 @@ const SENDER: (&str, &str) = ("AKIDsender", "secret");
 
 struct SqsTestApi {
     router: Router,
-    _node: TestNode,
+    node: TestNode,
 }
 
 #[derive(Debug)]
@@ -138,7 +141,7 @@ impl SqsTestApi {
         let other_routes = Router::new().fallback(async |body: String| format!("other: {body}"));
         let router =
             Sqs::new(node.service.clone(), Arc::new(keys), false).in_front_of(other_routes);
-        Self { router, _node: node }
+        Self { router, node }
     }
 
     async fn send(&self, request: Request<String>) -> SqsTestResponse {
@@ -389,7 +392,7 @@ async fn a_body_that_is_passed_to_cmq_holds_no_memory_of_sqs() {
         let held_bytes = observed.unsigned_buffers.held_bytes() + observed.buffers.held_bytes();
         json!({"body": body, "held_bytes": held_bytes}).to_string()
     });
-    let api = SqsTestApi { router: cmq.layer(from_fn_with_state(sqs, dispatch)), _node: node };
+    let api = SqsTestApi { router: cmq.layer(from_fn_with_state(sqs, dispatch)), node };
     let form = "Action=SendMessage&SecretId=x";
     let response = api.send(post("/", &[], form)).await.json();
     assert_eq!(response, json!({"body": form, "held_bytes": 0}));
@@ -404,7 +407,7 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     let request_permit = sqs.budgets.exhaust_requests(FULL.0);
     let _response_permit = sqs.budgets.exhaust_responses(FULL.0);
     let others = Router::new().fallback(async || "other");
-    let api = SqsTestApi { router: sqs.in_front_of(others), _node: node };
+    let api = SqsTestApi { router: sqs.in_front_of(others), node };
     api.ok("CreateQueue", json!({"QueueName": "q"})).await;
     let message = json!({"QueueUrl": "q", "MessageBody": "x".repeat(8 * 1024)});
     let receive = json!({"QueueUrl": "q"});
@@ -418,4 +421,48 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     assert_eq!(api.call(FULL, "SendMessage", message).await.status, 200);
     assert_eq!(api.call(FULL, "ReceiveMessage", receive.clone()).await.status, 500);
     assert!(api.ok("ReceiveMessage", receive).await["Messages"][0].is_object());
+}
+
+/// Rejects all commands of the node's only queue group once the topic `t` has no subscription.
+struct RejectAfterUnsubscribe(Weak<Node>);
+
+impl AdmissionController for RejectAfterUnsubscribe {
+    fn admit(&self, _: u64) -> bool {
+        let Some(node) = self.0.upgrade() else { return false };
+        let has_subscription = node.groups()[0].with_machine(|machine| {
+            machine.topic_id("t").is_some_and(|id| machine.subscriptions(id, "", 0, 1).total > 0)
+        });
+        has_subscription.unwrap_or(false)
+    }
+
+    fn is_background(&self, _: u64) -> bool {
+        false
+    }
+
+    fn record_wait(&self, _: Duration) {}
+
+    fn load_hint(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
+    let api = SqsTestApi::start(keys().with_any_key(true)).await;
+    let topic = "TopicArn=arn:aws:sns:us-east-1:000000000000:t";
+    let endpoint = "Protocol=sqs&Endpoint=arn:aws:sqs:us-east-1:000000000000:q";
+    let sns = |form: &str| post("/", &[], &format!("Version=2010-03-31&Action={form}"));
+    api.ok("CreateQueue", json!({"QueueName": "q"})).await;
+    for request in [sns("CreateTopic&Name=t"), sns(&format!("Subscribe&{topic}&{endpoint}"))] {
+        let response = api.send(request).await;
+        assert_eq!(response.status, 200, "{response:?}");
+    }
+    let node = api.node.service.node();
+    let controller = RejectAfterUnsubscribe(Arc::downgrade(node));
+    node.groups()[0].set_admission_controller(Arc::new(controller));
+    // The first attempt removes the subscription. The second one changes nothing.
+    for status in [500, 503] {
+        let response = api.send(sns(&format!("DeleteTopic&{topic}"))).await;
+        assert_eq!(response.status, status, "{response:?}");
+    }
 }
