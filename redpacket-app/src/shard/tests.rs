@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 
 use ledger::Command;
-use machine::{FeatureLevel, GroupId};
+use machine::{FeatureLevel, GroupId, StoreFailure};
 use packets::{ChatId, UserId};
 use replica::{
     AdmissionController as _, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
@@ -129,6 +129,11 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
         assert!(Instant::now() < deadline, "the time advances");
         sleep(Duration::from_millis(50)).await;
     }
+
+    // The command is committed, so a failed read of its result must not be "not applied".
+    let failure = LoadError::Store(StoreFailure("the disk fails".to_owned()));
+    let read = follower.read_after_commit::<()>(applied(), |_| Err(failure)).await;
+    assert!(matches!(read, Err(Failure::Unknown(_))), "{read:?}");
 
     assert_joins_count_the_new_member(&nodes).await;
 }
