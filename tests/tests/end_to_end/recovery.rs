@@ -264,6 +264,8 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
         );
         cluster.run_ok(&["dev", "kill", "a3"]);
     }
+    let unanswered = expect_failure(&cluster, &["recover", "unlock"]);
+    assert!(unanswered.contains("not unlocked: node a3: "), "{unanswered}");
     cluster.run_ok(&["dev", "start", "a3"]);
     let unlocked = expect_success(&cluster, &["recover", "unlock"]);
     assert!(
