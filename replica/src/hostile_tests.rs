@@ -65,6 +65,7 @@ fn valid_messages() -> Vec<Bytes> {
     let hello = Hello {
         is_initialized: true,
         is_voter: true,
+        is_drained: false,
         acknowledged: Some(7),
         wall_ms: 9,
         max_feature_level: FeatureLevel::LATEST,

@@ -45,6 +45,8 @@ use crate::timers::RaftTimers;
 
 /// How long a node waits for a leader transfer, which normally takes a few milliseconds.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(250);
+/// A drained node keeps running, so it can wait for voters that answer slowly.
+const DRAIN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -391,7 +393,8 @@ impl RaftNode {
         self.groups.find(id)?.state_hash()
     }
 
-    /// Transfers the leadership of a group to `to`, or to the live voter with the longest log.
+    /// Transfers the leadership of a group to `to`, or to the voter with the longest log among
+    /// those that answer and are not drained.
     pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), String> {
         self.groups.find(id)?.transfer_leader(to).await
     }
@@ -449,7 +452,10 @@ impl RaftNode {
         let groups = self.groups.all();
         groups.iter().for_each(|group| group.drain(is_drained));
         if is_drained {
-            join_all(groups.iter().map(|group| transfer_and_wait(&**group))).await;
+            join_all(
+                groups.iter().map(|group| transfer_and_wait(&**group, DRAIN_TRANSFER_TIMEOUT)),
+            )
+            .await;
         } else if was_drained {
             self.reclaim_leadership();
         }
@@ -514,7 +520,7 @@ impl RaftNode {
     pub async fn stop(&self) {
         self.scrubber.stop().await;
         let groups = self.groups.all();
-        join_all(groups.iter().map(|group| transfer_and_wait(&**group))).await;
+        join_all(groups.iter().map(|group| transfer_and_wait(&**group, TRANSFER_TIMEOUT))).await;
         join_all(groups.iter().map(|group| async {
             if timeout(SHUTDOWN_TIMEOUT, group.shutdown()).await.is_err() {
                 tracing::warn!("a group did not stop within {SHUTDOWN_TIMEOUT:?}");
@@ -547,7 +553,7 @@ async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dy
 }
 
 /// Transfers the leadership, and waits for the new leader.
-async fn transfer_and_wait(group: &dyn GroupControl) {
+async fn transfer_and_wait(group: &dyn GroupControl, within: Duration) {
     let transferred = async {
         if group.transfer_leader(None).await.is_ok() {
             loop {
@@ -559,7 +565,7 @@ async fn transfer_and_wait(group: &dyn GroupControl) {
             }
         }
     };
-    if timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
+    if timeout(within, transferred).await.is_err() {
         tracing::info!("the leader transfer did not finish; an election will follow");
     }
 }

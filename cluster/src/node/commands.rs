@@ -350,8 +350,7 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
             return Err(Error::Other(format!("node {node} still leads groups {groups:?}")));
         }
         for group in groups {
-            // This command chooses the new leader, because the drained node cannot see which other
-            // nodes are drained.
+            // The drained node has tried each transfer only once, so this command repeats it.
             let can_lead = |view: &&NodeView| {
                 let status = view.reply.as_ref().ok().filter(|status| !status.drained);
                 let replica = status.and_then(|status| plan::replica(status, group));

@@ -131,7 +131,7 @@ pub(crate) enum GroupCommand {
     TransferLeader {
         /// Number of the group.
         group: u32,
-        /// Name of the node [default: the one with the longest log].
+        /// Name of the node [default: the one with the longest log that is not drained].
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         /// The group belongs to the app. Queue and app number their groups separately.

@@ -7,6 +7,7 @@
 //! and its replicas complete: at least three voters remain, a majority of them is alive, and a
 //! learner is promoted only after it has caught up.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -268,11 +269,15 @@ impl MemberProgress {
         others.any(|node| self.matched.get(node).is_none_or(|matched| *matched < index))
     }
 
-    /// The voter that can take over the leadership fastest: a live one with the longest log. In an
-    /// idle group the log of a dead voter is just as long.
-    fn best_successor(&self) -> Option<u64> {
-        let others = self.voters.iter().copied().filter(|node| *node != self.node);
-        others.max_by_key(|node| (self.alive.contains(node), self.matched.get(node).copied()))
+    /// The other voters. The first can take over the leadership fastest: it is a live one with the
+    /// longest log. In an idle group the log of a dead voter is just as long.
+    fn successors(&self) -> Vec<u64> {
+        let mut others: Vec<u64> =
+            self.voters.iter().copied().filter(|node| *node != self.node).collect();
+        others.sort_by_key(|node| {
+            Reverse((self.alive.contains(node), self.matched.get(node).copied(), *node))
+        });
+        others
     }
 
     fn check_majority(&self, voters: &BTreeSet<u64>) -> Result<(), MemberError> {
@@ -336,10 +341,17 @@ pub(super) fn is_sending_snapshot<M: Machine>(group: &Group<M>, purged: u64) -> 
     member_progress(group).is_ok_and(|progress| progress.has_member_behind(purged))
 }
 
-/// The default target of a leader transfer. Returns `None` if this node does not lead, or is the
-/// only voter.
-pub(super) fn best_successor<M: Machine>(group: &Group<M>) -> Option<u64> {
-    member_progress(group).ok()?.best_successor()
+/// The default target of a leader transfer: the first successor that answers and is not drained.
+/// Returns `None` if there is none, or if this node does not lead.
+pub(super) async fn best_successor<M: Machine>(group: &Group<M>) -> Option<u64> {
+    let progress = member_progress(group).ok()?;
+    for node in progress.successors() {
+        let address = progress.addresses.get(&node)?;
+        if hello_at(group, address).await.is_some_and(|hello| !hello.is_drained) {
+            return Some(node);
+        }
+    }
+    None
 }
 
 /// Fails unless this node leads, and `node` is a live voter that has caught up.
@@ -454,9 +466,9 @@ mod tests {
 
     #[test]
     fn leadership_goes_to_a_live_voter_with_the_longest_log() {
-        assert_eq!(progress(&[1, 2, 3], &[4], &[1, 2, 4], &[]).best_successor(), Some(2));
-        assert_eq!(progress(&[1, 2, 3], &[], &[1, 2, 3], &[3]).best_successor(), Some(2));
-        assert_eq!(progress(&[1], &[2], &[1, 2], &[]).best_successor(), None);
+        assert_eq!(progress(&[1, 2, 3], &[4], &[1, 2, 4], &[]).successors(), [2, 3]);
+        assert_eq!(progress(&[1, 2, 3], &[], &[1, 2, 3], &[3]).successors(), [2, 3]);
+        assert!(progress(&[1], &[2], &[1, 2], &[]).successors().is_empty());
     }
 
     #[test]

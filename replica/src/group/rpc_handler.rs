@@ -208,6 +208,7 @@ impl<M: Machine> RpcHandler<M> {
         Hello {
             is_initialized: membership.nodes().next().is_some() || self.group.is_non_member(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
+            is_drained: self.group.0.leadership.is_drained(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             wall_ms: self.group.0.clock.wall_ms(),
             max_feature_level: self.group.0.state.metadata.feature_level,

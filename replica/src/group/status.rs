@@ -228,8 +228,12 @@ impl<M: Machine> GroupControl for Group<M> {
             if status.role != Role::Leader {
                 return Err("this node does not lead the group".to_owned());
             }
-            let to = to.or_else(|| membership::best_successor(self));
-            let to = to.ok_or("the group has no other voter")?;
+            let to = match to {
+                Some(to) => to,
+                None => membership::best_successor(self)
+                    .await
+                    .ok_or("the group has no other voter that answers and is not drained")?,
+            };
             if !status.voters.contains(&to) {
                 return Err(format!("node {to} is not a voter of the group"));
             }

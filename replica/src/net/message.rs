@@ -119,6 +119,8 @@ pub(crate) struct Hello {
     pub is_initialized: bool,
     /// The sender of the request is a voter.
     pub is_voter: bool,
+    /// An operator has drained the responding node, so it refuses to become the leader.
+    pub is_drained: bool,
     /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
     pub acknowledged: Option<u64>,
     /// The wall clock in milliseconds.
@@ -402,6 +404,7 @@ impl Layout for Hello {
     fn encode(&self, out: &mut Writer) {
         out.bool(self.is_initialized);
         out.bool(self.is_voter);
+        out.bool(self.is_drained);
         out.bool(self.acknowledged.is_some());
         out.u64(self.acknowledged.unwrap_or(0));
         out.u64(self.wall_ms);
@@ -413,7 +416,7 @@ impl Layout for Hello {
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let (is_initialized, is_voter) = (input.bool()?, input.bool()?);
+        let (is_initialized, is_voter, is_drained) = (input.bool()?, input.bool()?, input.bool()?);
         let (has_acknowledged, index) = (input.bool()?, input.u64()?);
         let (acknowledged, wall_ms) = (has_acknowledged.then_some(index), input.u64()?);
         let (max_feature_level, applied) = (FeatureLevel(input.u32()?), input.u64()?);
@@ -425,6 +428,7 @@ impl Layout for Hello {
         Ok(Self {
             is_initialized,
             is_voter,
+            is_drained,
             acknowledged,
             wall_ms,
             max_feature_level,
