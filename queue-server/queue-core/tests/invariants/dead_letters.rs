@@ -255,6 +255,8 @@ fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
         (Some(BlockedReason::QueueFull), (999, 0, 0), (1, 0, 0))
     );
     assert_eq!((status.memory.unsettled, status.memory.ranges), (0, 1));
+    let waiting: Vec<_> = test.machine().blocked().iter().map(|blocked| blocked.waiting).collect();
+    assert_eq!(waiting, [0], "the queue is listed as blocked, but visible messages do not count");
     assert_eq!(test.machine().next_due(), Some(test.now.plus(DEAD_LETTER_RETRY_MS)));
     assert_eq!(test.receive_bodies(queue, 1, 1_000), ["x"], "it can still be received");
     let remove_policy = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
