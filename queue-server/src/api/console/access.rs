@@ -19,7 +19,7 @@ use proto::credentials::Credentials;
 use queue_core::Permission;
 
 use super::error::ConsoleError;
-use crate::service::{Caller, KeyRing, RequiredPermission, ServiceRefusal};
+use crate::service::{Caller, KeyRing, RequiredPermission, ServiceError, ServiceRefusal};
 
 /// Authenticates callers.
 pub(super) struct AccessControl {
@@ -39,6 +39,8 @@ pub(super) enum Denied {
     Unencrypted,
     /// No key pair, or an invalid one.
     Key,
+    /// The node cannot read the key pairs yet, so the pair may be valid.
+    NotReady,
     /// The key pair may not manage everything.
     Permission,
     /// A change that does not come from the page itself.
@@ -83,10 +85,12 @@ impl AccessControl {
         let credentials =
             Credentials::from_header(header_text(headers, header::AUTHORIZATION.as_str()));
         let credentials = credentials.ok_or(Denied::Key)?;
-        let caller = Caller::with_key(&self.keys, credentials.clone()).map_err(|_| Denied::Key)?;
-        let authorized = caller.authorize(&RequiredPermission::one(Permission::Manage, ""));
-        authorized.map_err(|error| {
-            if error.is(ServiceRefusal::KeyWrong) { Denied::Key } else { Denied::Permission }
+        let authorized = Caller::with_key(&self.keys, credentials.clone())
+            .and_then(|caller| caller.authorize(&RequiredPermission::one(Permission::Manage, "")));
+        authorized.map_err(|error| match error {
+            ServiceError::NotApplied { .. } => Denied::NotReady,
+            _ if error.is(ServiceRefusal::KeyWrong) => Denied::Key,
+            _ => Denied::Permission,
         })?;
         Ok(credentials)
     }
@@ -133,6 +137,10 @@ impl IntoResponse for Denied {
                  proxy that terminates TLS and sets X-Forwarded-Proto, or use an SSH tunnel",
             ),
             Self::Key => (StatusCode::UNAUTHORIZED, "sign in with the id and secret of a key pair"),
+            Self::NotReady => {
+                let text = "the node is not ready to check key pairs; retry";
+                return ConsoleError::unavailable(text).into_response();
+            }
             Self::Permission => (StatusCode::FORBIDDEN, "the key pair needs the grant *=manage"),
             Self::Origin => (StatusCode::FORBIDDEN, "changes must come from the console's page"),
             Self::ContentType => (StatusCode::FORBIDDEN, "changes must be sent as JSON"),
@@ -151,6 +159,7 @@ impl IntoResponse for Denied {
 mod tests {
     use super::*;
     use crate::service::pair;
+    use crate::service::test_node::TestNode;
     use queue_core::Grant;
 
     fn keys() -> Arc<KeyRing> {
@@ -217,6 +226,19 @@ mod tests {
             ];
             check(false, &Method::GET, &header_lines, expected);
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_starting_node_does_not_reject_a_key_pair_as_wrong() {
+        let (node, _) = TestNode::starting();
+        let keys = Arc::new(KeyRing::new(Arc::clone(node.service.node()), None, false, 0));
+        // The credentials are `AKIDx:s`.
+        let basic = HeaderValue::from_static("Basic QUtJRHg6cw==");
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, basic)]);
+        let checked = AccessControl::new(false, true, keys).check(&Method::GET, &headers);
+        let response = checked.expect_err("the pair cannot be checked").into_response();
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert!(!response.headers().contains_key(header::WWW_AUTHENTICATE));
     }
 
     #[test]
