@@ -1,11 +1,16 @@
 //! The command-line flags for logging and for traces, and the `tracing` subscriber that they
 //! configure.
 
+use std::fmt::{self, Debug};
+
 use opentelemetry::trace::TracerProvider as _;
 use proto::traces::TARGET;
-use tracing::Subscriber;
+use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -78,7 +83,7 @@ impl TelemetryArgs {
             .with_tracked_inactivity(false)
             .with_filter(own_spans.with_max_level_hint(LevelFilter::INFO));
         opentelemetry::global::set_tracer_provider(provider);
-        let log = log_layer(self.log).with_filter(log_filter());
+        let log = log_layer(self.log, std::io::stderr).with_filter(log_filter());
         tracing_subscriber::registry().with(traces).with(log).init();
         Ok(())
     }
@@ -86,7 +91,8 @@ impl TelemetryArgs {
 
 /// Starts the log without traces. Call it once.
 pub fn start_log(format: LogFormat) {
-    tracing_subscriber::registry().with(log_layer(format)).with(log_filter()).init();
+    let log = log_layer(format, std::io::stderr);
+    tracing_subscriber::registry().with(log).with(log_filter()).init();
 }
 
 /// The filter from `RUST_LOG`.
@@ -103,16 +109,62 @@ fn parse_log_filter(text: &str) -> EnvFilter {
     configured.or_else(|| parse(DEFAULT_FILTER)).unwrap_or_default()
 }
 
-/// The layer that writes the log to stderr. It uses no colours, because the log is mostly read from
-/// files.
-fn log_layer<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
+/// The layer that writes the log. It uses no colours, because the log is mostly read from files.
+fn log_layer<S, W>(format: LogFormat, writer: W) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
+    W: for<'writer> MakeWriter<'writer> + Send + Sync + 'static,
 {
-    let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    let layer = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
     match format {
-        LogFormat::Text => layer.boxed(),
-        LogFormat::Json => layer.json().boxed(),
+        LogFormat::Text => layer.map_event_format(SkipStopErrors).boxed(),
+        LogFormat::Json => layer.json().map_event_format(SkipStopErrors).boxed(),
+    }
+}
+
+/// A format that writes nothing for the events that [`is_stop_error`] selects. `RUST_LOG` cannot
+/// select them, because their modules also log real errors.
+struct SkipStopErrors<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for SkipStopErrors<F>
+where
+    S: Subscriber + for<'span> LookupSpan<'span>,
+    N: for<'writer> FormatFields<'writer> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if is_stop_error(event) { Ok(()) } else { self.0.format_event(context, writer, event) }
+    }
+}
+
+/// Whether openraft only reports that a request or a heartbeat has met a group that has stopped.
+/// If a failure has stopped the group, openraft logs that failure in another event.
+fn is_stop_error(event: &Event<'_>) -> bool {
+    let metadata = event.metadata();
+    let Some(module) = metadata.target().strip_prefix("openraft::") else { return false };
+    if *metadata.level() != Level::ERROR {
+        return false;
+    }
+    let mut message = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| {
+        if field.name() == "message" {
+            message = format!("{value:?}");
+        }
+    });
+    let is_clean_stop = message.ends_with(": raft stopped");
+    match module {
+        "raft::stream_append" => is_clean_stop,
+        // The second message always follows an event that has the cause.
+        "raft::raft_inner" => {
+            is_clean_stop || message.starts_with("failed to receive from RaftCore: ")
+        }
+        "core::heartbeat::worker" => message.contains(" to RaftCore; when:"),
+        _ => false,
     }
 }
 
@@ -148,6 +200,28 @@ mod tests {
             ("warn", LevelFilter::WARN),
         ] {
             assert_eq!(parse_log_filter(text).max_level_hint(), Some(level), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_errors_of_a_clean_stop_are_skipped() {
+        const INNER: &str = "openraft::raft::raft_inner";
+        const APPEND: &str = "openraft::raft::stream_append";
+        const HEARTBEAT: &str = "openraft::core::heartbeat::worker";
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let (reader, writer) = std::io::pipe().expect("a pipe can be made");
+            let log = log_layer(format, std::sync::Arc::new(writer));
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(log), || {
+                tracing::error!(target: INNER, "recv_msg: error: raft stopped");
+                tracing::error!(target: INNER, "failed to receive from RaftCore: None");
+                tracing::error!(target: APPEND, "stream_append: RaftCore stopped: raft stopped");
+                tracing::error!(target: HEARTBEAT, "failed to send it to RaftCore; when:(send)");
+                tracing::error!(target: INNER, "kept: recv_msg: error: panicked");
+                tracing::error!(target: APPEND, "kept: RaftCore stopped: panicked");
+                tracing::error!(target: "replica", "kept: raft stopped");
+            });
+            let text = std::io::read_to_string(reader).expect("the log is text");
+            assert_eq!((text.lines().count(), text.matches("kept").count()), (3, 3), "{text}");
         }
     }
 
