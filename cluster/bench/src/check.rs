@@ -1,8 +1,8 @@
 //! `tercet-bench check`: loads that run while the scripts in `cluster/chaos` inject faults.
 //!
-//! `check messages` verifies that no message is lost, doubled (stored or consumed twice) or
-//! returned (delivered again after its acknowledgement). `check payments` verifies that every
-//! payment is booked exactly once.
+//! `check messages` verifies that no message is lost, duplicated (stored or consumed twice) or
+//! delivered again after its acknowledgement. `check payments` verifies that every payment is
+//! booked exactly once.
 
 use std::time::{Duration, Instant};
 
@@ -29,11 +29,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The subcommands of `tercet-bench check`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
-  tercet-bench check messages --secs 60     exit 0 only if no message was lost, doubled or returned
+  tercet-bench check messages --secs 60     exit 0 only if every message is accounted for
   tercet-bench check payments --secs 60     exit 0 only if every payment arrived exactly once
   cluster/chaos/kill --times 10             a fault to run at the same time")]
 pub(crate) enum Check {
-    /// Send and receive messages, then account for each: lost, doubled, returned.
+    /// Send and receive messages, then account for each: lost, duplicated, delivered after its ack.
     Messages(MessageCheck),
     /// Let simulated users send and open red packets, then check every account and run the audit.
     Payments(PaymentCheck),
@@ -161,7 +161,7 @@ impl MessageCheck {
         let duration = Duration::from_secs(self.secs);
         loop {
             let confirmed = load.messages().lock().confirmed();
-            progress.show(&format!("{} s: {confirmed} acknowledged", start.elapsed().as_secs()));
+            progress.show(&format!("{} s: {confirmed} confirmed", start.elapsed().as_secs()));
             is_time_up |= start.elapsed() >= duration;
             if is_time_up && confirmed >= self.messages {
                 return Ok(());
@@ -182,15 +182,17 @@ impl MessageCheck {
 }
 
 fn describe(counts: &MessageSummary) -> String {
-    let MessageSummary { sent, acknowledged, unknown, consumed, redelivered, .. } = counts;
-    let MessageSummary { lost, doubled, returned, longest_gap_ms, is_drained, .. } = counts;
+    let MessageSummary { sent, confirmed, unknown, consumed, redelivered, .. } = counts;
+    let MessageSummary {
+        lost, duplicated, delivered_after_ack, longest_gap_ms, is_drained, ..
+    } = counts;
     let summary = if counts.is_correct() { "every message is accounted for" } else { "ERROR" };
     let note = if *is_drained { "" } else { "; the queue is not empty" };
     format!(
-        "{summary}{note}\n  sent {sent}, acknowledged {acknowledged}, no reply {unknown}\n  \
+        "{summary}{note}\n  sent {sent}, confirmed {confirmed}, no reply {unknown}\n  \
          consumed {consumed}, redelivered {redelivered}\n  \
-         lost {lost}, doubled {doubled}, returned {returned}\n  \
-         longest time without an acknowledgement: {longest_gap_ms} ms"
+         lost {lost}, duplicated {duplicated}, delivered after ack {delivered_after_ack}\n  \
+         longest time without a confirmed send: {longest_gap_ms} ms"
     )
 }
 

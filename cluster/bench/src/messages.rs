@@ -35,7 +35,7 @@ pub struct MessageLog {
     /// got no reply.
     outstanding: u64,
     duplicates: u64,
-    returned: u64,
+    delivered_after_ack: u64,
     redelivered: u64,
     last_confirm: Instant,
     longest_gap: Duration,
@@ -46,8 +46,8 @@ pub struct MessageLog {
 pub struct MessageSummary {
     /// Messages sent.
     pub sent: u64,
-    /// Sends that the queue confirmed. For acknowledgements by consumers see `consumed`.
-    pub acknowledged: u64,
+    /// Sends that the queue confirmed.
+    pub confirmed: u64,
     /// Sends without a reply.
     pub unknown: u64,
     /// Messages delivered and acknowledged by a consumer.
@@ -57,9 +57,9 @@ pub struct MessageSummary {
     /// Confirmed messages that were never consumed.
     pub lost: u64,
     /// Messages that exist twice, or were consumed twice.
-    pub doubled: u64,
+    pub duplicated: u64,
     /// Deliveries of messages that had been consumed.
-    pub returned: u64,
+    pub delivered_after_ack: u64,
     /// The longest time without a confirmed send. Units: milliseconds.
     pub longest_gap_ms: u64,
     /// Whether the queue was empty at the end.
@@ -71,7 +71,7 @@ impl MessageSummary {
     /// queue is empty.
     #[must_use]
     pub const fn is_correct(&self) -> bool {
-        self.lost == 0 && self.doubled == 0 && self.returned == 0 && self.is_drained
+        self.lost == 0 && self.duplicated == 0 && self.delivered_after_ack == 0 && self.is_drained
     }
 }
 
@@ -82,7 +82,7 @@ impl Default for MessageLog {
             confirmed: 0,
             outstanding: 0,
             duplicates: 0,
-            returned: 0,
+            delivered_after_ack: 0,
             redelivered: 0,
             last_confirm: Instant::now(),
             longest_gap: Duration::ZERO,
@@ -123,7 +123,7 @@ impl MessageLog {
         };
         let was_delivered = std::mem::replace(&mut message.is_delivered, true);
         if message.is_acknowledged {
-            self.returned += 1;
+            self.delivered_after_ack += 1;
         } else if was_delivered {
             self.redelivered += 1;
         }
@@ -192,13 +192,13 @@ impl MessageLog {
         let sent = self.sent();
         MessageSummary {
             sent,
-            acknowledged: self.confirmed,
+            confirmed: self.confirmed,
             unknown: sent - self.confirmed,
             consumed: count(self.messages.iter().filter(|message| message.is_acknowledged)),
             redelivered: self.redelivered,
             lost: self.outstanding,
-            doubled: self.duplicates,
-            returned: self.returned,
+            duplicated: self.duplicates,
+            delivered_after_ack: self.delivered_after_ack,
             longest_gap_ms: u64::try_from(longest_gap.as_millis()).unwrap_or(u64::MAX),
             is_drained,
         }
@@ -225,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn lost_doubled_and_returned_messages_are_counted() {
-        // The expected numbers are `[lost, doubled, returned]`.
+    fn losses_duplicates_and_deliveries_after_an_ack_are_counted() {
+        // The expected numbers are `[lost, duplicated, delivered_after_ack]`.
         let table: [(&str, Events, [u64; 3]); 9] = [
             ("never delivered", |_| {}, [1, 0, 0]),
             ("delivered, never acknowledged", |log| log.deliver(1, 10), [1, 0, 0]),
@@ -283,7 +283,7 @@ mod tests {
         for (name, events, expected) in table {
             let summary = counts(events);
             assert_eq!(
-                [summary.lost, summary.doubled, summary.returned],
+                [summary.lost, summary.duplicated, summary.delivered_after_ack],
                 expected,
                 "{name}: {summary:?}"
             );

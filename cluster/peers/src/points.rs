@@ -199,10 +199,11 @@ async fn measure_with<C: QueueClient>(
         }
     }
     let counts = load.messages().lock().counts(Duration::ZERO, true);
-    if counts.lost + counts.doubled > 0 {
-        let (lost, doubled) = (counts.lost, counts.doubled);
-        let last_error = Some(format!("{lost} confirmed messages are lost, {doubled} exist twice"));
-        let errors = lost + doubled;
+    if counts.lost + counts.duplicated > 0 {
+        let (lost, duplicated) = (counts.lost, counts.duplicated);
+        let last_error =
+            Some(format!("{lost} confirmed messages are lost, {duplicated} exist twice"));
+        let errors = lost + duplicated;
         report(PhaseResult { errors, last_error, ..PhaseResult::event("messages") });
     }
     Ok(())

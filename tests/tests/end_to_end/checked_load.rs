@@ -47,9 +47,8 @@ impl CheckedLoad {
         stdout.read_to_string(&mut output).expect("read the report");
         assert!(child.wait().expect("wait for the load").success(), "{output}");
         let report: Value = serde_json::from_str(&output).expect("parse the report");
-        assert!(report["acknowledged"].as_u64() > Some(1_000), "{report}");
-        // "doubled" counts duplicates, and "returned" counts deliveries after an ack.
-        for violation in ["lost", "doubled", "returned"] {
+        assert!(report["confirmed"].as_u64() > Some(1_000), "{report}");
+        for violation in ["lost", "duplicated", "delivered_after_ack"] {
             assert_eq!(report[violation], 0, "{report}");
         }
     }

@@ -151,7 +151,7 @@ fn queue_random_seeds() {
     );
     let summary = json!({
         "from": first_seed, "runs": runs, "broken": violations.len(), "faults": faults,
-        "acknowledged": sent, "delivered": delivered, "unknown": unknown_outcomes,
+        "confirmed": sent, "delivered": delivered, "unknown": unknown_outcomes,
     });
     eprintln!("{summary}");
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
@@ -170,7 +170,7 @@ fn app_random_seeds() {
     );
     let summary = json!({
         "from": first_seed, "runs": runs, "broken": violations.len(), "faults": faults,
-        "acknowledged": postings, "delivered": packets + claims, "unknown": unknown_outcomes,
+        "confirmed": postings, "delivered": packets + claims, "unknown": unknown_outcomes,
     });
     eprintln!("{summary}");
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
