@@ -15,8 +15,6 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
 use futures::Stream;
@@ -28,11 +26,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::json::{self, ErrorResponse, to_hex};
 use super::phone_api::{PhoneQuery, timeline_chat};
-use super::request::{QueryParams, admit_user, bearer_token};
+use super::request::Get;
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::subscribers::Subscriber;
-use crate::api::grpc::{ApiService, encode_packet};
+use crate::api::grpc::encode_packet;
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{EVENT_STREAM_LIFETIME, STATE_ITEMS, STATE_READ_EVERY};
@@ -65,15 +63,13 @@ struct EventStream {
 }
 
 pub(super) async fn subscribe(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
+    Get(call, query): Get<PhoneQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
-    let app = api.app()?;
+    let app = call.api.app()?;
     // The stream shows whether a credit has arrived, so it is admitted as a money request. Its
     // permit is released before the stream begins.
-    let (admitted, user) = admit_user(app, &headers, &query.user, RequestClass::Money).await?;
-    let session = app.sessions.check(bearer_token(&headers), user, app.recent_time()?)?;
+    let (admitted, user) = call.admit(&query.user, RequestClass::Money).await?;
+    let session = call.session(user)?;
     let timeline = match query.chat.as_str() {
         "" => None,
         chat => Some(timeline_chat(app, user, chat).await?),
@@ -81,7 +77,7 @@ pub(super) async fn subscribe(
     drop(admitted);
     let subscriber = app.subscribers.add(user)?;
     let last_event_id =
-        headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+        call.headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
     let stream = EventStream {
         app: Arc::clone(app),
         subscriber,

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
-use axum::http::{HeaderMap, header};
+use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -22,9 +21,9 @@ use serde_json::{Value, json};
 use tls::SharedBudget;
 
 use super::json::{self, ErrorResponse, id, id_to_hex, to_hex};
-use super::phone_api::{JsonReply, with_token};
-use super::request::{JsonBody, QueryParams, bearer_token};
-use crate::api::grpc::{ApiService, decode, encode_pay};
+use super::phone_api::JsonReply;
+use super::request::{Get, Post};
+use crate::api::grpc::{decode, encode_pay};
 use crate::app::App;
 use crate::failure::Failure;
 use crate::limits::{BUSY_RETRY_AFTER_MS, RECONCILIATION_FILE_BYTES};
@@ -71,82 +70,57 @@ fn refund_json(refund: &Refund) -> JsonReply {
 }
 
 /// Checks the merchant's key. Refuses: `BadId`, `BadToken`.
-async fn authorize(app: &App, headers: &HeaderMap, merchant: &str) -> Result<AccountId, Failure> {
+async fn authorize(app: &App, key: Option<&str>, merchant: &str) -> Result<AccountId, Failure> {
     let merchant = decode::account(&id(merchant))?;
-    app.merchant_keys.check(bearer_token(headers), merchant).await?;
+    app.merchant_keys.check(key, merchant).await?;
     Ok(merchant)
 }
 
-pub(super) async fn register(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(fields): JsonBody<MerchantFields>,
-) -> JsonReply {
+pub(super) async fn register(Post(call, fields): Post<MerchantFields>) -> JsonReply {
     let MerchantFields { merchant, webhook_url, renew_keys, .. } = fields;
     let request = RegisterMerchantRequest { merchant: id(&merchant), webhook_url, renew_keys };
-    let reply = api.register_merchant(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.register_merchant(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "key": reply.key, "webhook_secret": reply.webhook_secret })))
 }
 
-pub(super) async fn place_order(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(fields): JsonBody<MerchantFields>,
-) -> JsonReply {
+pub(super) async fn place_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
     let MerchantFields { merchant, number, amount_fen, subject, lifetime_ms, .. } = fields;
     let request =
         PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, lifetime_ms };
-    let order = api.place_order(with_token(&headers, request)).await?;
-    order_with_link(api.app()?, order.get_ref())
+    let order = call.api.place_order(call.grpc_request(request)).await?;
+    order_with_link(call.api.app()?, order.get_ref())
 }
 
-pub(super) async fn order(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(MerchantFields { merchant, number, .. }): QueryParams<MerchantFields>,
-) -> JsonReply {
+pub(super) async fn order(Get(call, fields): Get<MerchantFields>) -> JsonReply {
+    let MerchantFields { merchant, number, .. } = fields;
     let request = GetOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
-    let order = api.get_order(with_token(&headers, request)).await?;
-    order_with_link(api.app()?, order.get_ref())
+    let order = call.api.get_order(call.grpc_request(request)).await?;
+    order_with_link(call.api.app()?, order.get_ref())
 }
 
-pub(super) async fn close_order(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(MerchantFields { merchant, number, .. }): JsonBody<MerchantFields>,
-) -> JsonReply {
+pub(super) async fn close_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
+    let MerchantFields { merchant, number, .. } = fields;
     let request = CloseOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
-    let order = api.close_order(with_token(&headers, request)).await?;
-    order_with_link(api.app()?, order.get_ref())
+    let order = call.api.close_order(call.grpc_request(request)).await?;
+    order_with_link(call.api.app()?, order.get_ref())
 }
 
-pub(super) async fn refund_order(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(fields): JsonBody<MerchantFields>,
-) -> JsonReply {
+pub(super) async fn refund_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
     let MerchantFields { merchant, number, refund, amount_fen, .. } = fields;
     let (merchant, order) = (id(&merchant), Bytes::new());
     let request = RefundOrderRequest { merchant, order, number, refund, amount_fen };
-    refund_json(api.refund_order(with_token(&headers, request)).await?.get_ref())
+    refund_json(call.api.refund_order(call.grpc_request(request)).await?.get_ref())
 }
 
-pub(super) async fn refund(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(MerchantFields { merchant, number, refund, .. }): QueryParams<MerchantFields>,
-) -> JsonReply {
+pub(super) async fn refund(Get(call, fields): Get<MerchantFields>) -> JsonReply {
+    let MerchantFields { merchant, number, refund, .. } = fields;
     let request = GetRefundRequest { merchant: id(&merchant), order: Bytes::new(), number, refund };
-    refund_json(api.get_refund(with_token(&headers, request)).await?.get_ref())
+    refund_json(call.api.get_refund(call.grpc_request(request)).await?.get_ref())
 }
 
-pub(super) async fn orders(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(fields): QueryParams<MerchantFields>,
-) -> JsonReply {
-    let app = api.app()?;
-    let merchant = authorize(app, &headers, &fields.merchant).await?;
+pub(super) async fn orders(Get(call, fields): Get<MerchantFields>) -> JsonReply {
+    let app = call.api.app()?;
+    let merchant = authorize(app, call.token(), &fields.merchant).await?;
     let limit = decode::limit(fields.limit, MAX_PAGE_ITEMS)?;
     let after = json::id_cursor(&fields.cursor)?.map(OrderId);
     let orders = app.orders.list(merchant, after, limit).await?;
@@ -158,12 +132,10 @@ pub(super) async fn orders(
 }
 
 pub(super) async fn reconciliation(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(fields): QueryParams<MerchantFields>,
+    Get(call, fields): Get<MerchantFields>,
 ) -> Result<Response, ErrorResponse> {
-    let app = api.app()?;
-    let merchant = authorize(app, &headers, &fields.merchant).await?;
+    let app = call.api.app()?;
+    let merchant = authorize(app, call.token(), &fields.merchant).await?;
     let file = reconciliation_file(Arc::clone(&app.shards), merchant, &fields.day).await?;
     let file = limit_download(&app.reconciliation_files, merchant, file)?;
     let content_type = [(header::CONTENT_TYPE, "text/csv; charset=utf-8")];

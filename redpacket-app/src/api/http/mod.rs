@@ -25,7 +25,6 @@ use telemetry::MetricsAccess;
 use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
-use self::account_api::FormAction;
 use crate::api::grpc::ApiService;
 use crate::api::grpc::authentication::Authentication;
 use crate::app::AppCell;
@@ -99,12 +98,12 @@ fn api_routes() -> Vec<(&'static str, &'static str, MethodRouter<ApiService>)> {
         ("post", "/api/top-up", post(wallet_api::top_up)),
         ("post", "/api/withdraw", post(wallet_api::withdraw)),
         ("get", "/api/settings", get(account_api::settings)),
-        ("post", "/api/sign-up", FormAction::SignUp.route()),
-        ("post", "/api/sign-in", FormAction::SignIn.route()),
+        ("post", "/api/sign-up", post(account_api::sign_up)),
+        ("post", "/api/sign-in", post(account_api::sign_in)),
         ("post", "/api/sign-in/challenge", post(account_api::begin_passkey_sign_in)),
         ("post", "/api/sign-in/passkey", post(account_api::sign_in_with_passkey)),
         ("post", "/api/sign-out", post(account_api::sign_out)),
-        ("post", "/api/recover", FormAction::Recover.route()),
+        ("post", "/api/recover", post(account_api::recover)),
         ("get", "/api/account", get(account_api::account)),
         ("post", "/api/account/password", post(account_api::change_password)),
         ("post", "/api/account/recovery-code", post(account_api::replace_recovery_code)),

@@ -2,8 +2,6 @@
 //! it, so both protocols share rules, sessions and admission control.
 
 use axum::Json;
-use axum::extract::State;
-use axum::http::HeaderMap;
 use packets::{ChatId, Refusal, UserId, read};
 use proto::packet::v1::red_packet_server::RedPacket as _;
 use proto::packet::v1::{
@@ -13,13 +11,11 @@ use proto::packet::v1::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tonic::Request;
-use tonic::metadata::MetadataValue;
 
 use super::json::{self, ErrorResponse, from_hex, id, to_hex};
-use super::request::{JsonBody, QueryParams, admit_user};
+use super::request::{Get, Post};
 use crate::access::load_shedding::RequestClass;
-use crate::api::grpc::{ApiService, convert, decode};
+use crate::api::grpc::{convert, decode};
 use crate::app::App;
 use crate::failure::Failure;
 use crate::packet::lists;
@@ -70,37 +66,19 @@ pub(super) struct NewPacket {
     pay_password: String,
 }
 
-/// Wraps `body` in a gRPC request that carries the authorization header of the HTTP request.
-pub(super) fn with_token<T>(headers: &HeaderMap, body: T) -> Request<T> {
-    let mut request = Request::new(body);
-    let token = headers.get("authorization").and_then(|token| token.to_str().ok());
-    if let Some(token) = token.and_then(|token| MetadataValue::try_from(token).ok()) {
-        request.metadata_mut().insert("authorization", token);
-    }
-    request
-}
-
-pub(super) async fn register(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<PhoneCommand>,
-) -> JsonReply {
+pub(super) async fn register(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = RegisterUserRequest {
         user: id(&command.user),
         name: command.name,
         fund_fen: command.fund_fen,
     };
-    let reply = api.register_user(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.register_user(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "account": to_hex(&reply.account), "token": reply.token })))
 }
 
-pub(super) async fn balance(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
+pub(super) async fn balance(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = BalanceRequest { user: id(&query.user) };
-    let reply = api.balance(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.balance(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({
         "balance_fen": reply.balance_fen, "held_fen": reply.held_fen,
         "pending_fen": reply.pending_fen,
@@ -108,32 +86,20 @@ pub(super) async fn balance(
     })))
 }
 
-pub(super) async fn create_chat(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<PhoneCommand>,
-) -> JsonReply {
+pub(super) async fn create_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request =
         CreateChatRequest { chat: id(&command.chat), name: command.name, owner: id(&command.user) };
-    api.create_chat(with_token(&headers, request)).await?;
+    call.api.create_chat(call.grpc_request(request)).await?;
     Ok(Json(json!({})))
 }
 
-pub(super) async fn join_chat(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<PhoneCommand>,
-) -> JsonReply {
+pub(super) async fn join_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = JoinChatRequest { chat: id(&command.chat), user: id(&command.user) };
-    let reply = api.join_chat(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.join_chat(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "members": reply.members })))
 }
 
-pub(super) async fn send(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(packet): JsonBody<NewPacket>,
-) -> JsonReply {
+pub(super) async fn send(Post(call, packet): Post<NewPacket>) -> JsonReply {
     let request = SendPacketRequest {
         order: id(&packet.order),
         sender: id(&packet.user),
@@ -148,84 +114,60 @@ pub(super) async fn send(
         lifetime_ms: packet.lifetime_ms,
         pay_password: packet.pay_password,
     };
-    let reply = api.send_packet(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.send_packet(call.grpc_request(request)).await?.into_inner();
     let is_sent = reply.state() == OrderState::Sent;
     Ok(Json(json!({
         "packet": to_hex(&reply.packet), "is_sent": is_sent, "expires_ms": reply.expires_ms,
     })))
 }
 
-pub(super) async fn order(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
+pub(super) async fn order(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = OrderRequest { order: id(&query.order), sender: id(&query.user) };
-    let reply = api.order(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.order(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json::order(&reply)))
 }
 
-pub(super) async fn grab(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<PhoneCommand>,
-) -> JsonReply {
+pub(super) async fn grab(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = GrabRequest { user: id(&command.user), packet: id(&command.packet) };
-    let reply = api.grab(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.grab(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json::grab(&reply)))
 }
 
-pub(super) async fn open(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<PhoneCommand>,
-) -> JsonReply {
+pub(super) async fn open(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = OpenRequest {
         user: id(&command.user),
         packet: id(&command.packet),
         password: command.password,
     };
-    let reply = api.open(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.open(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "claim": reply.claim.as_ref().map(json::claim) })))
 }
 
-pub(super) async fn packet(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
+pub(super) async fn packet(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = GetPacketRequest { user: id(&query.user), packet: id(&query.packet) };
-    let reply = api.get_packet(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.get_packet(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json::details(&reply)))
 }
 
-pub(super) async fn sent(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
+pub(super) async fn sent(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = ListSentRequest {
         user: id(&query.user),
         cursor: from_hex(&query.cursor),
         limit: query.limit,
     };
-    let reply = api.list_sent(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.list_sent(call.grpc_request(request)).await?.into_inner();
     let packets: Vec<Value> = reply.packets.iter().map(json::packet).collect();
     let years: Vec<Value> = reply.years.iter().map(json::year).collect();
     Ok(Json(json!({ "packets": packets, "next": to_hex(&reply.next), "years": years })))
 }
 
-pub(super) async fn received(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
+pub(super) async fn received(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = ListReceivedRequest {
         user: id(&query.user),
         cursor: from_hex(&query.cursor),
         limit: query.limit,
     };
-    let reply = api.list_received(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.list_received(call.grpc_request(request)).await?.into_inner();
     let received: Vec<Value> = reply.received.iter().map(json::received).collect();
     let years: Vec<Value> = reply.years.iter().map(json::year).collect();
     Ok(Json(json!({ "received": received, "next": to_hex(&reply.next), "years": years })))
@@ -246,13 +188,9 @@ pub(super) async fn timeline_chat(
     Ok(Some(chat))
 }
 
-pub(super) async fn timeline(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
-    let app = api.app()?;
-    let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+pub(super) async fn timeline(Get(call, query): Get<PhoneQuery>) -> JsonReply {
+    let app = call.api.app()?;
+    let (_admitted, user) = call.admit(&query.user, RequestClass::List).await?;
     let page = convert::page(&from_hex(&query.cursor), query.limit)?;
     let chat = timeline_chat(app, user, &query.chat).await?;
     Ok(Json(json::timeline(&read_timeline(&app.shards, user, chat, page)?, user)))
@@ -260,47 +198,31 @@ pub(super) async fn timeline(
 
 /// The name and size of a chat. Non-members may read them too: knowing a chat's id counts as an
 /// invitation.
-pub(super) async fn chat(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
-    let app = api.app()?;
-    let (_admitted, _) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
+    let app = call.api.app()?;
+    let (_admitted, _) = call.admit(&query.user, RequestClass::List).await?;
     let chat = decode::chat(&id(&query.chat))?;
     let read = app.shards.directory().read_linearizable(|state| read::chat(state.rows, chat));
     let row = read.await?.map_err(Failure::from)?.ok_or(Failure::from(Refusal::ChatUnknown))?;
     Ok(Json(json::chat(&(chat, row))))
 }
 
-pub(super) async fn qr_code(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
-    let (_admitted, _) = admit_user(api.app()?, &headers, &query.user, RequestClass::List).await?;
+pub(super) async fn qr_code(Get(call, query): Get<PhoneQuery>) -> JsonReply {
+    let (_admitted, _) = call.admit(&query.user, RequestClass::List).await?;
     Ok(Json(json!({ "svg": json::qr_svg(&query.text)? })))
 }
 
-pub(super) async fn chats(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
-    let app = api.app()?;
-    let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+pub(super) async fn chats(Get(call, query): Get<PhoneQuery>) -> JsonReply {
+    let app = call.api.app()?;
+    let (_admitted, user) = call.admit(&query.user, RequestClass::List).await?;
     let chats = lists::chats(&app.shards, user, json::id_cursor(&query.cursor)?.map(ChatId))?;
     let next = json::next_id_cursor(&chats, |(chat, _)| chat.0);
     Ok(Json(json!({ "chats": chats.iter().map(json::chat).collect::<Vec<_>>(), "next": next })))
 }
 
-pub(super) async fn members(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<PhoneQuery>,
-) -> JsonReply {
-    let app = api.app()?;
-    let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+pub(super) async fn members(Get(call, query): Get<PhoneQuery>) -> JsonReply {
+    let app = call.api.app()?;
+    let (_admitted, user) = call.admit(&query.user, RequestClass::List).await?;
     let (chat, after) = (decode::chat(&id(&query.chat))?, json::id_cursor(&query.cursor)?);
     lists::check_member(&app.shards, chat, user).await?;
     let members = lists::members(&app.shards, chat, after.map(UserId))?;

@@ -1,13 +1,14 @@
 //! Middleware and extractors of the HTTP API: the address rate limit, authentication, and parsing
 //! of bodies and queries. Unlike axum's own extractors, these fail with the API's JSON errors.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, FromRequest, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, header};
+use axum::http::{Extensions, HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use futures::StreamExt as _;
@@ -16,16 +17,17 @@ use proto::outcome::{Hint, not_applied};
 use serde::de::DeserializeOwned;
 use tls::{BudgetPermit, PeerInfo};
 use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
 
 use super::json::{ErrorResponse, id};
-use super::phone_api::with_token;
 use super::server::PeerAddress;
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
+use crate::access::session::UserSession;
 use crate::api::grpc::authentication::{Access, Authentication};
 use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
-use crate::api::grpc::decode;
-use crate::app::{App, AppCell};
+use crate::api::grpc::{ApiService, decode};
+use crate::app::AppCell;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{BUSY_RETRY_AFTER_MS, HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
 
@@ -83,30 +85,83 @@ async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Fai
     Ok(bytes)
 }
 
-/// A JSON body, which [`authenticate`] has read. Refuses: `BadForm`.
-pub(super) struct JsonBody<T>(pub(super) T);
+/// What a handler needs besides its parameters.
+pub(super) struct HttpCall {
+    pub(super) api: ApiService,
+    pub(super) headers: HeaderMap,
+    /// The client's address, or `None` if the request arrived while the node was starting.
+    pub(super) address: Option<IpAddr>,
+}
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+impl HttpCall {
+    fn new(api: &ApiService, headers: &HeaderMap, extensions: &Extensions) -> Self {
+        let address = extensions.get::<CheckedAddress>().map(|checked| checked.0);
+        Self { api: api.clone(), headers: headers.clone(), address }
+    }
+
+    /// The token or key of the request.
+    pub(super) fn token(&self) -> Option<&str> {
+        convert::bearer(self.headers.get(header::AUTHORIZATION)?.to_str().ok()?)
+    }
+
+    /// Wraps `body` in a gRPC request that carries the authorization header of the HTTP request.
+    pub(super) fn grpc_request<T>(&self, body: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(body);
+        let token = self.headers.get("authorization").and_then(|token| token.to_str().ok());
+        if let Some(token) = token.and_then(|token| MetadataValue::try_from(token).ok()) {
+            request.metadata_mut().insert("authorization", token);
+        }
+        request
+    }
+
+    /// Admits a phone's request for which there is no gRPC method to call, and returns its user.
+    /// Refuses: `BadId`, `BadToken`. Errors: `Busy`.
+    pub(super) async fn admit(
+        &self,
+        user: &str,
+        class: RequestClass,
+    ) -> Result<(AdmittedRequest, UserId), ErrorResponse> {
+        let app = self.api.app()?;
+        let user = decode::user(&id(user))?;
+        Ok((convert::admit(app, &self.grpc_request(()), class, user).await?, user))
+    }
+
+    /// The caller's session, or `None` if the caller has no session, like a trusted program.
+    pub(super) fn session(&self, user: UserId) -> Result<Option<UserSession>, ErrorResponse> {
+        let app = self.api.app()?;
+        Ok(app.sessions.check(self.token(), user, app.recent_time()?)?)
+    }
+}
+
+/// A call with its JSON body, which [`authenticate`] has read. Refuses: `BadForm`.
+pub(super) struct Post<T>(pub(super) HttpCall, pub(super) T);
+
+impl<T: DeserializeOwned> FromRequest<ApiService> for Post<T> {
     type Rejection = ErrorResponse;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, ErrorResponse> {
-        match Json::<T>::from_request(request, state).await {
-            Ok(Json(body)) => Ok(Self(body)),
+    async fn from_request(request: Request, api: &ApiService) -> Result<Self, ErrorResponse> {
+        let call = HttpCall::new(api, request.headers(), request.extensions());
+        match Json::<T>::from_request(request, api).await {
+            Ok(Json(body)) => Ok(Self(call, body)),
             Err(_) => Err(RequestError::BadForm.into()),
         }
     }
 }
 
-/// The query of the URL. Refuses: `BadForm`.
-pub(super) struct QueryParams<T>(pub(super) T);
+/// A call with the query of its URL. Refuses: `BadForm`.
+pub(super) struct Get<T>(pub(super) HttpCall, pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParams<T> {
+impl<T: DeserializeOwned> FromRequestParts<ApiService> for Get<T> {
     type Rejection = ErrorResponse;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ErrorResponse> {
-        match Query::<T>::from_request_parts(parts, state).await {
-            Ok(Query(query)) => Ok(Self(query)),
-            Err(_) => Err(ErrorResponse(packet_status(RequestError::BadForm))),
+    async fn from_request_parts(
+        parts: &mut Parts,
+        api: &ApiService,
+    ) -> Result<Self, ErrorResponse> {
+        let call = HttpCall::new(api, &parts.headers, &parts.extensions);
+        match Query::<T>::from_request_parts(parts, api).await {
+            Ok(Query(query)) => Ok(Self(call, query)),
+            Err(_) => Err(RequestError::BadForm.into()),
         }
     }
 }
@@ -124,23 +179,6 @@ pub(super) async fn check_address(
         request.extensions_mut().insert(CheckedAddress(client));
     }
     Ok(next.run(request).await)
-}
-
-/// The token or key of a request.
-pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    convert::bearer(headers.get(header::AUTHORIZATION)?.to_str().ok()?)
-}
-
-/// Admits a phone's request for which there is no gRPC method to call, and returns its user.
-/// Refuses: `BadId`, `BadToken`. Errors: `Busy`.
-pub(super) async fn admit_user(
-    app: &App,
-    headers: &HeaderMap,
-    user: &str,
-    class: RequestClass,
-) -> Result<(AdmittedRequest, UserId), Failure> {
-    let user = decode::user(&id(user))?;
-    Ok((convert::admit(app, &with_token(headers, ()), class, user).await?, user))
 }
 
 /// Refuses: `CallUnknown`.

@@ -4,8 +4,6 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
-use axum::http::HeaderMap;
 use ledger::{EntryKind, JournalNumber, StatementQuery};
 use machine::TimestampMs;
 use packets::limits::MAX_PAGE_ITEMS;
@@ -18,10 +16,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::json::{id, id_to_hex, merchant_order, to_hex};
-use super::phone_api::{JsonReply, with_token};
-use super::request::{JsonBody, QueryParams, admit_user};
+use super::phone_api::JsonReply;
+use super::request::{Get, Post};
 use crate::access::load_shedding::RequestClass;
-use crate::api::grpc::{ApiService, decode, encode_packet};
+use crate::api::grpc::{decode, encode_packet};
 use crate::failure::RequestError;
 use crate::ids::wallet_of;
 use crate::tenpay::statement::{kind_name, subject_of};
@@ -69,13 +67,9 @@ fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
     })
 }
 
-pub(super) async fn statement(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(filter): QueryParams<StatementFilter>,
-) -> JsonReply {
-    let app = api.app()?;
-    let (_admitted, user) = admit_user(app, &headers, &filter.user, RequestClass::Money).await?;
+pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonReply {
+    let app = call.api.app()?;
+    let (_admitted, user) = call.admit(&filter.user, RequestClass::Money).await?;
     let query = StatementQuery {
         from: filter.from_ms.map(TimestampMs),
         before: filter.before_ms.map(TimestampMs),
@@ -101,56 +95,39 @@ pub(super) async fn statement(
     Ok(Json(json!({ "lines": lines, "next": page.next.map_or(0, |number| number.0) })))
 }
 
-pub(super) async fn order(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<OrderQuery>,
-) -> JsonReply {
+pub(super) async fn order(Get(call, query): Get<OrderQuery>) -> JsonReply {
     let request = ShowOrderRequest { user: id(&query.user), order: id(&query.order) };
-    let reply = api.show_order(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.show_order(call.grpc_request(request)).await?.into_inner();
     let order = reply.order.as_ref().map(merchant_order);
     Ok(Json(json!({ "order": order, "has_password": reply.has_password })))
 }
 
-pub(super) async fn pay(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<WalletCommand>,
-) -> JsonReply {
+pub(super) async fn pay(Post(call, command): Post<WalletCommand>) -> JsonReply {
     let request = PayOrderRequest {
         user: id(&command.user),
         order: id(&command.order),
         password: command.password,
     };
-    let reply = api.pay_order(with_token(&headers, request)).await?.into_inner();
+    let reply = call.api.pay_order(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "is_arrived": reply.state() == MoneyState::Arrived })))
 }
 
-pub(super) async fn set_password(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<WalletCommand>,
-) -> JsonReply {
+pub(super) async fn set_password(Post(call, command): Post<WalletCommand>) -> JsonReply {
     let request = SetPayPasswordRequest {
         user: id(&command.user),
         current_password: command.current_password,
         password: command.password,
     };
-    api.set_pay_password(with_token(&headers, request)).await?;
+    call.api.set_pay_password(call.grpc_request(request)).await?;
     Ok(Json(json!({})))
 }
 
 /// Tops up a wallet. The payment password is optional here, but if one is given, it must be
 /// correct.
-pub(super) async fn top_up(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<WalletCommand>,
-) -> JsonReply {
+pub(super) async fn top_up(Post(call, command): Post<WalletCommand>) -> JsonReply {
     if !command.password.is_empty() {
-        let app = api.app()?;
-        let (_admitted, user) =
-            admit_user(app, &headers, &command.user, RequestClass::Money).await?;
+        let app = call.api.app()?;
+        let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
         app.passwords.check(user, &command.password).await?;
     }
     let request = TopUpRequest {
@@ -158,21 +135,17 @@ pub(super) async fn top_up(
         id: id(&command.id),
         amount_fen: command.amount_fen,
     };
-    api.top_up(with_token(&headers, request)).await?;
+    call.api.top_up(call.grpc_request(request)).await?;
     Ok(Json(json!({})))
 }
 
-pub(super) async fn withdraw(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<WalletCommand>,
-) -> JsonReply {
+pub(super) async fn withdraw(Post(call, command): Post<WalletCommand>) -> JsonReply {
     let request = WithdrawRequest {
         user: id(&command.user),
         id: id(&command.id),
         amount_fen: command.amount_fen,
         password: command.password,
     };
-    api.withdraw(with_token(&headers, request)).await?;
+    call.api.withdraw(call.grpc_request(request)).await?;
     Ok(Json(json!({})))
 }
