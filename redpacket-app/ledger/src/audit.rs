@@ -176,11 +176,10 @@ impl LedgerView<'_> {
 fn scan_all<K: Layout, V: Layout>(
     source: &dyn RowSource,
     tag: u8,
-    visit: &mut dyn FnMut(K, V),
+    visit: &mut dyn FnMut(K, V) -> Result<(), LoadError>,
 ) -> Result<(), LoadError> {
-    rows::scan(source, &[tag], &prefix_end(&[tag]), &mut |key, value| {
-        visit(key, value);
-        true
+    rows::scan(source, &[tag], &prefix_end(&[tag]), &mut |key: K, value: V| {
+        visit(key, value).map(|()| true)
     })
 }
 
@@ -206,19 +205,12 @@ impl Auditor<'_> {
     /// Checks that the journal has no gaps, that its hashes are correct, and that each balance is
     /// the sum of the entries.
     fn check_journal(&mut self) -> Result<(), LoadError> {
-        let mut decode_error = None;
         scan_all(self.rows, rows::JOURNAL, &mut |first: JournalNumber, page: HashedPage| {
             let expected = self.last.next();
             if first != expected {
                 self.report(Discrepancy::JournalGap { expected, found: first });
             }
-            let entries = match entries_of(first, &page) {
-                Ok(entries) => entries,
-                Err(error) => {
-                    decode_error = Some(error);
-                    return;
-                }
-            };
+            let entries = entries_of(first, &page)?;
             for (number, entry) in (first.0..).map(JournalNumber).zip(entries) {
                 self.last = number;
                 self.add_entry(number, &entry);
@@ -227,8 +219,8 @@ impl Auditor<'_> {
                 self.report(Discrepancy::ChainBroken { last: self.last });
             }
             self.hash = page.hash;
-        })?;
-        decode_error.map_or(Ok(()), Err)
+            Ok(())
+        })
     }
 
     fn add_entry(&mut self, number: JournalNumber, entry: &JournalEntry) {
@@ -280,20 +272,20 @@ impl Auditor<'_> {
     /// idempotency key, and that each journal entry has a stored result.
     fn check_transfers(&mut self) -> Result<(), LoadError> {
         let view = LedgerView::over(self.rows);
-        let (mut booked_transfers, mut load_error) = (0, None);
-        buckets::for_each(self.rows, &mut |key, stored| {
-            let Some(number) = stored.effect.journal_number() else { return };
-            increment(&mut booked_transfers);
-            if !self.slice.contains_transfer(key) {
-                return;
+        let mut booked_transfers = 0;
+        let (from, to) = ([rows::TRANSFER], prefix_end(&[rows::TRANSFER]));
+        rows::scan_bytes(self.rows, &from, &to, |row_key, row| {
+            for (key, stored) in buckets::decode_row(row_key, row)? {
+                let Some(number) = stored.effect.journal_number() else { continue };
+                increment(&mut booked_transfers);
+                if self.slice.contains_transfer(key)
+                    && view.journal_entry(number)?.is_none_or(|entry| entry.key != key)
+                {
+                    self.report(Discrepancy::TransferEntryDiffers { key });
+                }
             }
-            match view.journal_entry(number) {
-                Ok(entry) if entry.is_some_and(|entry| entry.key == key) => {}
-                Ok(_) => self.report(Discrepancy::TransferEntryDiffers { key }),
-                Err(error) => load_error = Some(error),
-            }
+            Ok(true)
         })?;
-        load_error.map_or(Ok(()), Err)?;
         self.compare("transfers", self.last.0, booked_transfers);
         if self.last.0 == booked_transfers { Ok(()) } else { self.find_lost_transfers() }
     }
@@ -302,44 +294,27 @@ impl Auditor<'_> {
     /// counts of entries and transfers differ.
     fn find_lost_transfers(&mut self) -> Result<(), LoadError> {
         let view = LedgerView::over(self.rows);
-        let mut load_error = None;
-        let (from, to) = ([rows::JOURNAL], prefix_end(&[rows::JOURNAL]));
-        rows::scan(self.rows, &from, &to, &mut |first: JournalNumber, page| {
-            load_error = self.find_lost_transfers_in_page(&view, first, &page).err();
-            load_error.is_none()
-        })?;
-        load_error.map_or(Ok(()), Err)
-    }
-
-    fn find_lost_transfers_in_page(
-        &mut self,
-        view: &LedgerView<'_>,
-        first: JournalNumber,
-        page: &HashedPage,
-    ) -> Result<(), LoadError> {
-        for (number, entry) in (first.0..).map(JournalNumber).zip(entries_of(first, page)?) {
-            let key = entry.key;
-            if self.slice.contains_transfer(key) && view.transfer(key)?.is_none() {
-                self.report(Discrepancy::TransferLost { key, number });
+        scan_all(self.rows, rows::JOURNAL, &mut |first: JournalNumber, page: HashedPage| {
+            for (number, entry) in (first.0..).map(JournalNumber).zip(entries_of(first, &page)?) {
+                let key = entry.key;
+                if self.slice.contains_transfer(key) && view.transfer(key)?.is_none() {
+                    self.report(Discrepancy::TransferLost { key, number });
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Checks the statement rows. The newest lines of a statement are in the account's row, so
     /// `check_accounts` checks those.
     fn check_statement_rows(&mut self) -> Result<(), LoadError> {
         let mut journal = JournalReader::new(self.rows);
-        let mut load_error = None;
         let (from, to) = ([rows::STATEMENT], prefix_end(&[rows::STATEMENT]));
-        self.rows.scan(&from, &to, &mut |key, row| {
-            let lines = statement::decode_row(row).map_err(|error| LoadError::row(key, error));
-            let result = rows::decode_key::<(AccountId, JournalNumber)>(key)
-                .and_then(|(account, _)| self.check_lines(account, &lines?, &mut journal));
-            load_error = result.err();
-            load_error.is_none()
-        })?;
-        load_error.map_or(Ok(()), Err)
+        rows::scan_bytes(self.rows, &from, &to, |key, row| {
+            let (account, _) = rows::decode_key::<(AccountId, JournalNumber)>(key)?;
+            self.check_lines(account, &statement::decode_row(key, row)?, &mut journal)?;
+            Ok(true)
+        })
     }
 
     /// Checks that each line refers to a journal entry of this account and has that entry's kind.
@@ -371,13 +346,10 @@ impl Auditor<'_> {
     /// Checks that each hold has its deadline row, and adds the hold to the expected totals of its
     /// accounts.
     fn check_holds(&mut self) -> Result<(), LoadError> {
-        let mut load_error = None;
         scan_all(self.rows, rows::HOLD, &mut |hold: TransferId, active_hold: ActiveHold| {
             increment(&mut self.counts.holds);
-            match self.rows.get(rows::deadline(active_hold.deadline, hold).as_slice()) {
-                Ok(Some(_)) => {}
-                Ok(None) => self.report(Discrepancy::HoldWithoutDeadline { hold }),
-                Err(failure) => load_error = Some(LoadError::from(failure)),
+            if self.rows.get(rows::deadline(active_hold.deadline, hold).as_slice())?.is_none() {
+                self.report(Discrepancy::HoldWithoutDeadline { hold });
             }
             let fen = i128::from(active_hold.money.amount.0);
             let (debit, credit) =
@@ -392,15 +364,19 @@ impl Auditor<'_> {
                 credit.incoming = credit.incoming.saturating_add(fen);
                 credit.holds = credit.holds.saturating_add(1);
             }
+            Ok(())
         })?;
         let mut deadlines = 0;
         scan_all(
             self.rows,
             rows::DEADLINE,
-            &mut |_: (TimestampMs, TransferId), _: HoldAccounts| increment(&mut deadlines),
+            &mut |_: (TimestampMs, TransferId), _: HoldAccounts| {
+                increment(&mut deadlines);
+                Ok(())
+            },
         )?;
         self.compare("deadlines", self.counts.holds, deadlines);
-        load_error.map_or(Ok(()), Err)
+        Ok(())
     }
 
     /// Counts pending credits, paid packets and suspense items.
@@ -415,10 +391,12 @@ impl Auditor<'_> {
                     let expected = self.expected(account);
                     expected.pending_credits = expected.pending_credits.saturating_add(1);
                 }
+                Ok(())
             },
         )?;
         scan_all(self.rows, rows::PAID_PACKET, &mut |_: PacketId, _: PaidPacketRow| {
             increment(&mut self.paid_packets);
+            Ok(())
         })?;
         scan_all(self.rows, rows::SUSPENSE_ITEM, &mut |_: JournalNumber, item: SuspenseItem| {
             let SuspenseItem { source, payment_id, money, .. } = item;
@@ -428,6 +406,7 @@ impl Auditor<'_> {
             if self.slice.contains_transfer(payment_id.incoming_key(source)) {
                 self.audit.summary.suspense_items.insert((source, payment_id), money.amount);
             }
+            Ok(())
         })
     }
 
@@ -450,24 +429,24 @@ impl Auditor<'_> {
                     self.audit.summary.escrows.insert(packet, account.balance);
                 }
             }
+            Ok(())
         })?;
-        let (mut journal, mut load_error) = (JournalReader::new(self.rows), None);
+        let mut journal = JournalReader::new(self.rows);
         scan_all(self.rows, rows::ACCOUNT, &mut |key: AccountKey, account: Account| {
             self.add_to_sums(key, &account);
             if !self.slice.contains_account(key) {
-                return;
+                return Ok(());
             }
             if let (AccountKey::Customer(id), Some(customer)) = (key, account.customer()) {
                 let tail = customer.statement.read();
-                let result = tail
-                    .map_err(|error| LoadError::row(rows::account(key).as_slice(), error))
-                    .and_then(|lines| self.check_lines(id, &lines, &mut journal));
-                load_error = result.err().or(load_error.take());
+                let lines =
+                    tail.map_err(|error| LoadError::row(rows::account(key).as_slice(), error))?;
+                self.check_lines(id, &lines, &mut journal)?;
             }
             let expected = self.accounts.remove(&key).unwrap_or_default();
             self.check_account(key, &account, &expected);
+            Ok(())
         })?;
-        load_error.map_or(Ok(()), Err)?;
         self.compare("paid packets", self.paid_packets, self.counts.packets);
         for account in core::mem::take(&mut self.accounts).into_keys() {
             self.report(Discrepancy::AccountMissing { account });
@@ -548,7 +527,7 @@ impl Auditor<'_> {
         scan_all(self.rows, rows::ORDER, &mut |order: OrderId, row: Order| {
             increment(&mut self.counts.orders);
             if !self.slice.contains(order.0) {
-                return;
+                return Ok(());
             }
             let expected = self.orders.remove(&order).unwrap_or_default();
             let stored = match row.state {
@@ -562,6 +541,7 @@ impl Auditor<'_> {
             if stored != expected || stored.refunded > stored.paid {
                 wrong_orders.push(order);
             }
+            Ok(())
         })?;
         wrong_orders.extend(core::mem::take(&mut self.orders).into_keys());
         for order in wrong_orders {

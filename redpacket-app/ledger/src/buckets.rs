@@ -10,7 +10,7 @@
 //! write, and work in every later compaction.
 
 use bytes::Bytes;
-use machine::{DecodeError, Layout as _, LoadError, Reader, RowSource, Rows, Writer, prefix_end};
+use machine::{DecodeError, Layout as _, LoadError, Reader, Rows, Writer};
 
 use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::row_index::RowIndex;
@@ -179,20 +179,4 @@ pub(crate) fn decode_row(
         Ok((rows::decode_key(&row_key)?, result))
     };
     results(&Bytes::copy_from_slice(value)).map(with_key).collect()
-}
-
-/// Visits all stored results of a shard. Errors: the store failed, or a row is damaged.
-pub(crate) fn for_each(
-    source: &dyn RowSource,
-    visit: &mut dyn FnMut(IdempotencyKey, StoredResult),
-) -> Result<(), LoadError> {
-    let mut decode_error = None;
-    source.scan(&[rows::TRANSFER], &prefix_end(&[rows::TRANSFER]), &mut |key, value| {
-        match decode_row(key, value) {
-            Ok(results) => results.into_iter().for_each(|(key, result)| visit(key, result)),
-            Err(error) => decode_error = Some(error),
-        }
-        decode_error.is_none()
-    })?;
-    decode_error.map_or(Ok(()), Err)
 }

@@ -206,7 +206,7 @@ impl LedgerView<'_> {
         let mut page = Vec::new();
         rows::scan(self.rows, &from, &prefix_end(&[rows::PAID_PACKET]), &mut |packet, row| {
             page.push((packet, row));
-            page.len() < limit
+            Ok(page.len() < limit)
         })?;
         let next_cursor = page.last().map(|(packet, _)| *packet).filter(|_| page.len() >= limit);
         let mut packets = Vec::new();

@@ -234,17 +234,14 @@ impl IncrementalAudit {
 
     /// Reads the next journal pages with about `budget` entries, and returns the number of entries.
     fn read_journal(&mut self, source: &dyn RowSource, budget: usize) -> Result<usize, LoadError> {
-        let (mut read_count, mut decode_error) = (0_usize, None);
+        let mut read_count = 0_usize;
         let (from, end) = (rows::journal(self.last.next()), prefix_end(&[rows::JOURNAL]));
         rows::scan(source, from.as_slice(), &end, &mut |first, page: HashedPage| {
-            match self.add_page(first, &page) {
-                // An empty page uses up budget too.
-                Ok(entries) => read_count = read_count.saturating_add(entries.max(1)),
-                Err(error) => decode_error = Some(error),
-            }
-            decode_error.is_none() && read_count < budget
+            // An empty page uses up budget too.
+            read_count = read_count.saturating_add(self.add_page(first, &page)?.max(1));
+            Ok(read_count < budget)
         })?;
-        decode_error.map_or(Ok(read_count), Err)
+        Ok(read_count)
     }
 
     /// Checks a page, and returns the number of its entries.
@@ -336,22 +333,16 @@ impl IncrementalAudit {
             return Ok(());
         };
         let journal_end = State::load(source)?.last;
-        let (mut read_count, mut last_key, mut decode_error) = (0_usize, None, None);
-        let mut statements = Vec::new();
-        source.scan(&from, &prefix_end(&[rows::ACCOUNT]), &mut |key, value| {
-            let result = rows::decode_key(key).and_then(|id| {
-                self.check_account(id, &rows::decode_value(key, value)?, journal_end)
-            });
-            match result {
-                // The rows of statements never change, so they can be read after this chunk.
-                Ok(range) => statements.extend(range),
-                Err(error) => decode_error = Some(error),
-            }
+        let (mut read_count, mut last_key, mut statements) = (0_usize, None, Vec::new());
+        rows::scan_bytes(source, &from, &prefix_end(&[rows::ACCOUNT]), |key, value| {
+            let id: AccountKey = rows::decode_key(key)?;
+            let account: Account = rows::decode_value(key, value)?;
+            // The rows of statements never change, so they can be read after this chunk.
+            statements.extend(self.check_account(id, &account, journal_end)?);
             read_count = read_count.saturating_add(1);
             last_key = Some(Key::copy_from_slice(key));
-            decode_error.is_none() && read_count < budget
+            Ok(read_count < budget)
         })?;
-        decode_error.map_or(Ok(()), Err)?;
         let mut next = None;
         if let Some(last_key) = last_key {
             // A chunk that is not full is the last one. If only an empty chunk ended this step, it
@@ -414,39 +405,29 @@ impl IncrementalAudit {
         budget: usize,
     ) -> Result<Option<StatementRange>, LoadError> {
         let StatementRange { account, from, before } = range;
-        let (mut read_count, mut decode_error, mut next) = (0_usize, None, from);
+        let (mut read_count, mut next) = (0_usize, from);
         let (start, end) = (rows::statement(account, from), rows::statement(account, before));
-        source.scan(start.as_slice(), end.as_slice(), &mut |key, value| {
-            match statement::decode_row(value) {
-                Ok(lines) => {
-                    next = lines.last().map_or(next, |(number, _)| number.next());
-                    self.subtract_lines(account, &lines);
-                }
-                Err(error) => decode_error = Some(LoadError::row(key, error)),
-            }
+        rows::scan_bytes(source, start.as_slice(), end.as_slice(), |key, value| {
+            let lines = statement::decode_row(key, value)?;
+            next = lines.last().map_or(next, |(number, _)| number.next());
+            self.subtract_lines(account, &lines);
             read_count = read_count.saturating_add(1);
-            decode_error.is_none() && read_count < budget
+            Ok(read_count < budget)
         })?;
-        decode_error.map_or(Ok(()), Err)?;
         Ok((read_count >= budget).then_some(StatementRange { account, from: next, before }))
     }
 
     fn check_transfers(&mut self, source: &dyn RowSource, budget: usize) -> Result<(), LoadError> {
         let AuditStep::Transfers { next } = &self.step else { return Ok(()) };
         let from = next.clone();
-        let (mut read_count, mut resume_key, mut decode_error) = (0_usize, None, None);
-        source.scan(&from, &prefix_end(&[rows::TRANSFER]), &mut |key, value| {
-            match buckets::decode_row(key, value) {
-                Ok(results) => {
-                    read_count = read_count.saturating_add(results.len());
-                    results.into_iter().for_each(|(key, stored)| self.add_transfer(key, &stored));
-                }
-                Err(error) => decode_error = Some(error),
-            }
+        let (mut read_count, mut resume_key) = (0_usize, None);
+        rows::scan_bytes(source, &from, &prefix_end(&[rows::TRANSFER]), |key, value| {
+            let results = buckets::decode_row(key, value)?;
+            read_count = read_count.saturating_add(results.len());
+            results.into_iter().for_each(|(key, stored)| self.add_transfer(key, &stored));
             resume_key = Some(Key::from([key, &[0]].concat()));
-            decode_error.is_none() && read_count < budget
+            Ok(read_count < budget)
         })?;
-        decode_error.map_or(Ok(()), Err)?;
         self.step = match resume_key.filter(|_| read_count >= budget) {
             Some(next) => AuditStep::Transfers { next },
             None => {

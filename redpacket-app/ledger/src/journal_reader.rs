@@ -67,19 +67,13 @@ impl<'a> JournalReader<'a> {
         limit: usize,
     ) -> Result<JournalPage, LoadError> {
         let start = self.page_at(from)?.map_or(from, |(first, _)| first);
-        let (mut range, mut decode_error) = (JournalPage::default(), None);
+        let mut range = JournalPage::default();
         if limit == 0 {
             return Ok(range);
         }
         let (start, end) = (rows::journal(start), prefix_end(&[rows::JOURNAL]));
         rows::scan(self.rows, start.as_slice(), &end, &mut |first, page: HashedPage| {
-            let entries = match entries_of(first, &page) {
-                Ok(entries) => entries,
-                Err(error) => {
-                    decode_error = Some(error);
-                    return false;
-                }
-            };
+            let entries = entries_of(first, &page)?;
             let mut last_of_page = None;
             for (number, entry) in (first.0..).map(JournalNumber).zip(entries) {
                 if number >= from && range.entries.len() < limit {
@@ -91,9 +85,9 @@ impl<'a> JournalReader<'a> {
             range
                 .hashes
                 .extend(last_of_page.filter(|_| includes_page_end).map(|last| (last, page.hash)));
-            range.entries.len() < limit
+            Ok(range.entries.len() < limit)
         })?;
-        decode_error.map_or(Ok(range), Err)
+        Ok(range)
     }
 
     /// The first entry booked at `at` or later. `last` is the end of the journal. If there is no

@@ -191,25 +191,29 @@ pub(crate) fn decode_value<T: Layout>(key: &[u8], value: &[u8]) -> Result<T, Loa
     T::from_bytes(&Key::copy_from_slice(value)).map_err(|error| LoadError::row(key, error))
 }
 
-/// Visits decoded rows in key order until `visit` returns false.
+/// Visits rows in key order until `visit` returns false or fails.
+pub(crate) fn scan_bytes(
+    source: &dyn RowSource,
+    from: &[u8],
+    to: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, LoadError>,
+) -> Result<(), LoadError> {
+    let mut result = Ok(true);
+    source.scan(from, to, &mut |key, value| {
+        result = visit(key, value);
+        matches!(result, Ok(true))
+    })?;
+    result.map(|_| ())
+}
+
+/// As [`scan_bytes`], with decoded keys and values.
 pub(crate) fn scan<K: Layout, V: Layout>(
     source: &dyn RowSource,
     from: &[u8],
     to: &[u8],
-    visit: &mut dyn FnMut(K, V) -> bool,
+    visit: &mut dyn FnMut(K, V) -> Result<bool, LoadError>,
 ) -> Result<(), LoadError> {
-    let mut decode_error = None;
-    source.scan(from, to, &mut |key, value| {
-        let row = decode_key(key).and_then(|decoded| Ok((decoded, decode_value(key, value)?)));
-        match row {
-            Ok((key, value)) => visit(key, value),
-            Err(error) => {
-                decode_error = Some(error);
-                false
-            }
-        }
-    })?;
-    decode_error.map_or(Ok(()), Err)
+    scan_bytes(source, from, to, |key, value| visit(decode_key(key)?, decode_value(key, value)?))
 }
 
 #[cfg(test)]

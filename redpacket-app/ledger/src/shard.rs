@@ -72,7 +72,7 @@ impl LedgerMachine {
         let mut add = |(_, hold): (TimestampMs, TransferId), accounts| {
             let HoldAccounts { debit, credit } = accounts;
             due.push(DueHold { hold, debit, credit });
-            due.len() < MAX_TICK_HOLDS
+            Ok::<_, LoadError>(due.len() < MAX_TICK_HOLDS)
         };
         match rows::scan(rows, from.as_slice(), to.as_slice(), &mut add) {
             Ok(()) => Ok(due),

@@ -162,12 +162,13 @@ pub(crate) struct StatementRow {
 }
 
 /// The lines of a row, the oldest first.
-pub(crate) fn decode_row(row: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
-    match row.split_first() {
+pub(crate) fn decode_row(key: &[u8], row: &[u8]) -> Result<Vec<StoredLine>, LoadError> {
+    let lines = match row.split_first() {
         Some((&VERSION, lines)) => decode_lines(lines),
         Some((tag, _)) => Err(DecodeError::Unknown { what: "statement version", tag: *tag }),
         None => Err(DecodeError::Short),
-    }
+    };
+    lines.map_err(|error| LoadError::row(key, error))
 }
 
 fn decode_first_number(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
@@ -367,15 +368,12 @@ fn scan_rows_newest_first(
 ) -> Result<(), LoadError> {
     let from = rows::statement(account, JournalNumber(0));
     let to = rows::statement(account, filter.before);
-    let mut decode_error = None;
-    rows.scan_back(from.as_slice(), to.as_slice(), &mut |key, value| match decode_row(value) {
-        Ok(lines) => filter.push_lines(lines),
-        Err(error) => {
-            decode_error = Some(LoadError::row(key, error));
-            false
-        }
+    let mut needs_more = Ok(true);
+    rows.scan_back(from.as_slice(), to.as_slice(), &mut |key, value| {
+        needs_more = decode_row(key, value).map(|lines| filter.push_lines(lines));
+        matches!(needs_more, Ok(true))
     })?;
-    decode_error.map_or(Ok(()), Err)
+    needs_more.map(|_| ())
 }
 
 /// Passes the statement rows to `filter`, the oldest first. Returns whether the page needs more
@@ -395,18 +393,12 @@ fn scan_rows_oldest_first(
         false
     })?;
     let end = rows::statement(account, filter.before);
-    let (mut decode_error, mut needs_more) = (None, true);
-    rows.scan(&start, end.as_slice(), &mut |key, value| {
-        needs_more = match decode_row(value) {
-            Ok(lines) => filter.push_lines(lines),
-            Err(error) => {
-                decode_error = Some(LoadError::row(key, error));
-                false
-            }
-        };
-        needs_more
+    let mut needs_more = true;
+    rows::scan_bytes(rows, &start, end.as_slice(), |key, value| {
+        needs_more = filter.push_lines(decode_row(key, value)?);
+        Ok(needs_more)
     })?;
-    decode_error.map_or(Ok(needs_more), Err)
+    Ok(needs_more)
 }
 
 /// Builds the page from the selected lines and their journal entries.

@@ -160,7 +160,7 @@ impl<'a> LedgerView<'a> {
         if limit > 0 {
             rows::scan(self.rows, from, to, &mut |key, value| {
                 page.push((key, value));
-                page.len() < limit
+                Ok(page.len() < limit)
             })?;
         }
         Ok(page)
