@@ -59,8 +59,9 @@ pub struct IncrementalAuditReport {
     pub transfers: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum AuditStep {
+    #[default]
     Journal,
     /// `next` is the first key of the next chunk, or `None` after the last chunk. `statements` are
     /// the unread statement rows of the previous chunk.
@@ -94,7 +95,7 @@ struct AccountChunk {
 }
 
 /// A running audit.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct IncrementalAudit {
     step: AuditStep,
     report: IncrementalAuditReport,
@@ -111,23 +112,6 @@ pub struct IncrementalAudit {
     balances_checksum: u128,
     lines_checksum: u128,
     transfers_checksum: u128,
-}
-
-impl Default for IncrementalAudit {
-    fn default() -> Self {
-        Self {
-            step: AuditStep::Journal,
-            report: IncrementalAuditReport::default(),
-            last: JournalNumber(0),
-            hash: ChainHash::default(),
-            audited_end: JournalNumber(0),
-            chunks: Vec::new(),
-            serials: BTreeMap::new(),
-            balances_checksum: 0,
-            lines_checksum: 0,
-            transfers_checksum: 0,
-        }
-    }
 }
 
 /// A 128-bit checksum. It detects bugs and corruption; the hash chain of the journal detects
