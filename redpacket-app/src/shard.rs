@@ -55,20 +55,6 @@ impl TimeCommand for PacketsMachine {
     }
 }
 
-/// The state of a shard during a read.
-pub(crate) struct ShardState<'a, M> {
-    pub machine: &'a M,
-    pub rows: &'a dyn RowSource,
-    /// Time of the group, as this node has applied it.
-    pub now: TimestampMs,
-}
-
-impl<'a, M> From<&View<'a, M>> for ShardState<'a, M> {
-    fn from(view: &View<'a, M>) -> Self {
-        Self { machine: view.machine, rows: view.rows, now: view.now }
-    }
-}
-
 /// This node's replica of one Raft group.
 pub(crate) struct Shard<M: Machine> {
     pub group: Group<M>,
@@ -178,7 +164,7 @@ impl<M: TimeCommand> Shard<M> {
     /// Reads a state that includes everything acknowledged before this call. Errors: `NotApplied`.
     pub(crate) async fn read_linearizable<T>(
         &self,
-        read: impl FnOnce(&ShardState<'_, M>) -> T,
+        read: impl FnOnce(&View<'_, M>) -> T,
     ) -> Result<T, Failure> {
         self.catch_up().await?;
         self.read_local(read)
@@ -187,7 +173,7 @@ impl<M: TimeCommand> Shard<M> {
     /// As [`Self::read_linearizable`], for results that depend on the current time.
     pub(crate) async fn read_linearizable_with_time<T>(
         &self,
-        read: impl FnOnce(&ShardState<'_, M>) -> T,
+        read: impl FnOnce(&View<'_, M>) -> T,
     ) -> Result<T, Failure> {
         self.refresh_time().await;
         self.read_linearizable(read).await
@@ -218,7 +204,7 @@ impl<M: TimeCommand> Shard<M> {
     pub(crate) async fn read_bounded_stale<T>(
         &self,
         max_age: Duration,
-        read: impl FnOnce(&ShardState<'_, M>) -> T,
+        read: impl FnOnce(&View<'_, M>) -> T,
     ) -> Result<T, Failure> {
         let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= max_age);
         if !is_recent {
@@ -228,11 +214,8 @@ impl<M: TimeCommand> Shard<M> {
     }
 
     /// Reads what this node has applied. Errors: `NotApplied` if the group has halted.
-    pub(crate) fn read_local<T>(
-        &self,
-        read: impl FnOnce(&ShardState<'_, M>) -> T,
-    ) -> Result<T, Failure> {
-        Ok(self.group.read_stale(|view| read(&ShardState::from(view)))?)
+    pub(crate) fn read_local<T>(&self, read: impl FnOnce(&View<'_, M>) -> T) -> Result<T, Failure> {
+        Ok(self.group.read_stale(read)?)
     }
 
     /// Reads a snapshot of the local rows while later entries are applied. This blocks the thread.
@@ -276,7 +259,7 @@ impl<M: TimeCommand> Shard<M> {
     pub(crate) async fn read_after_commit<T>(
         &self,
         index: u64,
-        read: impl FnOnce(&ShardState<'_, M>) -> Result<T, LoadError>,
+        read: impl FnOnce(&View<'_, M>) -> Result<T, LoadError>,
     ) -> Result<T, Failure> {
         self.wait_applied(index).await.map_err(after_commit)?;
         self.read_local(read).and_then(|result| Ok(result?)).map_err(after_commit)

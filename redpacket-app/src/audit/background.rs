@@ -13,6 +13,7 @@ use ledger::{
 };
 use machine::{GroupId, RowSource};
 use parking_lot::Mutex;
+use replica::View;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -22,7 +23,6 @@ use crate::failure::Failure;
 use crate::limits::{
     BACKGROUND_AUDIT_EVERY, BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS, MAX_AUDIT_RECORDS,
 };
-use crate::shard::ShardState;
 use crate::shard_map::LedgerShard;
 
 /// A shard that can be read while it is in use.
@@ -30,8 +30,7 @@ pub(crate) trait AuditedShard: Send + Sync + 'static {
     fn group(&self) -> GroupId;
 
     /// Reads the local state. Errors: `NotApplied`, the group has halted.
-    fn read<T>(&self, read: impl FnOnce(&ShardState<'_, LedgerMachine>) -> T)
-    -> Result<T, Failure>;
+    fn read<T>(&self, read: impl FnOnce(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure>;
 
     /// Reads a snapshot of all rows. Errors: as [`Self::read`].
     fn scan<T>(&self, scan: impl FnOnce(&dyn RowSource) -> T) -> Result<T, Failure>;
@@ -42,10 +41,7 @@ impl AuditedShard for LedgerShard {
         self.group.id()
     }
 
-    fn read<T>(
-        &self,
-        read: impl FnOnce(&ShardState<'_, LedgerMachine>) -> T,
-    ) -> Result<T, Failure> {
+    fn read<T>(&self, read: impl FnOnce(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure> {
         self.read_local(read)
     }
 

@@ -13,11 +13,11 @@ use ledger::{
 };
 use machine::{GroupId, Host, Key, Layout, LogIndex, MemoryStore, RowSource, TimestampMs};
 use parking_lot::Mutex;
+use replica::View;
 use tokio::sync::watch;
 
 use super::{AuditedShard, BackgroundAuditStatus, run};
 use crate::failure::Failure;
-use crate::shard::ShardState;
 
 const GROUP: GroupId = GroupId(3);
 const ANN: u128 = 0xa22a_0001;
@@ -39,14 +39,12 @@ impl AuditedShard for MemoryShard {
         GROUP
     }
 
-    fn read<T>(
-        &self,
-        read: impl FnOnce(&ShardState<'_, LedgerMachine>) -> T,
-    ) -> Result<T, Failure> {
-        Ok(read(&ShardState {
+    fn read<T>(&self, read: impl FnOnce(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure> {
+        Ok(read(&View {
             machine: self.host.machine(),
             rows: &self.store,
             now: TimestampMs(0),
+            index: 0,
         }))
     }
 
