@@ -136,12 +136,7 @@ pub(in crate::api) fn page(cursor: &Bytes, limit: u32) -> Result<PageRequest, Fa
 
 /// Encodes the cursor of the next page. It is empty if there is no next page.
 pub(in crate::api) fn wire_cursor(cursor: Option<ListCursor>) -> Bytes {
-    cursor.map_or_else(Bytes::new, |cursor| {
-        let mut out = machine::Writer::with_capacity(24);
-        cursor.at.encode(&mut out);
-        cursor.packet.encode(&mut out);
-        out.finish()
-    })
+    cursor.map_or_else(Bytes::new, |cursor| cursor.to_bytes())
 }
 
 /// The token or credential of a request.

@@ -10,7 +10,7 @@ use ledger::limits::{MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
 use ledger::{
     AccountId, Currency, CustomerKind, EntryKind, Money, OrderId, PlaceOrder, Transfer, TransferId,
 };
-use machine::{DecodeError, Layout as _, TimestampMs};
+use machine::Layout as _;
 use packets::lists::ListCursor;
 use packets::{ChatId, Fen, PacketId, PacketPasswordHash, PacketTerms, PacketType, UserId};
 use proto::ledger::v1::{self as wire, AccountKind, BatchRequest, BatchTransfer, TransferRequest};
@@ -66,16 +66,8 @@ pub(crate) fn cursor(bytes: &Bytes) -> Decoded<Option<ListCursor>> {
     if bytes.is_empty() {
         Ok(None)
     } else {
-        read_cursor(bytes).map(Some).map_err(|_| RequestError::BadField)
+        ListCursor::from_bytes(bytes).map(Some).map_err(|_| RequestError::BadField)
     }
-}
-
-fn read_cursor(bytes: &Bytes) -> Result<ListCursor, DecodeError> {
-    let mut input = machine::Reader::new(bytes.clone());
-    let cursor =
-        ListCursor { at: TimestampMs::decode(&mut input)?, packet: PacketId::decode(&mut input)? };
-    input.end()?;
-    Ok(cursor)
 }
 
 /// Refuses: `BadField`.
