@@ -153,7 +153,7 @@ fn merge_pages<T>(
 }
 
 /// Adds the names of the packets' senders.
-pub(super) fn add_names<T>(
+fn add_names<T>(
     rows: &dyn RowSource,
     page: ListPage<T>,
     sender: impl Fn(&T) -> UserId,

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use packets::lists::{self, ListCursor, PacketItem, ReceivedItem};
+use packets::lists::{ListCursor, PacketItem, ReceivedItem};
 use packets::{Chat, ChatId, UserId};
 
 use crate::failure::Failure;
 use crate::ids::wallet_of;
 use crate::limits::STATE_ITEMS;
-use crate::packet::lists::{PageRequest, WithSenderName};
+use crate::packet::lists::{self, PageRequest, WithSenderName};
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::{Accounts, Balance};
 
@@ -41,35 +41,17 @@ pub(crate) fn read_state(
 ) -> Result<UserState, Failure> {
     let page = PageRequest { after: None, limit: STATE_ITEMS };
     let mut chats = Vec::new();
-    for (id, chat) in super::lists::chats(shards, user, None)? {
-        chats.push((id, chat, newest_packet(shards, id)?));
+    for (id, chat) in lists::chats(shards, user, None)? {
+        let newest = lists::of_chat(shards, id, PageRequest { after: None, limit: 1 })?.items.pop();
+        chats.push((id, chat, newest));
     }
     Ok(UserState {
         balance: accounts.local_balance(wallet_of(user))?,
-        received: super::lists::received(shards, user, page)?.items,
-        sent: super::lists::sent(shards, user, page)?.items,
-        direct: super::lists::direct_to(shards, user, page)?.items,
+        received: lists::received(shards, user, page)?.items,
+        sent: lists::sent(shards, user, page)?.items,
+        direct: lists::direct_to(shards, user, page)?.items,
         chats,
     })
-}
-
-fn newest_packet(
-    shards: &Arc<ShardMap>,
-    chat: ChatId,
-) -> Result<Option<ListedItem<PacketItem>>, Failure> {
-    let mut newest: Option<ListedItem<PacketItem>> = None;
-    for shard in shards.packet_shards() {
-        let mut page = shard.read_local(|state| {
-            let page = lists::of_chat(state.rows, chat, None, 1)?;
-            super::lists::add_names(state.rows, page, |item| item.packet.terms.sender)
-        })??;
-        if let Some(item) = page.items.pop()
-            && newest.as_ref().is_none_or(|newest| newest.0 < item.0)
-        {
-            newest = Some(item);
-        }
-    }
-    Ok(newest)
 }
 
 impl UserState {
