@@ -25,7 +25,7 @@ use crate::access::degradation::Degradation;
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::packet::directory::repair_copies_for_packet;
-use crate::packet::settle::{CreditStatus, ImmediateCredit, QueuedCredit, book_or_enqueue};
+use crate::packet::settle::{CreditStatus, book_or_enqueue};
 use crate::queues::Queues;
 use crate::shard_map::{PacketShard, ShardMap};
 use crate::tenpay::credit_status::CreditStatusUpdater;
@@ -118,7 +118,7 @@ impl PacketOpener {
         match shard.propose_with_level(level, &open, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
                 self.results.lock().insert_claim(&credit);
-                let status = book_or_enqueue(&credit, self, self).await;
+                let status = self.settle(&credit).await;
                 Ok(OpenedShare { credit, status })
             }
             Reply::Refused(refusal) => {
@@ -172,7 +172,7 @@ impl PacketOpener {
         let status = match share.map(|share| share.state) {
             Some(CreditState::Credited | CreditState::CreditedFromQueue) => CreditStatus::Arrived,
             Some(CreditState::Queued) => CreditStatus::Waiting,
-            Some(CreditState::Waiting) | None => book_or_enqueue(&credit, self, self).await,
+            Some(CreditState::Waiting) | None => self.settle(&credit).await,
         };
         Ok(OpenedShare { credit, status })
     }
@@ -196,7 +196,12 @@ pub(super) async fn read_grab_linearizable(
     }
 }
 
-impl ImmediateCredit for PacketOpener {
+impl PacketOpener {
+    async fn settle(&self, credit: &Credit) -> CreditStatus {
+        book_or_enqueue(move || self.try_settle(credit), move || self.try_enqueue(credit)).await
+    }
+
+    /// Tries to book the credit. Returns whether it was settled within a short timeout.
     async fn try_settle(&self, credit: &Credit) -> bool {
         if self.degradation.has_queued_credits() {
             return false;
@@ -216,9 +221,8 @@ impl ImmediateCredit for PacketOpener {
         }
         is_settled
     }
-}
 
-impl QueuedCredit for PacketOpener {
+    /// Sends the credit to the queue. Returns whether the queue has confirmed it.
     async fn try_enqueue(&self, credit: &Credit) -> bool {
         // Add the credit to the index of pending credits in the background. No money depends on
         // that index, so the reply need not wait for it.

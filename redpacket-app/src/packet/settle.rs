@@ -12,8 +12,6 @@
 //! After "unknown" the phone repeats the request. Even if it does not, the share is paid, because
 //! [`super::sweep`] finds every unpaid claim.
 
-use packets::Credit;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CreditStatus {
     /// The ledger has booked the credit, so the user can spend the money.
@@ -24,27 +22,14 @@ pub(crate) enum CreditStatus {
     Unknown,
 }
 
-/// Books credits at once.
-pub(crate) trait ImmediateCredit {
-    /// Tries to book the credit. Returns whether it was settled within a short timeout.
-    fn try_settle(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
-}
-
-/// Queues credits.
-pub(crate) trait QueuedCredit {
-    /// Sends the credit to the queue. Returns whether the queue has confirmed it.
-    fn try_enqueue(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
-}
-
 /// Books the credit of a claim, or queues it if the ledger does not confirm it in time.
-pub(crate) async fn book_or_enqueue(
-    credit: &Credit,
-    ledger: &impl ImmediateCredit,
-    queue: &impl QueuedCredit,
+pub(crate) async fn book_or_enqueue<S: Future<Output = bool>, Q: Future<Output = bool>>(
+    try_settle: impl FnOnce() -> S,
+    try_enqueue: impl FnOnce() -> Q,
 ) -> CreditStatus {
-    if ledger.try_settle(credit).await {
+    if try_settle().await {
         CreditStatus::Arrived
-    } else if queue.try_enqueue(credit).await {
+    } else if try_enqueue().await {
         CreditStatus::Waiting
     } else {
         CreditStatus::Unknown
@@ -53,53 +38,12 @@ pub(crate) async fn book_or_enqueue(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use machine::TimestampMs;
-    use packets::{AccountId, Fen, PacketId, UserId};
+    use std::future::ready;
 
     use super::*;
 
-    /// A fake of both the ledger and the queue. It counts its calls.
-    struct FakeService {
-        succeeds: bool,
-        calls: AtomicU32,
-    }
-
-    impl FakeService {
-        fn new(succeeds: bool) -> Self {
-            Self { succeeds, calls: AtomicU32::new(0) }
-        }
-
-        fn call(&self) -> bool {
-            self.calls.fetch_add(1, Ordering::Relaxed);
-            self.succeeds
-        }
-    }
-
-    impl ImmediateCredit for FakeService {
-        async fn try_settle(&self, _: &Credit) -> bool {
-            self.call()
-        }
-    }
-
-    impl QueuedCredit for FakeService {
-        async fn try_enqueue(&self, _: &Credit) -> bool {
-            self.call()
-        }
-    }
-
     #[tokio::test]
     async fn credit_is_waiting_only_if_the_queue_has_confirmed_it() {
-        let credit = Credit {
-            packet: PacketId::new(0x100),
-            share: 1,
-            fen: Fen(5),
-            claimed: TimestampMs(1),
-            payer: AccountId(1),
-            user: UserId(2),
-            payee: AccountId(2),
-        };
         let table = [
             // ledger succeeds, queue succeeds, expected status, calls of the queue
             (true, true, CreditStatus::Arrived, 0),
@@ -108,9 +52,13 @@ mod tests {
             (false, false, CreditStatus::Unknown, 1),
         ];
         for (ledger, queue, status, queue_calls) in table {
-            let (ledger, queue) = (FakeService::new(ledger), FakeService::new(queue));
-            assert_eq!(book_or_enqueue(&credit, &ledger, &queue).await, status);
-            assert_eq!(queue.calls.load(Ordering::Relaxed), queue_calls, "{status:?}");
+            let mut calls = 0;
+            let try_enqueue = || {
+                calls += 1;
+                ready(queue)
+            };
+            assert_eq!(book_or_enqueue(|| ready(ledger), try_enqueue).await, status);
+            assert_eq!(calls, queue_calls, "{status:?}");
         }
     }
 }
