@@ -1,12 +1,12 @@
 //! Middleware and extractors of the HTTP API: the address rate limit, authentication, and parsing
 //! of bodies and queries. Unlike axum's own extractors, these fail with the API's JSON errors.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{ConnectInfo, FromRequest, FromRequestParts, Query, Request, State};
+use axum::extract::{Extension, FromRequest, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, header};
 use axum::middleware::Next;
@@ -20,7 +20,6 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 
 use super::json::{ErrorResponse, id};
-use super::server::PeerAddress;
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
@@ -169,12 +168,14 @@ impl<T: DeserializeOwned> FromRequestParts<ApiService> for Get<T> {
 /// Checks the rate limit of the client's address. Errors: `Busy`.
 pub(super) async fn check_address(
     State(cell): State<AppCell>,
-    ConnectInfo(PeerAddress(peer)): ConnectInfo<PeerAddress>,
+    Extension(peer): Extension<PeerInfo>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, ErrorResponse> {
     if let Some(app) = cell.get() {
-        let client = app.admission.client_address(peer.ip(), request.headers());
+        // A connection that is already closed has no address, and sends no request.
+        let peer = peer.address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
+        let client = app.admission.client_address(peer, request.headers());
         app.admission.check_address(client).map_err(packet_status)?;
         request.extensions_mut().insert(CheckedAddress(client));
     }

@@ -2,10 +2,7 @@
 //! of connections, on the time for sending the headers, and on the time that a client may leave a
 //! response unread.
 
-use std::net::{Ipv4Addr, SocketAddr};
-
 use axum::Router;
-use axum::extract::ConnectInfo;
 use hyper::Request;
 use hyper::body::Incoming as Body;
 use hyper::server::conn::http1;
@@ -19,10 +16,6 @@ use tonic::transport::server::Connected as _;
 use crate::limits::{
     HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES,
 };
-
-/// Address of the other end of a connection.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PeerAddress(pub(super) SocketAddr);
 
 /// Serves until the process ends.
 pub(super) async fn serve(listener: TcpListener, acceptor: Acceptor, router: Router) {
@@ -47,13 +40,9 @@ async fn serve_with_limits(
 }
 
 async fn serve_connection(connection: ServerConnection, router: Router) {
-    // A connection that is already closed has no address, and sends no request.
-    let placeholder_address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let peer = PeerAddress(connection.peer().address.unwrap_or(placeholder_address));
     let info = connection.connect_info();
     let service = TowerToHyperService::new(router);
     let with_peer = service_fn(move |mut request: Request<Body>| {
-        request.extensions_mut().insert(ConnectInfo(peer));
         request.extensions_mut().insert(info.clone());
         service.call(request)
     });
