@@ -3,53 +3,15 @@
 //!
 //! Invariant: the number of a refusal never changes, because it is stored.
 
-use machine::{DecodeError, Layout, Reader, Writer};
+machine::refusals! {
+    /// Why an operation was refused. If there are several reasons, the first check that fails
+    /// decides.
+    ///
+    /// Most checks run in the order of the numbers, but not all. For example, `BalanceLimit` is
+    /// checked last, when the money is booked, and a refund checks `OrderUnpaid` before
+    /// `OrderDiffers`.
+    pub enum Refusal;
 
-macro_rules! refusals {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)+) => {
-        /// Why an operation was refused. If there are several reasons, the first check that fails
-        /// decides.
-        ///
-        /// Most checks run in the order of the numbers, but not all. For example, `BalanceLimit` is
-        /// checked last, when the money is booked, and a refund checks `OrderUnpaid` before
-        /// `OrderDiffers`.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[repr(u16)]
-        pub enum Refusal {
-            $($(#[$doc])* $name = $number,)+
-        }
-
-        impl Refusal {
-            /// All refusals in the order of their numbers.
-            pub const ALL: &[Self] = &[$(Self::$name),+];
-
-            /// The number of the refusal.
-            #[must_use]
-            pub const fn number(self) -> u16 {
-                self as u16
-            }
-
-            /// The refusal with this number.
-            #[must_use]
-            pub const fn from_number(number: u16) -> Option<Self> {
-                match number {
-                    $($number => Some(Self::$name),)+
-                    _ => None,
-                }
-            }
-        }
-
-        impl core::fmt::Display for Refusal {
-            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-                f.write_str(match self {
-                    $(Self::$name => $text,)+
-                })
-            }
-        }
-    };
-}
-
-refusals! {
     /// A `Batch` command has too many operations, or a `Tick` command has too many holds.
     BatchTooLarge = 1, "the batch has too many operations";
     /// Another operation of the linked chain was refused, so none of them was applied.
@@ -185,13 +147,3 @@ impl Refusal {
 }
 
 impl core::error::Error for Refusal {}
-
-impl Layout for Refusal {
-    fn encode(&self, out: &mut Writer) {
-        out.u16(self.number());
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Self::from_number(input.u16()?).ok_or(DecodeError::Invalid("refusal"))
-    }
-}

@@ -3,46 +3,10 @@
 //!
 //! Invariant: the number of a refusal never changes. Most checks run in the order of the numbers.
 
-use machine::{DecodeError, Layout, Reader, Writer};
+machine::refusals! {
+    /// Why a command was refused. If there are several reasons, the first check decides.
+    pub enum Refusal;
 
-macro_rules! refusals {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)*) => {
-        /// Why a command was refused. If there are several reasons, the first check decides.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[repr(u16)]
-        pub enum Refusal {
-            $($(#[$doc])* $name = $number,)*
-        }
-
-        impl Refusal {
-            /// All refusals in the order of their numbers.
-            pub const ALL: &'static [Self] = &[$(Self::$name),*];
-
-            /// The number of the refusal.
-            #[must_use]
-            pub const fn number(self) -> u16 {
-                self as u16
-            }
-
-            const fn from_number(number: u16) -> Option<Self> {
-                match number {
-                    $($number => Some(Self::$name),)*
-                    _ => None,
-                }
-            }
-        }
-
-        impl core::fmt::Display for Refusal {
-            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-                f.write_str(match self {
-                    $(Self::$name => $text,)*
-                })
-            }
-        }
-    };
-}
-
-refusals! {
     /// The packet does not exist in this group.
     PacketUnknown = 1, "no such packet";
     /// The share is not claimed.
@@ -101,15 +65,5 @@ impl Refusal {
     #[must_use]
     pub const fn is_final(self) -> bool {
         matches!(self, Self::SoldOut | Self::Expired)
-    }
-}
-
-impl Layout for Refusal {
-    fn encode(&self, out: &mut Writer) {
-        out.u16(self.number());
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Self::from_number(input.u16()?).ok_or(DecodeError::Invalid("refusal"))
     }
 }

@@ -37,6 +37,7 @@ mod layout;
 pub mod limits;
 mod memory;
 mod outbox;
+mod refusals;
 mod rows;
 mod session;
 
