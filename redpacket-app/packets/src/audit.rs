@@ -1,14 +1,11 @@
 //! The audit reads all rows of one Raft group of packets and reports violated invariants.
 //!
-//! It also returns a summary of each packet, for the comparison with the ledger. Each packet has an
-//! escrow account in the ledger, which holds its money until it is paid out. The balance must equal
-//! the unclaimed amount, plus the credits and the refund that are not booked yet.
+//! It also passes each packet with its shares to the caller, for the comparison with the ledger.
 
 use machine::{Layout, LoadError, RowSource, prefix_end};
 
 use crate::counts::PacketCounts;
-use crate::fen::Fen;
-use crate::ids::{AccountId, PacketId};
+use crate::ids::PacketId;
 use crate::invariants;
 use crate::limits::{AUDIT_PAGE_PACKETS, MAX_VIOLATIONS};
 use crate::packet::{Packet, PacketPhase};
@@ -72,40 +69,10 @@ impl AuditReport {
     }
 }
 
-/// The part of a packet that must match the ledger.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PacketSummary {
-    /// The packet.
-    pub packet: PacketId,
-    /// The account that paid.
-    pub payer: AccountId,
-    /// The amount paid.
-    pub total: Fen,
-    /// The phase.
-    pub phase: PacketPhase,
-    /// The unclaimed amount of a live packet.
-    pub left: Fen,
-    /// The refund, booked or not.
-    pub refund: Fen,
-    /// The share number and the amount of each share that is not marked as credited.
-    pub uncredited: Vec<(u16, Fen)>,
-}
-
-impl PacketSummary {
-    /// The expected balance of the packet's escrow account.
-    #[must_use]
-    pub fn escrow(&self) -> Fen {
-        let refunding =
-            if self.phase == PacketPhase::RefundPending { self.refund } else { Fen::ZERO };
-        let uncredited: Fen = self.uncredited.iter().map(|(_, fen)| *fen).sum();
-        self.left.plus(refunding).plus(uncredited)
-    }
-}
-
 /// Audits the rows of a group, which must not change meanwhile, and calls `visit` for each packet.
 pub fn audit(
     source: &dyn RowSource,
-    visit: &mut dyn FnMut(&PacketSummary),
+    visit: &mut dyn FnMut(&PacketView),
 ) -> Result<AuditReport, LoadError> {
     let mut report = AuditReport::default();
     let mut luckiest_rows = 0_u64;
@@ -130,7 +97,7 @@ pub fn audit(
             invariants::check_claims(&mut report, source, &view)?;
             invariants::check_indexes(&mut report, source, &view)?;
             add_to_counts(&mut report.counts, &view);
-            visit(&summarize(&view));
+            visit(&view);
         }
     }
     invariants::check_users(&mut report, source)?;
@@ -139,19 +106,6 @@ pub fn audit(
     let counts_match = stored == report.counts;
     report.check(None, counts_match, (Invariant::Sums, "the stored counts differ from the rows"));
     Ok(report)
-}
-
-fn summarize(view: &PacketView) -> PacketSummary {
-    let uncredited = (1_u16..).zip(&view.shares).filter(|(_, share)| !share.is_credited());
-    PacketSummary {
-        packet: view.id,
-        payer: view.packet.terms.payer,
-        total: view.packet.terms.total,
-        phase: view.progress.phase,
-        left: view.progress.left,
-        refund: view.progress.refund,
-        uncredited: uncredited.map(|(number, share)| (number, share.fen)).collect(),
-    }
 }
 
 fn add_to_counts(counts: &mut PacketCounts, view: &PacketView) {

@@ -45,7 +45,7 @@ mod rows;
 pub mod sweep;
 mod user;
 
-pub use audit::{AuditReport, Invariant, InvariantViolation, PacketSummary, audit};
+pub use audit::{AuditReport, Invariant, InvariantViolation, audit};
 pub use chat::{Chat, ChatMember};
 pub use claim::{Claim, Credit, CreditState, Refund, Share};
 pub use command::{Command, OpenPacket, OrphanedPayment, Reply};

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use ledger::{AuditSlice, LedgerView, ShardAudit};
 use machine::{LoadError, RowSource, TimestampMs};
-use packets::{AccountId, AuditReport, Fen, PacketId, PacketPhase, PacketSummary, Share, read};
+use packets::read::PacketView;
+use packets::{AccountId, AuditReport, Fen, PacketId, PacketPhase, Share};
 use tokio::task::{JoinError, spawn_blocking};
 
 use crate::failure::Failure;
@@ -65,18 +66,16 @@ fn read_packets(
     now: TimestampMs,
     slice: AuditSlice,
 ) -> Result<PacketGroupSnapshot, LoadError> {
-    let mut summaries: Vec<PacketSummary> = Vec::new();
-    let mut collect_summary = |packet: &PacketSummary| {
-        if slice.contains(packet.packet.bits()) {
-            summaries.push(packet.clone());
+    let mut packets = BTreeMap::new();
+    let mut collect = |view: &PacketView| {
+        if slice.contains(view.id.bits()) {
+            let (payer, total) = (view.packet.terms.payer, view.packet.terms.total);
+            let (phase, refund) = (view.progress.phase, view.progress.refund);
+            let shares = view.shares.clone();
+            packets.insert(view.id, PacketSnapshot { payer, total, phase, refund, shares });
         }
     };
-    let report = ::packets::audit(rows, &mut collect_summary)?;
-    let mut packets = BTreeMap::new();
-    for PacketSummary { packet, payer, total, phase, refund, .. } in summaries {
-        let shares = read::packet(rows, packet)?.map(|view| view.shares).unwrap_or_default();
-        packets.insert(packet, PacketSnapshot { payer, total, phase, refund, shares });
-    }
+    let report = ::packets::audit(rows, &mut collect)?;
     Ok(PacketGroupSnapshot { report, packets, now })
 }
 

@@ -4,9 +4,7 @@
 use machine::{Machine, TimestampMs};
 use packets::limits::{DEFAULT_LIFETIME_MS, MAX_TICK_PACKETS};
 use packets::lists::ListCursor;
-use packets::{
-    Command, Fen, PacketId, PacketPhase, PacketSummary, Refund, Refusal, Reply, audit, read, sweep,
-};
+use packets::{Command, Fen, PacketId, PacketPhase, Refund, Refusal, Reply, audit, read, sweep};
 
 use crate::group::{SENDER, START, TestGroup, account, lucky};
 
@@ -113,9 +111,8 @@ fn the_audit_calculates_the_escrow_balance() {
     let mut group = TestGroup::with_users(3);
     let packet = group.send(lucky(1, 300, 3));
     let escrow = |group: &TestGroup| {
-        let mut summaries: Vec<PacketSummary> = Vec::new();
-        audit(&group.store, &mut |summary| summaries.push(summary.clone())).expect("rows");
-        summaries.iter().map(PacketSummary::escrow).sum::<Fen>()
+        let fen = audit(&group.store, &mut |_| {}).expect("rows").counts.fen;
+        fen.left.plus(fen.uncredited).plus(fen.refunding)
     };
     let first_share = group.open(packet, 2).expect("a share is left").fen;
     group.open(packet, 3).expect("a share is left");
