@@ -102,13 +102,6 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// The time at which this command booked `effect`. Returns `None` if no money moved, or if an
-    /// earlier command booked the effect. In the second case, the journal entry has the time.
-    #[must_use]
-    pub fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
-        effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
-    }
-
     fn expected_bytes(&self) -> usize {
         let results = if let ReplyBody::Batch(results) = &self.body { results.len() } else { 1 };
         results.saturating_mul(RESULT_BYTES).saturating_add(HEADER_BYTES)

@@ -19,7 +19,7 @@ use machine::{Layout, TimestampMs};
 
 use crate::command::Reply;
 use crate::fen::Fen;
-use crate::ids::{AccountId, PacketId, TransferId, UserId, credit_id, refund_id};
+use crate::ids::{AccountId, PacketId, TransferId, UserId, credit_id};
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
@@ -134,14 +134,6 @@ pub struct Refund {
     /// True if the payment is undone as a whole, because the packet that it paid for was never
     /// created. False for the refund of an expired packet.
     pub is_undone: bool,
-}
-
-impl Refund {
-    /// The id of the transfer. Every retry uses the same id.
-    #[must_use]
-    pub const fn id(&self) -> TransferId {
-        refund_id(self.packet)
-    }
 }
 
 /// Marks that the credit is in the queue. A booked credit is not changed. Refuses: `ClaimUnknown`.

@@ -98,15 +98,6 @@ fn read_credits(
     Ok(credits.collect())
 }
 
-/// When the oldest uncredited share was claimed or last queued.
-pub fn uncredited_since(source: &dyn RowSource) -> Result<Option<TimestampMs>, LoadError> {
-    let from = [rows::UNCREDITED];
-    let range = (&from[..], &*prefix_end(&from));
-    let oldest =
-        rows::scan(source, range, ScanDirection::Forward, 1, |key, _| TimestampMs::decode(key))?;
-    Ok(oldest.first().copied())
-}
-
 /// Refunds that are not booked, oldest first, starting after the cursor `after`.
 pub fn pending_refunds(
     source: &dyn RowSource,

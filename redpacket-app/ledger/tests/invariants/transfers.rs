@@ -222,14 +222,14 @@ fn commands_of_a_log_entry_share_journal_pages() {
 }
 
 #[test]
-fn a_repeat_has_no_booking_time_in_its_reply() {
+fn a_reply_shows_whether_an_earlier_command_booked_its_effect() {
     let mut shard = Shard::with_accounts(HERE);
     shard.now = 2_000;
     let command = Command::Single(transfer(2, ANN, BEN, 3));
-    let effect = Effect::Booked(JournalNumber(2));
-    assert_eq!(shard.reply(&command).booked_at(effect), Some(TimestampMs(2_000)));
-    shard.now = 3_000;
-    assert_eq!(shard.reply(&command).booked_at(effect), None);
+    let reply = shard.reply(&command);
+    assert_eq!((reply.at, reply.first), (TimestampMs(2_000), JournalNumber(2)));
+    let repeat = shard.reply(&command);
+    assert_eq!((repeat.body, repeat.first), (reply.body, JournalNumber(3)));
 }
 
 #[test]

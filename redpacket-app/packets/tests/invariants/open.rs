@@ -198,10 +198,6 @@ fn a_sweep_returns_a_credit_until_it_is_booked() {
     group.check();
     group.advance(CREDIT_RETRY_MS);
     assert_eq!(uncredited(&group), [first]);
-    assert_eq!(
-        sweep::uncredited_since(&group.store).expect("rows"),
-        Some(group.now.minus(CREDIT_RETRY_MS))
-    );
     for _ in 0..2 {
         assert_eq!(group.run(&Command::MarkCredited { packet, share: 1 }), Reply::Done);
         // A late `MarkQueued` from a retrying worker does not change the state.
@@ -215,5 +211,5 @@ fn a_sweep_returns_a_credit_until_it_is_booked() {
         [CreditState::CreditedFromQueue, CreditState::Credited],
         "the state shows which credits were queued"
     );
-    assert_eq!(sweep::uncredited_since(&group.store).expect("rows"), None);
+    assert_eq!(sweep::uncredited(&group.store, group.now, 10).expect("rows"), []);
 }
