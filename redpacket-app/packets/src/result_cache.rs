@@ -6,7 +6,7 @@
 //! these refusals are final. The cache is not replicated; after a miss, the open goes through the
 //! log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::claim::Credit;
 use crate::ids::{PacketId, UserId};
@@ -27,29 +27,23 @@ pub enum CachedResult {
 struct BoundedMap<K, V> {
     entries: BTreeMap<K, V>,
     /// The keys in the order of their insertion.
-    keys_by_sequence: BTreeMap<u64, K>,
-    next_sequence: u64,
+    keys: VecDeque<K>,
     capacity: usize,
 }
 
 impl<K: Ord + Copy, V> BoundedMap<K, V> {
     const fn new(capacity: usize) -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            keys_by_sequence: BTreeMap::new(),
-            next_sequence: 0,
-            capacity,
-        }
+        Self { entries: BTreeMap::new(), keys: VecDeque::new(), capacity }
     }
 
     fn insert(&mut self, key: K, value: V) {
         if self.entries.insert(key, value).is_some() {
             return;
         }
-        self.keys_by_sequence.insert(self.next_sequence, key);
-        self.next_sequence = self.next_sequence.saturating_add(1);
-        while self.entries.len() > self.capacity {
-            let Some((_, oldest)) = self.keys_by_sequence.pop_first() else { break };
+        self.keys.push_back(key);
+        if self.entries.len() > self.capacity
+            && let Some(oldest) = self.keys.pop_front()
+        {
             self.entries.remove(&oldest);
         }
     }
