@@ -84,10 +84,11 @@ impl Client {
             let duplicates =
                 sent.duplicates.iter().filter_map(|position| indexes.get(*position as usize));
             combined.duplicates.extend(duplicates.filter_map(|index| u32::try_from(*index).ok()));
-            for (index, id) in indexes.iter().zip(sent.ids) {
-                if let Some(slot) = combined.ids.get_mut(*index) {
-                    *slot = id;
-                }
+            scatter(&mut combined.ids, &indexes, sent.ids);
+            // `sequences` stays empty unless a message has a sequence number.
+            if !sent.sequences.is_empty() {
+                combined.sequences.resize(count, 0);
+                scatter(&mut combined.sequences, &indexes, sent.sequences);
             }
             combined.durability = combined.durability.or(sent.durability);
         }
@@ -128,11 +129,7 @@ impl Client {
         });
         let mut combined = vec![ReceiptResult::default(); receipts.len()];
         for (indexes, results) in combine(join_all(calls).await)? {
-            for (index, result) in indexes.into_iter().zip(results) {
-                if let Some(slot) = combined.get_mut(index) {
-                    *slot = result;
-                }
-            }
+            scatter(&mut combined, &indexes, results);
         }
         Ok(combined)
     }
@@ -265,6 +262,15 @@ impl Client {
             .await
             .ok()?
             .partition
+    }
+}
+
+/// Writes the results of one partition to their `indexes` in the results of the whole call.
+fn scatter<T>(combined: &mut [T], indexes: &[usize], results: Vec<T>) {
+    for (index, result) in indexes.iter().zip(results) {
+        if let Some(slot) = combined.get_mut(*index) {
+            *slot = result;
+        }
     }
 }
 

@@ -70,6 +70,7 @@ async fn messages_for_several_partitions_return_their_ids_in_order() {
         "the ids of one send must be consecutive"
     );
     assert_ne!(sent.ids[1] / 1000, sent.ids[0] / 1000);
+    assert_eq!(sent.sequences, sent.ids, "the sequence numbers must be in the same order");
 }
 
 #[tokio::test]

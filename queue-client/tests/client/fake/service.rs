@@ -158,15 +158,18 @@ impl NodeState {
         }
         // The thousands of an id are the sequence number, so a test can see which messages shared a
         // call.
-        let ids =
+        let ids: Vec<u64> =
             (1..).map(|index| request.sequence * 1000 + index).take(call.messages.len()).collect();
+        // In a send with message groups, the ids also serve as the messages' sequence numbers.
+        let has_groups = call.messages.iter().any(|message| !message.group.is_empty());
+        let sequences = if has_groups { ids.clone() } else { Vec::new() };
         let durability = Some(Durability {
             group: request.group,
             term: 1,
             index: request.sequence,
             replicas: 2,
         });
-        Ok(SendReply { ids, durability, ..SendReply::default() })
+        Ok(SendReply { ids, durability, sequences, ..SendReply::default() })
     }
 
     async fn exchange(&self, call: Call) -> Result<Reply, Fault> {
