@@ -161,7 +161,7 @@ pub use partition::{partition_address, partition_name, split_partition_name};
 pub use partition_counts::SetPartitions;
 pub use peek::{MessageView, PeekState};
 pub use queue_machine::QueueMachine;
-pub use read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueList, QueueStatus};
+pub use read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
 pub use redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use refusal::Refusal;
 pub use reply::{LeasedMessage, Reply, TransactionCheck};
@@ -173,5 +173,5 @@ pub use subscription::{
 };
 pub use topic::{TopicAttributes, TopicChanges};
 pub use topic_command::{Publication, TopicCommand};
-pub use topic_read::{PushBacklog, SubscriptionList, SubscriptionStatus, TopicList, TopicStatus};
+pub use topic_read::{PushBacklog, SubscriptionStatus, TopicStatus};
 pub use totals::QueueTotals;

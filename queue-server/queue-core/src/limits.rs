@@ -214,7 +214,7 @@ pub const MAX_SEARCH_ROWS: usize = 1_000;
 pub const MAX_SEARCH_BODY_BYTES: usize = 16 * 1024 * 1024;
 /// Bytes of the search text.
 pub const MAX_SEARCH_TEXT_BYTES: usize = 256;
-/// Messages, queues, topics or subscriptions in one page of a list.
+/// Messages or events in one page of a list.
 pub const MAX_LIST_ITEMS: usize = 128;
 
 /// Key pairs of a cluster.

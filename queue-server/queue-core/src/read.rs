@@ -17,7 +17,7 @@ use crate::limits::{MAX_LIST_ITEMS, MAX_SEARCH_ROWS};
 use crate::load::row_error;
 use crate::message::MessageRow;
 use crate::migration::{IncomingMigration, OutgoingMigration};
-use crate::names::{matches_search, stored_name};
+use crate::names::stored_name;
 use crate::packed_messages::MessagePack;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -98,15 +98,6 @@ pub struct MemoryUsage {
     pub spans: usize,
 }
 
-/// A page of a list of queues.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct QueueList {
-    /// Number of all queues that match.
-    pub total: usize,
-    /// The queues of this page, sorted by name.
-    pub queues: Vec<(QueueId, String)>,
-}
-
 impl QueueMachine {
     /// The group to which the queue `name` was migrated.
     #[must_use]
@@ -145,22 +136,6 @@ impl QueueMachine {
     #[must_use]
     pub fn incoming_migration(&self, queue: QueueId) -> Option<IncomingMigration> {
         self.incoming.get(&queue).copied()
-    }
-
-    /// Queues with `search` in their names, at most 128 after the first `offset`.
-    #[must_use]
-    pub fn queues(&self, search: &str, offset: usize, limit: usize) -> QueueList {
-        let matching: Vec<QueueId> = self
-            .names
-            .iter()
-            .filter(|(name, _)| matches_search(name, search))
-            .map(|(_, id)| *id)
-            .collect();
-        let page = matching.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
-        let queues = page
-            .filter_map(|id| Some((*id, self.live_queue(*id)?.definition.name.clone())))
-            .collect();
-        QueueList { total: matching.len(), queues }
     }
 
     /// All queues, sorted by name.

@@ -7,8 +7,6 @@ use machine::TimestampMs;
 use crate::address::BlockedReason;
 use crate::ids::{QueueId, TopicId};
 use crate::key_pairs::Secret;
-use crate::limits::MAX_LIST_ITEMS;
-use crate::names::matches_search;
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
 use crate::queue_machine::QueueMachine;
@@ -17,24 +15,6 @@ use crate::redrive::RedriveJob;
 use crate::subscription::{DeliveryFailure, SubscriptionAttributes};
 use crate::topic::{Topic, TopicAttributes};
 use crate::totals::QueueTotals;
-
-/// A page of a list of topics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TopicList {
-    /// Number of all topics that match.
-    pub total: usize,
-    /// The topics of this page, sorted by name.
-    pub topics: Vec<(TopicId, String)>,
-}
-
-/// A page of a list of a topic's subscriptions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SubscriptionList {
-    /// Number of all subscriptions that match.
-    pub total: usize,
-    /// The subscriptions of this page, sorted by name, each with the queue that holds its messages.
-    pub subscriptions: Vec<(QueueId, String)>,
-}
 
 /// The status of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,44 +83,16 @@ impl QueueMachine {
         self.topics.names.get(name).copied()
     }
 
-    /// Topics with `search` in their names, skipping the first `offset`.
-    #[must_use]
-    pub fn topics(&self, search: &str, offset: usize, limit: usize) -> TopicList {
-        let matching: Vec<TopicId> = self
-            .topics
-            .names
-            .iter()
-            .filter(|(name, _)| matches_search(name, search))
-            .map(|(_, id)| *id)
-            .collect();
-        let with_name =
-            |id: &TopicId| Some((*id, self.topics.by_id.get(id)?.definition.name.clone()));
-        let page = matching.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
-        TopicList { total: matching.len(), topics: page.filter_map(with_name).collect() }
+    /// All topics, sorted by name.
+    pub fn topic_names(&self) -> impl Iterator<Item = (TopicId, &str)> {
+        self.topics.names.iter().map(|(name, id)| (*id, name.as_str()))
     }
 
-    /// Subscriptions of a topic with `search` in their names, skipping the first `offset`.
-    #[must_use]
-    pub fn subscriptions(
-        &self,
-        topic: TopicId,
-        search: &str,
-        offset: usize,
-        limit: usize,
-    ) -> SubscriptionList {
-        let Some(topic) = self.topics.by_id.get(&topic) else { return SubscriptionList::default() };
-        let matching: Vec<QueueId> = topic
-            .subscriptions
-            .iter()
-            .filter(|(name, _)| matches_search(name, search))
-            .map(|(_, id)| *id)
-            .collect();
-        let with_name = |id: &QueueId| Some((*id, self.topics.subscriptions.get(id)?.name.clone()));
-        let page = matching.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
-        SubscriptionList {
-            total: matching.len(),
-            subscriptions: page.filter_map(with_name).collect(),
-        }
+    /// The subscriptions of a topic, sorted by name, each with the queue that holds its messages.
+    pub fn subscription_names(&self, topic: TopicId) -> impl Iterator<Item = (QueueId, &str)> {
+        let topic = self.topics.by_id.get(&topic);
+        let subscriptions = topic.into_iter().flat_map(|topic| &topic.subscriptions);
+        subscriptions.map(|(name, id)| (*id, name.as_str()))
     }
 
     /// The queue that holds the messages of a subscription.

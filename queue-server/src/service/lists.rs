@@ -7,14 +7,13 @@
 use futures::future::try_join_all;
 use machine::GroupId;
 use proto::queue::v1::*;
-use queue_core::{NameKind, QueueId, QueueMachine, TopicId, matches_search, split_partition_name};
+use queue_core::{NameKind, QueueId, QueueMachine, matches_search, split_partition_name};
 use replica::Group;
 
 use super::QueueService;
 use super::convert::topic_summary;
 use super::error::{ServiceRefusal, ServiceResult};
 use super::forwarding::LeaderCall;
-use super::pages::read_all_pages;
 
 const DEFAULT_PAGE_SIZE: usize = 20;
 const MAX_PAGE_SIZE: u32 = 1_000;
@@ -148,12 +147,9 @@ impl QueueService {
     ) -> ServiceResult<ListTopicsReply> {
         let limit = page_limit(call.limit)?;
         let statuses = group.read(|view| {
-            let topics: Vec<(TopicId, String)> = read_all_pages(|offset| {
-                let page = view.machine.topics(&call.search, offset, usize::MAX);
-                (page.total, page.topics)
-            });
-            let status = |(topic, _)| view.machine.topic_status(topic);
-            topics.into_iter().filter_map(status).collect::<Vec<_>>()
+            let topics = view.machine.topic_names();
+            let matching = topics.filter(|(_, name)| matches_search(name, &call.search));
+            matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
         });
         let topics: Vec<TopicName> =
             statuses.await?.into_iter().map(|topic| topic_summary(topic, group.id())).collect();

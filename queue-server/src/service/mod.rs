@@ -45,7 +45,6 @@ mod migrations;
 mod name_matching;
 mod operations;
 pub(crate) mod overview;
-pub(crate) mod pages;
 mod partitions;
 mod permissions;
 mod queues;

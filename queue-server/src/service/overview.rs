@@ -6,7 +6,6 @@ use proto::admin::v1::QueueOverview;
 use queue_core::{BlockedMessages, QueueId, QueueMachine};
 use replica::Group;
 
-use super::pages::read_all_pages;
 use crate::node::Node;
 
 /// The limit of lines in one reply.
@@ -48,15 +47,11 @@ fn describe_blocked(age_ms: u64, blocked: &BlockedMessages) -> String {
 pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
     let id = group.id().0;
     let read = group.read_stale(|view| {
-        let queues = read_all_pages(|offset| {
-            let page = view.machine.queues("", offset, usize::MAX);
-            (page.total, page.queues)
-        });
-        let overview_of = |(queue, name): (QueueId, String)| {
+        let overview_of = |(queue, name): (QueueId, &str)| {
             let status = view.machine.status(queue)?;
             let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
             Some(QueueOverview {
-                queue: name,
+                queue: name.to_owned(),
                 group: id,
                 visible: status.counts.visible,
                 leased: status.counts.leased,
@@ -69,7 +64,7 @@ pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
                 partitions: 0,
             })
         };
-        queues.into_iter().filter_map(overview_of).collect()
+        view.machine.queue_names().filter_map(overview_of).collect()
     });
     read.unwrap_or_default()
 }

@@ -5,7 +5,7 @@
 use proto::queue::v1::*;
 use queue_core::{
     Command, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionStatus,
-    TopicAttributes as Attributes, TopicCommand,
+    TopicAttributes as Attributes, TopicCommand, matches_search,
 };
 use replica::Group;
 
@@ -15,7 +15,6 @@ use super::error::{ServiceError, ServiceResult};
 use super::forwarding::{propose, propose_change, request_id};
 use super::lists::{page, page_limit};
 use super::messages::durability;
-use super::pages::read_all_pages;
 use super::request_counters::CountedRequest;
 use crate::push::generate_secret;
 
@@ -144,19 +143,17 @@ impl QueueService {
         let limit = page_limit(call.limit)?;
         let lookup = group.read(|view| {
             let topic = view.machine.topic_id(&call.topic)?;
-            let names: Vec<(QueueId, String)> = read_all_pages(|offset| {
-                let page = view.machine.subscriptions(topic, &call.search, offset, usize::MAX);
-                (page.total, page.subscriptions)
-            });
-            let name = |(queue, name): (QueueId, String)| SubscriptionName {
-                name,
+            let names = view.machine.subscription_names(topic);
+            let matching = names.filter(|(_, name)| matches_search(name, &call.search));
+            let entry = |(queue, name): (QueueId, &str)| SubscriptionName {
+                name: name.to_owned(),
                 subscription_id: queue.0,
                 subscription: view
                     .machine
                     .subscription_status(queue)
                     .and_then(|status| convert::subscription(status).subscription),
             };
-            Some(names.into_iter().map(name).collect::<Vec<_>>())
+            Some(matching.map(entry).collect::<Vec<_>>())
         });
         let names = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use machine::{BodyRef, MemoryStore, RowSource, StoreFailure, TimestampMs};
 use queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageId, NewMessage, PeekState, QueueId, Reply,
-    SearchCandidates, SearchFilter,
+    SearchCandidates, SearchFilter, matches_search,
 };
 
 use crate::test_group::{GROUP, START, TestGroup, message, with_dead_letter_queue};
@@ -19,26 +19,21 @@ fn bodies(test: &TestGroup, queue: QueueId, state: PeekState) -> Vec<String> {
 }
 
 #[test]
-fn list_searches_names_and_counts_all_matches() {
+fn queue_names_are_sorted_and_a_search_ignores_case() {
     let mut test = TestGroup::new();
     for name in ["Orders-eu", "orders-us", "mails", "OrderBook"] {
         test.create(name, Attributes::default());
     }
-    let table: [(&str, usize, usize, usize, &[&str]); 5] = [
-        ("", 0, 50, 4, &["OrderBook", "Orders-eu", "mails", "orders-us"]),
-        ("ORDERS", 0, 50, 2, &["Orders-eu", "orders-us"]),
-        ("order", 1, 1, 3, &["Orders-eu"]),
-        ("order", 9, 1, 3, &[]),
-        ("nothing", 0, 50, 0, &[]),
+    let table: [(&str, &[&str]); 4] = [
+        ("", &["OrderBook", "Orders-eu", "mails", "orders-us"]),
+        ("ORDERS", &["Orders-eu", "orders-us"]),
+        ("book", &["OrderBook"]),
+        ("nothing", &[]),
     ];
-    for (search, offset, limit, total, names) in table {
-        let list = test.machine().queues(search, offset, limit);
-        let found: Vec<String> = list.queues.into_iter().map(|(_, name)| name).collect();
-        assert_eq!(
-            (list.total, found),
-            (total, names.iter().map(|name| (*name).to_owned()).collect()),
-            "{search}"
-        );
+    for (search, expected) in table {
+        let names = test.machine().queue_names().map(|(_, name)| name);
+        let found: Vec<&str> = names.filter(|name| matches_search(name, search)).collect();
+        assert_eq!(found, expected, "{search}");
     }
 }
 

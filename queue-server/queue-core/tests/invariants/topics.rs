@@ -428,14 +428,10 @@ fn reads_show_topics_and_subscriptions() {
     let all = subscribe(&mut test, "news", "all", to_queue("news"));
     publish(&mut test, topic, &[("a", &[]), ("b", &[])]);
     let machine = test.machine();
-    let topics = machine.topics("EW", 0, 9);
-    assert_eq!((topics.total, topics.topics), (1, vec![(topic, "news".to_owned())]));
-    assert_eq!((machine.topics("", 1, 9).total, machine.topics("", 1, 9).topics.len()), (2, 1));
-    let list = machine.subscriptions(topic, "", 0, 9);
-    assert_eq!(
-        (list.total, list.subscriptions),
-        (2, vec![(all, "all".to_owned()), (web, "web".to_owned())])
-    );
+    let topics: Vec<_> = machine.topic_names().collect();
+    assert_eq!((topics.len(), topics[0].1, topics[1]), (2, "events", (topic, "news")));
+    let subscriptions: Vec<_> = machine.subscription_names(topic).collect();
+    assert_eq!(subscriptions, [(all, "all"), (web, "web")]);
     let status = machine.topic_status(topic).expect("it exists");
     assert_eq!(
         (status.published, status.copies, status.waiting, status.subscriptions),
@@ -453,6 +449,6 @@ fn reads_show_topics_and_subscriptions() {
         pushable.iter().map(|backlog| (backlog.queue, backlog.ready)).collect::<Vec<_>>(),
         [(web, 2)]
     );
-    assert_eq!(machine.queues("", 0, 9).total, 1, "the queues of subscriptions have no names");
+    assert_eq!(machine.queue_names().count(), 1, "the queues of subscriptions have no names");
     assert_eq!(machine.queue_id("news/web"), None);
 }

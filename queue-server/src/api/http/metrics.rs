@@ -3,13 +3,12 @@
 //! The number of series is bounded by the limits on queues and topics.
 
 use machine::GroupId;
-use queue_core::{QueueMachine, QueueStatus, TopicStatus, split_partition_name};
+use queue_core::{QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus, split_partition_name};
 use replica::Group;
 use telemetry::{Labels, MetricsPage, group_label, seconds};
 
 use crate::node::Node;
 use crate::service::QueueService;
-use crate::service::pages::read_all_pages;
 use crate::service::request_counters::{CountedRequest, RequestCounts};
 
 /// A queue or a topic at the time of the scrape.
@@ -43,38 +42,30 @@ pub(super) fn render(service: &QueueService) -> String {
 
 fn read_queues(node: &Node, group: &Group<QueueMachine>) -> Vec<QueueSample> {
     let queues = group.read_stale(|view| {
-        let queues = read_all_pages(|offset| {
-            let page = view.machine.queues("", offset, usize::MAX);
-            (page.total, page.queues)
-        });
-        let sample = |(queue, name): (_, String)| {
+        let sample = |(queue, name): (QueueId, &str)| {
             let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
             let age_ms = oldest.map_or(0, |oldest| view.now.since(oldest));
             Some(Sample {
-                labels: queue_labels(&name, group.id()),
+                labels: queue_labels(name, group.id()),
                 status: (view.machine.status(queue)?, age_ms),
                 requests: node.request_counters().of(group.id(), queue.0),
             })
         };
-        queues.into_iter().filter_map(sample).collect()
+        view.machine.queue_names().filter_map(sample).collect()
     });
     queues.unwrap_or_default()
 }
 
 fn read_topics(node: &Node, group: &Group<QueueMachine>) -> Vec<Sample<TopicStatus>> {
     let topics = group.read_stale(|view| {
-        let topics = read_all_pages(|offset| {
-            let page = view.machine.topics("", offset, usize::MAX);
-            (page.total, page.topics)
-        });
-        let sample = |(topic, name)| {
+        let sample = |(topic, name): (TopicId, &str)| {
             Some(Sample {
-                labels: [vec![("topic", name)], group_label(group.id())].concat(),
+                labels: [vec![("topic", name.to_owned())], group_label(group.id())].concat(),
                 status: view.machine.topic_status(topic)?,
                 requests: node.request_counters().of(group.id(), topic.0),
             })
         };
-        topics.into_iter().filter_map(sample).collect()
+        view.machine.topic_names().filter_map(sample).collect()
     });
     topics.unwrap_or_default()
 }
