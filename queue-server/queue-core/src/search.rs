@@ -9,7 +9,7 @@
 //! entries.
 
 use bytes::Bytes;
-use machine::{RowSource, StoreFailure, TimestampMs};
+use machine::{Layout, RowSource, StoreFailure, TimestampMs};
 
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
@@ -52,13 +52,16 @@ pub struct SearchFilter {
 }
 
 /// The last message that a search looked at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum SearchCursor {
     /// A message with a position.
+    #[layout(tag = 1)]
     Position(u64),
     /// A leased message.
+    #[layout(tag = 2)]
     Delivery(DeliveryNumber),
     /// A message that was sent with a delay.
+    #[layout(tag = 3)]
     Delayed {
         /// When the delay ends.
         due: TimestampMs,
@@ -66,6 +69,7 @@ pub enum SearchCursor {
         id: MessageId,
     },
     /// A half message.
+    #[layout(tag = 4)]
     Half(MessageId),
 }
 

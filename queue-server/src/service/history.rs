@@ -8,7 +8,7 @@
 //! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`).
 
 use bytes::Bytes;
-use machine::{RequestId, StoreFailure, TimestampMs};
+use machine::{Layout as _, RequestId, StoreFailure, TimestampMs};
 use proto::queue::v1::*;
 use queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use queue_core::{
@@ -90,7 +90,7 @@ impl QueueService {
                     messages.push(convert::peeked_message(peeked, state, body));
                 }
             }
-            let next = page.next.map_or_else(Bytes::new, convert::write_cursor);
+            let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
             Ok(SearchReply { messages, next })
         };
         Ok(candidates.search(rows, &filter, limit).and_then(read_bodies)?)

@@ -2,12 +2,11 @@
 //! redrive is a job that moves messages out of a dead-letter queue.
 
 use bytes::Bytes;
-use machine::{DecodeError, Reader, TimestampMs, Writer};
+use machine::{DecodeError, Layout as _, TimestampMs};
 use proto::queue::v1::{self as wire, MessageState};
 use queue_core::{
-    DeliveryNumber, EventKind, Header, MessageId, PeekState, QueueAddress, QueueEvent, QueueId,
-    QueueMachine, RedriveFilter, RedriveJob, RedriveOptions, RedriveState, Refusal, SearchCursor,
-    SearchFilter,
+    EventKind, Header, PeekState, QueueAddress, QueueEvent, QueueId, QueueMachine, RedriveFilter,
+    RedriveJob, RedriveOptions, RedriveState, Refusal, SearchCursor, SearchFilter,
 };
 
 use super::queue::blocked_text;
@@ -105,57 +104,9 @@ pub(crate) const fn wire_state(state: PeekState) -> MessageState {
     }
 }
 
-// The first byte of an encoded cursor.
-const POSITION_CURSOR: u8 = 1;
-const DELIVERY_CURSOR: u8 = 2;
-const DELAYED_CURSOR: u8 = 3;
-const HALF_CURSOR: u8 = 4;
-
-const MAX_CURSOR_BYTES: usize = 1 + 2 * size_of::<u64>();
-
-/// Encodes a cursor as one byte for its kind, followed by one or two `u64`. It is opaque to
-/// clients.
-pub(crate) fn write_cursor(cursor: SearchCursor) -> Bytes {
-    let mut out = Writer::with_capacity(MAX_CURSOR_BYTES);
-    match cursor {
-        SearchCursor::Position(position) => {
-            out.u8(POSITION_CURSOR);
-            out.u64(position);
-        }
-        SearchCursor::Delivery(delivery) => {
-            out.u8(DELIVERY_CURSOR);
-            out.u64(delivery.0);
-        }
-        SearchCursor::Delayed { due, id } => {
-            out.u8(DELAYED_CURSOR);
-            out.u64(due.0);
-            out.u64(id.0);
-        }
-        SearchCursor::Half(id) => {
-            out.u8(HALF_CURSOR);
-            out.u64(id.0);
-        }
-    }
-    out.finish()
-}
-
-/// Decodes a cursor of [`write_cursor`]. Empty bytes select the first page and give `None`.
+/// Decodes a cursor, which is opaque to clients. Empty bytes select the first page and give `None`.
 pub(crate) fn read_cursor(bytes: &Bytes) -> Result<Option<SearchCursor>, DecodeError> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    let mut input = Reader::new(bytes.clone());
-    let cursor = match input.u8()? {
-        POSITION_CURSOR => SearchCursor::Position(input.u64()?),
-        DELIVERY_CURSOR => SearchCursor::Delivery(DeliveryNumber(input.u64()?)),
-        DELAYED_CURSOR => {
-            SearchCursor::Delayed { due: TimestampMs(input.u64()?), id: MessageId(input.u64()?) }
-        }
-        HALF_CURSOR => SearchCursor::Half(MessageId(input.u64()?)),
-        tag => return Err(DecodeError::Unknown { what: "cursor", tag }),
-    };
-    input.end()?;
-    Ok(Some(cursor))
+    if bytes.is_empty() { Ok(None) } else { SearchCursor::from_bytes(bytes).map(Some) }
 }
 
 /// Converts an event. A queue that no longer exists gets an empty name.
@@ -200,6 +151,8 @@ const fn kind_name(kind: EventKind) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use queue_core::{DeliveryNumber, MessageId};
+
     use super::*;
 
     #[test]
@@ -211,7 +164,7 @@ mod tests {
             SearchCursor::Half(MessageId(11)),
         ];
         for cursor in cursors {
-            assert_eq!(read_cursor(&write_cursor(cursor)), Ok(Some(cursor)));
+            assert_eq!(read_cursor(&cursor.to_bytes()), Ok(Some(cursor)));
         }
         assert_eq!(read_cursor(&Bytes::new()), Ok(None));
         for bad in [&[0_u8][..], &[9, 0, 0], &[1, 2, 3], &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0]] {

@@ -4,9 +4,7 @@ mod history;
 mod queue;
 mod topic;
 
-pub(crate) use history::{
-    event, filter, read_cursor, redrive, redrive_options, wire_state, write_cursor,
-};
+pub(crate) use history::{event, filter, read_cursor, redrive, redrive_options, wire_state};
 pub(crate) use queue::{
     blocked_text, changes, counters, delivered_message, new_message, peek_state, peeked_message,
     receipt_result, settlement, wire_attributes,
