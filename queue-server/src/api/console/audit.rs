@@ -7,11 +7,11 @@ use axum::{Extension, Json};
 use futures::future::join;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::admin::v1::{AuditReply, AuditRequest};
+use proto::backup::to_hex;
 use proto::replica_check::{self, GroupHashes, ReplicaHash};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::convert::hex;
 use super::error::ConsoleError;
 use super::limits::AUDIT_TIMEOUT;
 use super::request::{Authenticated, ConsoleRequest, JsonResult};
@@ -55,7 +55,9 @@ async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
 
 fn group_json(group: u32, hashes: &GroupHashes) -> Value {
     let replica = |(node, answer): (&String, &ReplicaHash)| match answer {
-        ReplicaHash::Hash(hash) => json!({"node": node, "index": hashes.index, "hash": hex(hash)}),
+        ReplicaHash::Hash(hash) => {
+            json!({"node": node, "index": hashes.index, "hash": to_hex(hash)})
+        }
         ReplicaHash::NotCompared(_) | ReplicaHash::Unreachable(_) => {
             json!({"node": node, "index": 0, "hash": ""})
         }

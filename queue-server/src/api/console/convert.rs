@@ -3,10 +3,8 @@
 //! Ids are strings, because JavaScript's numbers are exact only up to 53 bits. Receipts are
 //! omitted, because a receipt is enough to acknowledge a message.
 
-use std::fmt::Write as _;
-
-use bytes::Bytes;
 use proto::admin::v1::{GroupKind, QueueOverview, Role};
+use proto::backup::to_hex;
 use proto::queue::v1::{
     DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
     MessageState, Origin, PeekedMessage, QueueAttributes, QueueCounters, TopicName,
@@ -51,24 +49,6 @@ fn state_name(state: MessageState) -> &'static str {
     STATES.iter().find(|(_, known)| *known == state).map_or("", |(name, _)| name)
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
-}
-
-pub(super) fn from_hex(text: &str) -> Option<Bytes> {
-    if !text.len().is_multiple_of(2) || !text.bytes().all(|character| character.is_ascii_hexdigit())
-    {
-        return None;
-    }
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
-}
-
 /// The beginning of a body as text, or as hex if it is not printable.
 fn body(body: &[u8], max_bytes: usize) -> Value {
     let text = std::str::from_utf8(body).ok();
@@ -84,7 +64,7 @@ fn body(body: &[u8], max_bytes: usize) -> Value {
         }
         None => {
             let end = body.len().min(max_bytes / 2);
-            let digits = hex(body.get(..end).unwrap_or_default());
+            let digits = to_hex(body.get(..end).unwrap_or_default());
             json!({"hex": digits, "bytes": body.len(), "is_truncated": end < body.len()})
         }
     }
@@ -286,16 +266,6 @@ pub(super) fn subscription(name: &str, reply: &GetSubscriptionReply) -> Value {
 mod tests {
     use super::*;
     use proto::queue::v1::Message;
-
-    #[test]
-    fn hex_round_trips_and_invalid_input_is_refused() {
-        for bytes in [&b""[..], b"\x00\xff", b"abc"] {
-            assert_eq!(from_hex(&hex(bytes)).as_deref(), Some(bytes));
-        }
-        for bad in ["0", "xx", "00 1", "+1", "é"] {
-            assert_eq!(from_hex(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn a_body_is_shown_as_text_or_as_hex_and_never_cut_within_a_character() {

@@ -4,6 +4,7 @@
 use axum::extract::Query;
 use axum::{Extension, Json};
 use bytes::Bytes;
+use proto::backup::{from_hex, to_hex};
 use proto::queue::v1::{
     AckRequest, ExplainRequest, MessageFilter, MessageState, NewMessage, PeekedMessage,
     ReceiptResult, ReceiveRequest, ReleaseRequest, SearchRequest, SendRequest,
@@ -76,13 +77,13 @@ pub(super) async fn search(
 ) -> JsonResult {
     let state = convert::state(&page.state)
         .ok_or_else(|| ConsoleError::invalid(&format!("unknown state {:?}", page.state)))?;
-    let after = convert::from_hex(&page.after)
+    let after = from_hex(&page.after)
         .ok_or_else(|| ConsoleError::invalid("invalid cursor; reload the page"))?;
     let call = SearchRequest {
         queue: page.queue,
         state: MessageState::into(state),
         filter: Some(filter.filter()),
-        after,
+        after: after.into(),
         limit: page.limit,
     };
     let reply = console.call(call).await?;
@@ -90,7 +91,7 @@ pub(super) async fn search(
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "messages": messages.collect::<Vec<_>>(),
-        "next": convert::hex(&reply.next),
+        "next": to_hex(&reply.next),
     })))
 }
 
