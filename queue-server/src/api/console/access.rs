@@ -145,7 +145,7 @@ impl IntoResponse for Denied {
             Self::Origin => (StatusCode::FORBIDDEN, "changes must come from the console's page"),
             Self::ContentType => (StatusCode::FORBIDDEN, "changes must be sent as JSON"),
         };
-        let mut response = ConsoleError::denied(status, text).into_response();
+        let mut response = ConsoleError::refused(status, text).into_response();
         if self == Self::Key {
             let challenge =
                 HeaderValue::from_static("Basic realm=\"Tercet console: key id and secret\"");

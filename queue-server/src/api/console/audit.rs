@@ -43,7 +43,8 @@ async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
     let members = console.connections.members(console.service.node()).into_iter();
     // A node with an invalid address is left out of the comparison.
     let nodes = members.filter_map(|(node, address)| {
-        Some((node.to_string(), console.peers.connect(&address).ok()?))
+        let channel = console.connections.connect(&address, console.credentials.as_ref()).ok()?;
+        Some((node.to_string(), channel))
     });
     let nodes: replica_check::Nodes = nodes.collect();
     let groups = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
@@ -72,7 +73,8 @@ async fn audit_ledger(console: &ConsoleRequest) -> Value {
     let mut last_error = Value::Null;
     for address in &console.apps {
         let call = async {
-            AdminClient::new(console.peers.connect(address)?).audit(AuditRequest {}).await
+            let channel = console.connections.connect(address, console.credentials.as_ref())?;
+            AdminClient::new(channel).audit(AuditRequest {}).await
         };
         match timeout(AUDIT_TIMEOUT, call).await {
             Ok(Ok(reply)) => return money_json(&reply.into_inner()),

@@ -1,7 +1,6 @@
 //! The state of the cluster, which the console's page polls several times a second: the nodes, the
 //! Raft groups, and the outbox backlogs (records that one group has yet to deliver to another).
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use axum::{Extension, Json};
@@ -16,35 +15,31 @@ use super::limits::{PEER_TIMEOUT, SNAPSHOT_TTL};
 use super::node_view::{self, NodeView};
 use super::request::{Authenticated, ConsoleRequest};
 
-pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
-    Json(Value::clone(&*snapshot(&console).await))
-}
-
 /// A recent snapshot, or a new one. Concurrent requests wait for the same new snapshot.
-async fn snapshot(console: &ConsoleRequest) -> Arc<Value> {
+pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     let mut cached = console.snapshot.lock().await;
     if let Some((taken_at, snapshot)) = &*cached
         && taken_at.elapsed() < SNAPSHOT_TTL
     {
-        return Arc::clone(snapshot);
+        return Json(snapshot.clone());
     }
-    let views = poll_nodes(console).await;
+    let views = poll_nodes(&console).await;
     let health = node_view::health_report(&views);
     let groups = node_view::groups(&views);
     let (_, outbox) = console.service.overview(PEER_TIMEOUT).await;
     let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
-    let snapshot = Arc::new(json!({
+    let snapshot = json!({
         "served_by": console.service.node().name(),
-        "now_ms": now_ms(console),
+        "now_ms": now_ms(&console),
         "health": health.summary(),
         "reasons": health.reasons,
         "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
         "groups": groups.into_iter().map(|id| group_json(&views, id)).collect::<Vec<_>>(),
         "outbox": backlogs,
-    }));
-    *cached = Some((Instant::now(), Arc::clone(&snapshot)));
-    snapshot
+    });
+    *cached = Some((Instant::now(), snapshot.clone()));
+    Json(snapshot)
 }
 
 /// The cluster's time, as the directory group has it. It is 0 until that group is open.

@@ -23,26 +23,16 @@ pub(super) struct ConsoleError {
 impl ConsoleError {
     /// The request is invalid.
     pub(super) fn invalid(text: &str) -> Self {
-        Self {
-            status: StatusCode::BAD_REQUEST,
-            outcome: "refused",
-            number: 0,
-            text: text.to_owned(),
-        }
+        Self::refused(StatusCode::BAD_REQUEST, text)
     }
 
     /// The request cannot be served now. Nothing was changed.
     pub(super) fn unavailable(text: &str) -> Self {
-        Self {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            outcome: "not-applied",
-            number: 0,
-            text: text.to_owned(),
-        }
+        Self { outcome: "not-applied", ..Self::refused(StatusCode::SERVICE_UNAVAILABLE, text) }
     }
 
-    /// The caller has no permission.
-    pub(super) fn denied(status: StatusCode, text: &str) -> Self {
+    /// The request is refused by the console, not by the service.
+    pub(super) fn refused(status: StatusCode, text: &str) -> Self {
         Self { status, outcome: "refused", number: 0, text: text.to_owned() }
     }
 }

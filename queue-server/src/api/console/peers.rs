@@ -2,7 +2,6 @@
 //! ledger audit, which runs on the payment app's nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use machine::GroupId;
 use parking_lot::Mutex;
@@ -22,12 +21,6 @@ pub(super) struct NodeConnections {
     initial_members: BTreeMap<u64, String>,
     connector: Connector,
     channels: Mutex<BTreeMap<String, Channel>>,
-}
-
-/// Clients that call nodes with the credentials of one caller.
-pub(super) struct NodeClients {
-    connections: Arc<NodeConnections>,
-    credentials: Option<Credentials>,
 }
 
 impl NodeConnections {
@@ -60,17 +53,14 @@ impl NodeConnections {
         }
         members.into_iter().map(|(node, address, _)| (node, address)).collect()
     }
-}
-
-impl NodeClients {
-    pub(super) fn new(connections: Arc<NodeConnections>, credentials: Option<Credentials>) -> Self {
-        Self { connections, credentials }
-    }
 
     /// A channel to `address` that sends the caller's credentials. Fails if the address is invalid.
-    pub(super) fn connect(&self, address: &str) -> Result<Authorized, Status> {
-        let is_encrypted = !self.connections.connector.is_plain();
-        let credentials = CallCredentials::new(self.credentials.as_ref(), address, is_encrypted);
-        Ok(InterceptedService::new(self.connections.channel(address)?, credentials))
+    pub(super) fn connect(
+        &self,
+        address: &str,
+        credentials: Option<&Credentials>,
+    ) -> Result<Authorized, Status> {
+        let credentials = CallCredentials::new(credentials, address, !self.connector.is_plain());
+        Ok(InterceptedService::new(self.channel(address)?, credentials))
     }
 }

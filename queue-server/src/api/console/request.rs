@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::access::AccessControl;
 use super::error::ConsoleError;
 use super::limits::{CALL_TIMEOUT, MAX_REQUEST_BYTES};
-use super::peers::{NodeClients, NodeConnections};
+use super::peers::NodeConnections;
 use crate::api::http::BodyBuffers;
 use crate::config::Config;
 use crate::service::{Caller, KeyRing, QueueService, ServiceError, ServiceOperation};
@@ -30,11 +30,11 @@ pub(crate) struct Console {
     pub(super) access: AccessControl,
     keys: Arc<KeyRing>,
     pub(super) buffers: BodyBuffers,
-    pub(super) connections: Arc<NodeConnections>,
+    pub(super) connections: NodeConnections,
     /// Addresses of the payment app's nodes, for the ledger audit.
     pub(super) apps: Vec<String>,
     /// The cached response of `/console/api/cluster`, and when it was computed.
-    pub(super) snapshot: Mutex<Option<(Instant, Arc<Value>)>>,
+    pub(super) snapshot: Mutex<Option<(Instant, Value)>>,
     /// Held while an audit runs. Only one may run at a time, because it reads every row.
     pub(super) audit: Mutex<()>,
 }
@@ -43,7 +43,8 @@ pub(crate) struct Console {
 pub(super) struct ConsoleRequest {
     console: Arc<Console>,
     caller: Caller,
-    pub(super) peers: NodeClients,
+    /// Passed on in calls to other nodes.
+    pub(super) credentials: Option<Credentials>,
 }
 
 impl Deref for ConsoleRequest {
@@ -66,7 +67,7 @@ impl Console {
             service,
             keys,
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
-            connections: Arc::new(connections),
+            connections,
             apps: config.apps.clone(),
             snapshot: Mutex::default(),
             audit: Mutex::default(),
@@ -84,8 +85,7 @@ impl ConsoleRequest {
             Some(credentials) => Caller::with_key(&console.keys, credentials)?,
             None => Caller::keyless("loopback"),
         };
-        let peers = NodeClients::new(Arc::clone(&console.connections), credentials);
-        Ok(Self { console, caller: caller.with_protocol("console"), peers })
+        Ok(Self { console, caller: caller.with_protocol("console"), credentials })
     }
 
     pub(super) async fn call<O: ServiceOperation>(
