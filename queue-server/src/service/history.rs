@@ -246,7 +246,7 @@ impl QueueService {
         call: StartRedriveRequest,
     ) -> ServiceResult<StartRedriveReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        let target = self.address_of(Some(call.target.clone())).await?;
+        let target = self.address_of(&call.target).await?;
         let options = convert::redrive_options(&call, target)?;
         let command = Command::Topic(TopicCommand::Redrive { queue, options });
         propose_change(group, request, &command).await?;

@@ -17,11 +17,11 @@
 
 use proto::Message as _;
 use proto::admin::v1::*;
-use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
 use proto::traces::TRACEPARENT;
 use queue_core::{KeyPair, Permission};
 
+use super::convert::target_queues;
 use super::request_ids::{contents, set_owner};
 
 use Permission::{Manage, Receive, Send};
@@ -298,16 +298,9 @@ fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
     [attributes.dead_letter.as_ref().map_or("", |policy| policy.queue.as_str())]
 }
 
-fn target_queues(subscription: &Subscription) -> [&str; 2] {
-    let endpoint = match &subscription.endpoint {
-        Some(Endpoint::Queue(queue)) => queue.as_str(),
-        Some(Endpoint::Url(_)) | None => "",
-    };
-    [endpoint, subscription.dead_letter_queue.as_str()]
-}
-
 #[cfg(test)]
 mod tests {
+    use proto::queue::v1::subscription::Endpoint;
     use queue_core::Grant;
 
     use super::*;

@@ -107,18 +107,13 @@ impl QueueService {
         }
     }
 
-    /// The address of a target queue, such as a dead-letter queue.
-    pub(super) async fn address_of(
-        &self,
-        queue: Option<String>,
-    ) -> ServiceResult<Option<QueueAddress>> {
-        match queue.filter(|queue| !queue.is_empty()) {
-            None => Ok(None),
-            Some(queue) => {
-                let group = self.find_group(&queue).await?;
-                Ok(Some(QueueAddress { group, queue }))
-            }
+    /// The address of a target queue, such as a dead-letter queue. An empty name has none.
+    pub(super) async fn address_of(&self, queue: &str) -> ServiceResult<Option<QueueAddress>> {
+        if queue.is_empty() {
+            return Ok(None);
         }
+        let group = self.find_group(queue).await?;
+        Ok(Some(QueueAddress { group, queue: queue.to_owned() }))
     }
 
     pub(super) async fn get_queue(&self, call: GetQueueRequest) -> ServiceResult<GetQueueReply> {

@@ -74,12 +74,13 @@ pub(crate) fn publication(message: wire::NewPublication) -> Publication {
 }
 
 /// The queues to which a subscription sends messages: its endpoint and its dead-letter queue.
-pub(crate) fn target_queues(wire: &wire::Subscription) -> [Option<String>; 2] {
+/// A name is empty if there is no such queue.
+pub(crate) fn target_queues(wire: &wire::Subscription) -> [&str; 2] {
     let endpoint = match &wire.endpoint {
-        Some(WireEndpoint::Queue(queue)) => Some(queue.clone()),
-        _ => None,
+        Some(WireEndpoint::Queue(queue)) => queue.as_str(),
+        Some(WireEndpoint::Url(_)) | None => "",
     };
-    [endpoint, Some(wire.dead_letter_queue.clone()).filter(|queue| !queue.is_empty())]
+    [endpoint, wire.dead_letter_queue.as_str()]
 }
 
 /// The attributes of a new subscription. `queues` has the addresses of the two queues that
