@@ -31,10 +31,6 @@ pub(crate) struct LedGroup {
 }
 
 impl QueueService {
-    pub(super) async fn node_status(&self, _: StatusRequest) -> ServiceResult<StatusReply> {
-        Ok(self.status())
-    }
-
     pub(super) fn status(&self) -> StatusReply {
         let (node, replica) = (self.node(), self.node().replica());
         let (p50_us, p99_us, count) = replica.fsyncs();

@@ -134,7 +134,7 @@ impl ServiceOperation for StatusRequest {
     type Reply = StatusReply;
 
     async fn run(self, service: &QueueService) -> ServiceResult<StatusReply> {
-        service.node_status(self).await
+        Ok(service.status())
     }
 
     fn redact(mut reply: StatusReply, caller: &Caller) -> StatusReply {
@@ -187,7 +187,9 @@ impl QueueService {
     }
 
     /// Opens a session for the caller in a Raft group. The group uses the session to recognise
-    /// retried requests. Errors: `NotLeader`.
+    /// retried requests. Any key suffices, because a session gives no access to a queue.
+    ///
+    /// Errors: `NotLeader`.
     pub(crate) async fn open_session(
         &self,
         caller: &Caller,

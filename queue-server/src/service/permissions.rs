@@ -175,7 +175,6 @@ requests! {
     PurgeQueueRequest: Manage on queue, audit, id all;
     SendRequest: Send on queue, id messages;
     ReceiveRequest: Receive on queue, id all_but_wait;
-    ConsumeRequest: Receive on queue;
     AckRequest: Receive on queue, id all;
     ExtendRequest: Receive on queue, id all;
     ReleaseRequest: Receive on queue, id all;
@@ -238,15 +237,6 @@ requests! {
 /// should not need a privileged key.
 impl ServiceRequest for StatusRequest {
     const NAME: &'static str = "StatusRequest";
-
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::AnyKey
-    }
-}
-
-/// Any key suffices: opening a session gives no access to a queue.
-impl ServiceRequest for OpenSessionRequest {
-    const NAME: &'static str = "OpenSessionRequest";
 
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::AnyKey
