@@ -30,16 +30,12 @@ const CMQ_USER_AGENT: &str = "Qcloud Notification Service Agent";
 /// Posts a notification, signed with `secrets`. Succeeds if the subscriber responds with 2xx.
 pub(super) async fn post(
     endpoint: &str,
-    (notification, secrets): (&Notification, &[Secret]),
+    signed: (&Notification, &[Secret]),
     filter: &AddressFilter,
     tls: &TlsClient,
 ) -> Result<(), PostError> {
-    tokio::time::timeout(
-        POST_TIMEOUT,
-        connect_and_send(endpoint, (notification, secrets), filter, tls),
-    )
-    .await
-    .unwrap_or(Err(PostError::TimedOut))
+    let posting = connect_and_send(endpoint, signed, filter, tls);
+    tokio::time::timeout(POST_TIMEOUT, posting).await.unwrap_or(Err(PostError::TimedOut))
 }
 
 async fn connect_and_send(

@@ -237,6 +237,7 @@ impl Subscriber {
 
 /// A leased message, ready to be posted.
 struct Push {
+    subscriber: Arc<Subscriber>,
     delivery: LeasedMessage,
     notification: Notification,
     _permit: OwnedSemaphorePermit,
@@ -252,15 +253,11 @@ impl Pusher {
             let free_slots = concurrency.saturating_sub(in_flight.len());
             let subscriber =
                 self.group.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
-            let pushes = match subscriber {
-                Some(subscriber) if free_slots > 0 => {
-                    self.receive(&Arc::new(subscriber), free_slots).await
-                }
-                _ => Vec::new(),
-            };
-            in_flight.extend(
-                pushes.into_iter().map(|(subscriber, push)| self.deliver(subscriber, push)),
-            );
+            if let Some(subscriber) = subscriber.filter(|_| free_slots > 0 && self.has_ready(queue))
+            {
+                let pushes = self.receive(&Arc::new(subscriber), free_slots).await;
+                in_flight.extend(pushes.into_iter().map(|push| self.deliver(push)));
+            }
             // The timeout picks up new messages while a request hangs.
             match timeout(POLL_INTERVAL, in_flight.next()).await {
                 Ok(Some(is_delivered)) => {
@@ -268,8 +265,7 @@ impl Pusher {
                 }
                 Ok(None) => {
                     // Visible messages could not be received. The pause prevents a busy loop.
-                    if self.group.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false)
-                    {
+                    if self.has_ready(queue) {
                         sleep(RETRY_PAUSE).await;
                     }
                     return;
@@ -279,25 +275,16 @@ impl Pusher {
         }
     }
 
+    fn has_ready(&self, queue: QueueId) -> bool {
+        self.group.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false)
+    }
+
     /// Leases and reads up to `count` messages.
-    async fn receive(
-        &self,
-        subscriber: &Arc<Subscriber>,
-        count: usize,
-    ) -> Vec<(Arc<Subscriber>, Push)> {
-        let is_ready =
-            self.group.read_stale(|view| view.machine.has_ready(subscriber.queue)).unwrap_or(false);
-        if !is_ready {
-            return Vec::new();
-        }
-        let mut permits = Vec::new();
-        while permits.len() < count {
-            match Arc::clone(&self.permit_pool).try_acquire_many_owned(subscriber.permits_per_push)
-            {
-                Ok(permit) => permits.push(permit),
-                Err(_) => break,
-            }
-        }
+    async fn receive(&self, subscriber: &Arc<Subscriber>, count: usize) -> Vec<Push> {
+        let acquire = || {
+            Arc::clone(&self.permit_pool).try_acquire_many_owned(subscriber.permits_per_push).ok()
+        };
+        let permits: Vec<_> = std::iter::from_fn(acquire).take(count).collect();
         let count = u32::try_from(permits.len()).unwrap_or(0);
         let lease_ms = u64::try_from(LEASE.as_millis()).ok();
         if count == 0 {
@@ -319,15 +306,19 @@ impl Pusher {
             Err(_) => return Vec::new(),
         };
         let pushes = notifications.into_iter().zip(permits);
-        let push = |((delivery, notification), permit)| {
-            (Arc::clone(subscriber), Push { delivery, notification, _permit: permit })
+        let push = |((delivery, notification), permit)| Push {
+            subscriber: Arc::clone(subscriber),
+            delivery,
+            notification,
+            _permit: permit,
         };
         pushes.map(push).collect()
     }
 
     /// Posts a message, then acknowledges or releases it. Returns whether the subscriber accepted
     /// it.
-    async fn deliver(&self, subscriber: Arc<Subscriber>, push: Push) -> bool {
+    async fn deliver(&self, push: Push) -> bool {
+        let subscriber = &push.subscriber;
         let SubscriptionEndpoint::Http { url } = &subscriber.attributes.endpoint else {
             // The endpoint was changed to a queue. The state machine forwards released messages to
             // it.
