@@ -34,20 +34,12 @@ impl CmqCode {
     /// the client and stays in memory until the response is sent.
     pub(crate) fn about(self, what: &str) -> CmqError {
         let what = what.get(..what.floor_char_boundary(MAX_PARAM_NAME_BYTES)).unwrap_or_default();
-        CmqError {
-            code: self.code,
-            module: self.module,
-            text: Cow::Owned(self.text.replacen("%s", what, 1)),
-        }
+        CmqError { text: Cow::Owned(self.text.replacen("%s", what, 1)), ..CmqError::from(self) }
     }
 
     /// The error, with the cause appended to its text.
     pub(crate) fn because(self, cause: &str) -> CmqError {
-        CmqError {
-            code: self.code,
-            module: self.module,
-            text: Cow::Owned(format!("{}: {cause}", self.text)),
-        }
+        CmqError { text: Cow::Owned(format!("{}: {cause}", self.text)), ..CmqError::from(self) }
     }
 }
 

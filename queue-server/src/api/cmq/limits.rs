@@ -50,7 +50,7 @@ pub(crate) const MAX_DELAY_S: u64 = 6_048_000;
 /// of the Java TCP SDK requests 100 queues.
 pub(crate) const PAGE: RangeInclusive<u64> = 0..=100;
 /// Elements of a page if the request has no `limit`.
-pub(crate) const PAGE_DEFAULT: u64 = 20;
+pub(crate) const PAGE_DEFAULT: u32 = 20;
 /// Largest offset of a page.
 pub(crate) const MAX_OFFSET: u64 = 1_000_000;
 

@@ -111,17 +111,10 @@ impl<'a> Params<'a> {
     }
 
     pub(super) fn page(&self) -> CmqResult<PageParameters> {
-        let offset = self.number("offset", &(0..=MAX_OFFSET))?.unwrap_or(0);
-        let limit = self.number("limit", &PAGE)?.unwrap_or(PAGE_DEFAULT);
+        let offset = self.number_u32("offset", &(0..=MAX_OFFSET))?.unwrap_or(0) as usize;
+        let limit = self.number_u32("limit", &PAGE)?.unwrap_or(PAGE_DEFAULT) as usize;
         let search = self.text("searchWord").unwrap_or_default().to_owned();
-        let to_usize = |number: u64, name| {
-            usize::try_from(number).map_err(|_| codes::OUT_OF_RANGE.about(name))
-        };
-        Ok(PageParameters {
-            search,
-            offset: to_usize(offset, "offset")?,
-            limit: to_usize(limit, "limit")?,
-        })
+        Ok(PageParameters { search, offset, limit })
     }
 }
 

@@ -5,7 +5,7 @@
 //! (`docs/decisions/cmq-protocol.md`). The state machine chooses the defaults.
 
 use proto::queue::v1::*;
-use queue_core::NameKind;
+use queue_core::{NameKind, matches_search};
 
 use super::actions::ActionCall;
 use super::params::PageParameters;
@@ -107,16 +107,14 @@ impl ActionCall<'_> {
     pub(super) async fn describe_dead_letter_source_queues(&self) -> CmqResult<Fields> {
         let queue = self.params.required("deadLetterQueueName")?;
         let page = self.params.page()?;
-        let search = page.search.to_ascii_lowercase();
         self.cmq.check_queue_exists(queue).await?;
         let (mut items, mut after) = (Vec::new(), String::new());
         loop {
             let queue = queue.to_owned();
             let call = ListDeadLetterSourcesRequest { queue, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Queue, call).await?;
-            let matches_search =
-                |source: &QueueName| source.queue.to_ascii_lowercase().contains(&search);
-            items.extend(reply.queues.into_iter().filter(matches_search).map(queue_item));
+            let is_match = |source: &QueueName| matches_search(&source.queue, &page.search);
+            items.extend(reply.queues.into_iter().filter(is_match).map(queue_item));
             after = reply.next;
             if after.is_empty() {
                 let total = u32::try_from(items.len()).unwrap_or(u32::MAX);
