@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::outcome::{self, Hint, Outcome, QUEUE_MIGRATED, outcome_of};
-use proto::queue::v1::{ConsumeReply, ConsumeRequest, Message, RequestId};
+use proto::queue::v1::{ConsumeReply, ConsumeRequest, Message};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::node::{Node, reply_before};
 use crate::requests::RetryableRequest;
 use crate::retry_loop::CallTarget;
-use crate::session::SessionKind;
 
 /// Grants that wait to be sent.
 const MAX_GRANTS_WAITING: usize = 16;
@@ -153,16 +152,13 @@ struct OpenStream(ConsumeRequest);
 
 impl RetryableRequest for OpenStream {
     type Reply = Deliveries;
-    const SESSION: Option<SessionKind> = None;
-
-    fn set_request_id(&mut self, _: RequestId) {}
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<Deliveries, Status> {
         let (grants, requests) = mpsc::channel(MAX_GRANTS_WAITING);
         let closed = |_| outcome::not_applied("the stream ended before it began", Hint::default());
         grants.try_send(self.0.clone()).map_err(closed)?;
         // Without a deadline: the stream lasts as long as it is read.
-        let mut queues = node.queues();
+        let mut queues = node.queues.clone();
         let replies = reply_before(queues.consume(ReceiverStream::new(requests)), until).await?;
         let credits = Mutex::new(Credits { at_server: self.0.credits, withheld: 0 });
         Ok(Deliveries { grants, replies, credits })

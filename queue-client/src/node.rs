@@ -30,11 +30,11 @@ use crate::multiplexed_stream::MultiplexedStream;
 #[derive(Debug)]
 pub(crate) struct Node {
     address: String,
-    queues: QueueClient<Authorized>,
-    topics: TopicsClient<Authorized>,
-    history: HistoryClient<Authorized>,
-    migrations: MigrationsClient<Authorized>,
-    partitions: PartitionsClient<Authorized>,
+    pub(crate) queues: QueueClient<Authorized>,
+    pub(crate) topics: TopicsClient<Authorized>,
+    pub(crate) history: HistoryClient<Authorized>,
+    pub(crate) migrations: MigrationsClient<Authorized>,
+    pub(crate) partitions: PartitionsClient<Authorized>,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
 
@@ -88,31 +88,6 @@ impl Node {
         &self.address
     }
 
-    /// The client for queues.
-    pub(crate) fn queues(&self) -> QueueClient<Authorized> {
-        self.queues.clone()
-    }
-
-    /// The client for topics.
-    pub(crate) fn topics(&self) -> TopicsClient<Authorized> {
-        self.topics.clone()
-    }
-
-    /// The client for the history of messages.
-    pub(crate) fn history(&self) -> HistoryClient<Authorized> {
-        self.history.clone()
-    }
-
-    /// The client for migrating queues between groups.
-    pub(crate) fn migrations(&self) -> MigrationsClient<Authorized> {
-        self.migrations.clone()
-    }
-
-    /// The client for partitioned queues.
-    pub(crate) fn partitions(&self) -> PartitionsClient<Authorized> {
-        self.partitions.clone()
-    }
-
     /// Makes a call on the stream, which is opened if necessary.
     pub(crate) async fn exchange(&self, call: Call, until: Instant) -> Result<Reply, Status> {
         let stream = timeout_at(until, self.get_or_open_stream()).await.unwrap_or_else(|_| {
@@ -127,13 +102,12 @@ impl Node {
             return Ok(Arc::clone(stream));
         }
         // If opening fails, the call has not been sent, so `Unknown` becomes `NotApplied`.
-        let stream =
-            MultiplexedStream::open(self.queues()).await.map_err(
-                |status| match outcome::outcome_of(&status) {
-                    outcome::Outcome::Unknown(hint) => outcome::not_applied(status.message(), hint),
-                    _ => status,
-                },
-            )?;
+        let stream = MultiplexedStream::open(self.queues.clone()).await.map_err(|status| {
+            match outcome::outcome_of(&status) {
+                outcome::Outcome::Unknown(hint) => outcome::not_applied(status.message(), hint),
+                _ => status,
+            }
+        })?;
         let stream = Arc::new(stream);
         *slot = Some(Arc::clone(&stream));
         Ok(stream)

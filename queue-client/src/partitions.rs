@@ -14,21 +14,18 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::partitions::{messages_by_partition, partition_address, receipts_by_partition};
 use proto::queue::v1::{
-    FindReadyReply, FindReadyRequest, Message, NewMessage, ReceiptResult, RequestId,
-    ScaleQueueReply, ScaleQueueRequest, SendReply, SendRequest,
+    FindReadyRequest, Message, NewMessage, ReceiptResult, RequestId, ScaleQueueRequest, SendReply,
+    SendRequest,
 };
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 
 use crate::backoff::Backoff;
 use crate::client::{Client, Receive, Release, receive_request};
 use crate::error::Error;
 use crate::limits::{BACKOFF_FIRST, PARTITION_BACKOFF_CAP, PARTITION_TIMEOUT};
-use crate::node::{Node, reply_before, with_deadline};
 use crate::queues::DIRECTORY;
 use crate::requests::RetryableRequest;
 use crate::retry_loop::{CallTarget, RetryLoop, is_cancelled};
-use crate::session::SessionKind;
 
 impl Client {
     /// Sets the number of partitions, which can only grow. The partitions are distributed over the
@@ -290,33 +287,4 @@ fn combine<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
             ),
         },
     })
-}
-
-/// Scaling is idempotent, so it needs no request id. It is still a write: without a reply, its
-/// outcome is unknown.
-impl RetryableRequest for ScaleQueueRequest {
-    type Reply = ScaleQueueReply;
-    const SESSION: Option<SessionKind> = None;
-    const IS_WRITE: bool = true;
-
-    fn set_request_id(&mut self, _: RequestId) {}
-
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<ScaleQueueReply, Status> {
-        reply_before(node.partitions().scale_queue(with_deadline(self.clone(), until)), until).await
-    }
-}
-
-impl RetryableRequest for FindReadyRequest {
-    type Reply = FindReadyReply;
-    const SESSION: Option<SessionKind> = None;
-
-    fn set_request_id(&mut self, _: RequestId) {}
-
-    fn set_wait(&mut self, remaining: Duration) {
-        self.wait_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
-    }
-
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<FindReadyReply, Status> {
-        reply_before(node.partitions().find_ready(with_deadline(self.clone(), until)), until).await
-    }
 }

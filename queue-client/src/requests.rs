@@ -1,13 +1,13 @@
-//! The requests that a client can send, and how each is sent. One of four macros implements
-//! [`RetryableRequest`] for each of them. A request that changes state gets its id from a session
-//! (see [`SessionKind`]), so that a retry is not applied twice.
+//! The requests that a client can send, and how each is sent. Macros implement [`RetryableRequest`]
+//! for them. A request that changes state gets its id from a session (see [`SessionKind`]), so that
+//! a retry is not applied twice.
 //!
 //! | macro | session | sent as | requests |
 //! |---|---|---|---|
-//! | read | none | unary call | get, list, search |
+//! | unary | none | unary call | get, list, search, scale |
+//! | unary | `Poll` | unary call | receive, transaction checks |
 //! | change | `Shared` | unary call | changes of queues, publish, confirm |
 //! | multiplexed | `Shared` | multiplexed stream | send, ack, extend, release |
-//! | poll | `Poll` | unary call | receive, transaction checks |
 //!
 //! A long poll does not use the multiplexed stream, because cancelling it must end the wait at the
 //! node. Only a gRPC call of its own can be cancelled.
@@ -30,17 +30,15 @@ pub(crate) trait RetryableRequest: Clone + Send + Sync {
     type Reply: Send;
     /// The kind of session that provides its request id. `None`: the request is safe to repeat
     /// without an id.
-    const SESSION: Option<SessionKind>;
+    const SESSION: Option<SessionKind> = None;
     /// Whether the request changes state. If so, an attempt without a reply has an unknown outcome.
     const IS_WRITE: bool = Self::SESSION.is_some();
 
-    /// Sets the request id.
-    fn set_request_id(&mut self, request: RequestId);
+    /// Sets the request id. Every request with a [`Self::SESSION`] implements it.
+    fn set_request_id(&mut self, _: RequestId) {}
 
     /// Sets the remaining long-poll time.
-    fn set_wait(&mut self, remaining: Duration) {
-        let _ = remaining;
-    }
+    fn set_wait(&mut self, _remaining: Duration) {}
 
     /// Sends the request to `node` once. [`outcome::outcome_of`] reads from an error whether the
     /// request may have been applied.
@@ -51,17 +49,16 @@ pub(crate) trait RetryableRequest: Clone + Send + Sync {
     ) -> impl Future<Output = Result<Self::Reply, Status>> + Send;
 }
 
-macro_rules! read {
-    ($request:ident, $service:ident.$method:ident, $reply:ident) => {
+/// A request that is sent as a unary call. The items in braces override defaults of the trait.
+macro_rules! unary {
+    ($request:ident, $service:ident.$method:ident, $reply:ident $(, { $($items:tt)* })?) => {
         impl RetryableRequest for $request {
             type Reply = $reply;
-            const SESSION: Option<SessionKind> = None;
-
-            fn set_request_id(&mut self, _: RequestId) {}
+            $($($items)*)?
 
             async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
-                reply_before(node.$service().$method(with_deadline(self.clone(), until)), until)
-                    .await
+                let mut client = node.$service.clone();
+                reply_before(client.$method(with_deadline(self.clone(), until)), until).await
             }
         }
     };
@@ -69,19 +66,13 @@ macro_rules! read {
 
 macro_rules! change {
     ($request:ident, $service:ident.$method:ident, $reply:ident) => {
-        impl RetryableRequest for $request {
-            type Reply = $reply;
+        unary!($request, $service.$method, $reply, {
             const SESSION: Option<SessionKind> = Some(SessionKind::Shared);
 
             fn set_request_id(&mut self, request: RequestId) {
                 self.request = Some(request);
             }
-
-            async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
-                reply_before(node.$service().$method(with_deadline(self.clone(), until)), until)
-                    .await
-            }
-        }
+        });
     };
 }
 
@@ -110,22 +101,22 @@ macro_rules! multiplexed {
 
 // Opening a session is a write, but it is safe to repeat: a session that is never used does no
 // harm.
-read!(OpenSessionRequest, queues.open_session, OpenSessionReply);
-read!(LocateRequest, queues.locate, LocateReply);
-read!(ListQueuesRequest, queues.list_queues, ListQueuesReply);
-read!(GetQueueRequest, queues.get_queue, GetQueueReply);
-read!(PeekRequest, queues.peek, PeekReply);
-read!(SearchRequest, history.search, SearchReply);
-read!(ExplainRequest, history.explain, ExplainReply);
-read!(ListEventsRequest, history.list_events, ListEventsReply);
-read!(ListDeadLetterSourcesRequest, history.list_dead_letter_sources, ListDeadLetterSourcesReply);
-read!(GetMigrationRequest, migrations.get_migration, GetMigrationReply);
-read!(GetRedriveRequest, history.get_redrive, GetRedriveReply);
+unary!(OpenSessionRequest, queues.open_session, OpenSessionReply);
+unary!(LocateRequest, queues.locate, LocateReply);
+unary!(ListQueuesRequest, queues.list_queues, ListQueuesReply);
+unary!(GetQueueRequest, queues.get_queue, GetQueueReply);
+unary!(PeekRequest, queues.peek, PeekReply);
+unary!(SearchRequest, history.search, SearchReply);
+unary!(ExplainRequest, history.explain, ExplainReply);
+unary!(ListEventsRequest, history.list_events, ListEventsReply);
+unary!(ListDeadLetterSourcesRequest, history.list_dead_letter_sources, ListDeadLetterSourcesReply);
+unary!(GetMigrationRequest, migrations.get_migration, GetMigrationReply);
+unary!(GetRedriveRequest, history.get_redrive, GetRedriveReply);
 
-read!(ListTopicsRequest, topics.list_topics, ListTopicsReply);
-read!(GetTopicRequest, topics.get_topic, GetTopicReply);
-read!(ListSubscriptionsRequest, topics.list_subscriptions, ListSubscriptionsReply);
-read!(GetSubscriptionRequest, topics.get_subscription, GetSubscriptionReply);
+unary!(ListTopicsRequest, topics.list_topics, ListTopicsReply);
+unary!(GetTopicRequest, topics.get_topic, GetTopicReply);
+unary!(ListSubscriptionsRequest, topics.list_subscriptions, ListSubscriptionsReply);
+unary!(GetSubscriptionRequest, topics.get_subscription, GetSubscriptionReply);
 
 change!(CreateQueueRequest, queues.create_queue, CreateQueueReply);
 change!(SetQueueAttributesRequest, queues.set_queue_attributes, SetQueueAttributesReply);
@@ -151,32 +142,42 @@ multiplexed!(AckRequest, Ack, AckReply);
 multiplexed!(ExtendRequest, Extend, ExtendReply);
 multiplexed!(ReleaseRequest, Release, ReleaseReply);
 
-macro_rules! poll {
-    ($request:ident, $method:ident, $reply:ident, $wait:expr) => {
-        impl RetryableRequest for $request {
-            type Reply = $reply;
-            const SESSION: Option<SessionKind> = Some(SessionKind::Poll);
+unary!(ReceiveRequest, queues.receive, ReceiveReply, {
+    const SESSION: Option<SessionKind> = Some(SessionKind::Poll);
 
-            fn set_request_id(&mut self, request: RequestId) {
-                self.request = Some(request);
-            }
+    fn set_request_id(&mut self, request: RequestId) {
+        self.request = Some(request);
+    }
 
-            fn set_wait(&mut self, remaining: Duration) {
-                let set_wait: fn(&mut Self, u32) = $wait;
-                set_wait(self, u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX));
-            }
+    fn set_wait(&mut self, remaining: Duration) {
+        self.wait_ms = Some(wait_ms(remaining));
+    }
+});
 
-            async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
-                reply_before(node.queues().$method(with_deadline(self.clone(), until)), until).await
-            }
-        }
-    };
+unary!(TakeTransactionChecksRequest, queues.take_transaction_checks, TakeTransactionChecksReply, {
+    const SESSION: Option<SessionKind> = Some(SessionKind::Poll);
+
+    fn set_request_id(&mut self, request: RequestId) {
+        self.request = Some(request);
+    }
+
+    fn set_wait(&mut self, remaining: Duration) {
+        self.wait_ms = wait_ms(remaining);
+    }
+});
+
+unary!(FindReadyRequest, partitions.find_ready, FindReadyReply, {
+    fn set_wait(&mut self, remaining: Duration) {
+        self.wait_ms = wait_ms(remaining);
+    }
+});
+
+// Scaling is idempotent, so it needs no request id. It is still a write: without a reply, its
+// outcome is unknown.
+unary!(ScaleQueueRequest, partitions.scale_queue, ScaleQueueReply, {
+    const IS_WRITE: bool = true;
+});
+
+fn wait_ms(remaining: Duration) -> u32 {
+    u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX)
 }
-
-poll!(ReceiveRequest, receive, ReceiveReply, |call, remaining| call.wait_ms = Some(remaining));
-poll!(
-    TakeTransactionChecksRequest,
-    take_transaction_checks,
-    TakeTransactionChecksReply,
-    |call, remaining| call.wait_ms = remaining
-);
