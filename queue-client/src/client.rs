@@ -303,6 +303,6 @@ pub(crate) fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest 
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -27,6 +27,7 @@ use crate::backoff::Backoff;
 use crate::client::{Client, Receive, Release};
 use crate::error::Error;
 use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST, MAX_RECEIVE_MESSAGES, MIN_CONSUMER_WAIT};
+use crate::retry_loop::is_cancelled;
 
 /// Settings of a [`Consumer`].
 #[derive(Clone, Copy, Debug)]
@@ -130,7 +131,7 @@ impl Consumer {
             };
             let requested_at = Instant::now();
             match self.poll(free_slots.len(), stop.clone()).await {
-                Ok(messages) if is_stopped(&stop) => {
+                Ok(messages) if is_cancelled(Some(&stop)) => {
                     self.release_unprocessed(&messages).await;
                     break Ok(());
                 }
@@ -324,10 +325,6 @@ fn refusal(results: &[ReceiptResult]) -> Option<&str> {
 /// Whether further receive calls would fail in the same way.
 fn is_permanent(error: &Error) -> bool {
     error.is_call_refused() && !matches!(error, Error::Refused { number: TOO_MANY_LEASED, .. })
-}
-
-fn is_stopped(stop: &watch::Receiver<bool>) -> bool {
-    *stop.borrow() || stop.has_changed().is_err()
 }
 
 async fn sleep_or_stop(pause: Duration, mut stop: watch::Receiver<bool>) {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::client::Client;
+use crate::client::{Client, millis};
 use crate::error::Error;
 use crate::node::{Node, reply_before};
 use crate::requests::RetryableRequest;
@@ -139,7 +139,7 @@ impl Client {
         credits: u32,
         lease: Option<Duration>,
     ) -> Result<Deliveries, Error> {
-        let lease_ms = lease.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
+        let lease_ms = lease.map(millis);
         let open = OpenStream(ConsumeRequest { queue: queue.to_owned(), credits, lease_ms });
         self.run(open, CallTarget::Queue(queue)).await
     }

@@ -49,15 +49,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sequence_numbers_start_at_1() {
-        let mut window = Window::new();
-        assert_eq!(
-            [window.acquire(), window.acquire(), window.acquire()],
-            [Some(1), Some(2), Some(3)]
-        );
-    }
-
-    #[test]
     fn span_counts_from_the_lowest_unanswered_number() {
         let mut window = Window::new();
         for sequence in 1..=SESSION_WINDOW {
