@@ -20,7 +20,7 @@ use ledger::{
 };
 use machine::{
     BodyRef, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex, MemoryStore,
-    RequestId, RowSource, StoreFailure, TimestampMs,
+    RequestId, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs,
 };
 
 const BATCH_TRANSFERS: u64 = 8_000;
@@ -46,22 +46,8 @@ impl RowSource for TimedStore<'_> {
         rows
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.store.scan(from, to, visit)
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.store.scan_back(from, to, visit)
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.store.scan_range(range, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {

@@ -50,5 +50,5 @@ pub use layout::{DecodeError, Layout, Reader, TaggedLayout, Writer};
 pub use machine_derive::Layout;
 pub use memory::MemoryStore;
 pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
-pub use rows::{BodyChange, RowChange, RowSource, Rows, StoreFailure};
+pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;

@@ -13,7 +13,7 @@ use crate::host_rows::HostKey;
 use crate::ids::{BodyRef, FeatureLevel, GroupId, LogIndex, TimestampMs};
 use crate::key::Key;
 use crate::layout::Layout;
-use crate::rows::{BodyChange, RowSource, Rows, StoreFailure};
+use crate::rows::{BodyChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 
 /// Rows and bodies in ordered maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,16 +100,6 @@ impl MemoryStore {
     pub fn host<M: Machine>(&self, group: GroupId) -> Result<Host<M>, LoadError> {
         Host::load(group, self, FeatureLevel::LATEST)
     }
-
-    fn range<'a>(
-        &'a self,
-        from: &'a [u8],
-        to: &'a [u8],
-    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Bytes)> {
-        // `BTreeMap::range` panics if the start is after the end.
-        let range = (Bound::Included(from), Bound::Excluded(to));
-        (from < to).then(|| self.rows.range::<[u8], _>(range)).into_iter().flatten()
-    }
 }
 
 impl RowSource for MemoryStore {
@@ -117,23 +107,18 @@ impl RowSource for MemoryStore {
         Ok(self.rows.get(key).cloned())
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.range(from, to).take_while(|(key, value)| visit(key, value)).for_each(drop);
-        Ok(())
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.range(from, to).rev().take_while(|(key, value)| visit(key, value)).for_each(drop);
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        // `BTreeMap::range` panics if the start is after the end.
+        if range.from >= range.to {
+            return Ok(());
+        }
+        let bounds = (Bound::Included(range.from), Bound::Excluded(range.to));
+        let rows = self.rows.range::<[u8], _>(bounds);
+        if range.is_descending {
+            rows.rev().take_while(|(key, value)| visit(key, value)).for_each(drop);
+        } else {
+            rows.take_while(|(key, value)| visit(key, value)).for_each(drop);
+        }
         Ok(())
     }
 

@@ -34,6 +34,20 @@ impl core::fmt::Display for StoreFailure {
 
 impl core::error::Error for StoreFailure {}
 
+/// The rows with `from <= key < to`, and the order in which a scan visits them.
+#[derive(Clone, Copy, Debug)]
+pub struct ScanRange<'a> {
+    /// The lower bound, inclusive.
+    pub from: &'a [u8],
+    /// The upper bound, exclusive.
+    pub to: &'a [u8],
+    /// Whether the scan begins with the highest key.
+    pub is_descending: bool,
+}
+
+/// Receives the key and the value of each row of a scan, and returns whether the scan continues.
+pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
 /// Committed rows and bodies.
 pub trait RowSource {
     /// The row under `key`.
@@ -44,21 +58,18 @@ pub trait RowSource {
         keys.iter().map(|key| self.get(key)).collect()
     }
 
+    /// Visits the rows of a range, until `visit` returns false.
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure>;
+
     /// Visits the rows with `from <= key < to` in key order, until `visit` returns false.
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure>;
+    fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.scan_range(ScanRange { from, to, is_descending: false }, visit)
+    }
 
     /// Like [`Self::scan`], in descending key order.
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure>;
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.scan_range(ScanRange { from, to, is_descending: true }, visit)
+    }
 
     /// A message body.
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure>;

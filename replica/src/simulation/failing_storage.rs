@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use machine::{BodyRef, GroupId, LogIndex, RowSource, Rows, StoreFailure};
+use machine::{BodyRef, GroupId, LogIndex, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 
 use crate::log::{BodyLocation, GroupLogState, LogEngine, LogJob, MemoryLog, ReadBuffer};
 use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter, StoreScrubStep};
@@ -63,22 +63,8 @@ impl RowSource for FailingRows {
         self.inner.get(key)
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.inner.scan(from, to, visit)
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.inner.scan_back(from, to, visit)
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.inner.scan_range(range, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {

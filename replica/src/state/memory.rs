@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use machine::{BodyRef, Key, Layout, LogIndex, MemoryStore, RowSource, Rows, StoreFailure};
+use machine::{
+    BodyRef, Key, Layout, LogIndex, MemoryStore, RowSource, RowVisitor, Rows, ScanRange,
+    StoreFailure,
+};
 use parking_lot::RwLock;
 
 use super::engine::{Position, RowEngine, StoreScrubStep};
@@ -68,22 +71,8 @@ impl RowSource for MemoryRows {
         self.inner.read().store.get(key)
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.inner.read().store.scan(from, to, visit)
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.inner.read().store.scan_back(from, to, visit)
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.inner.read().store.scan_range(range, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {

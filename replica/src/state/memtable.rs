@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use machine::{BodyRef, Key, RowChange, SortKey, StoreFailure, key_hash};
+use machine::{BodyRef, Key, RowChange, RowVisitor, ScanRange, SortKey, StoreFailure, key_hash};
 use parking_lot::RwLock;
 
 use super::bloom::BloomFilter;
@@ -169,14 +169,6 @@ impl Memtable {
     }
 }
 
-/// The rows with `from <= key < to`.
-#[derive(Clone, Copy)]
-pub(super) struct ScanRange<'a> {
-    pub from: &'a [u8],
-    pub to: &'a [u8],
-    pub is_descending: bool,
-}
-
 /// A key and its value. The value is `None` if the row is deleted.
 type MemtableRow = (Key, Option<Bytes>);
 
@@ -212,7 +204,7 @@ pub(super) fn visit_merged(
     newer: impl Iterator<Item = MemtableRow>,
     stored: impl Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), StoreFailure>>,
     is_descending: bool,
-    visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    visit: RowVisitor<'_>,
 ) -> Result<(), StoreFailure> {
     let failure = OnceCell::new();
     let stored = stored.map_while(|row| match row {
@@ -333,7 +325,7 @@ impl Memtables {
         &self,
         range: ScanRange<'_>,
         stored: impl FnOnce() -> Result<S, StoreFailure>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visit: RowVisitor<'_>,
     ) -> Result<(), StoreFailure> {
         let tables = self.tables.read_recursive();
         let is_descending = range.is_descending;

@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use machine::{BodyRef, DenseKeyRange, Key, LogIndex, RowChange, RowSource, Rows, StoreFailure};
+use machine::{
+    BodyRef, DenseKeyRange, Key, LogIndex, RowChange, RowSource, Rows, ScanRange, StoreFailure,
+};
 use proptest::prelude::*;
 
-use super::memtable::{MemtableBudget, Memtables, ScanRange};
+use super::memtable::{MemtableBudget, Memtables};
 use super::tests::{DENSE, TestStore, id, open_rows_of};
 use super::{MemoryRows, Position, RocksRows, RowEngine, visit_all};
 

@@ -22,7 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use machine::{
-    BodyChange, BodyRef, DenseKeyRange, Key, LogIndex, RowChange, RowSource, Rows, StoreFailure,
+    BodyChange, BodyRef, DenseKeyRange, Key, LogIndex, RowChange, RowSource, RowVisitor, Rows,
+    ScanRange, StoreFailure,
 };
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
@@ -36,7 +37,7 @@ use super::body_relocation::{
 use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::live_bytes::{BodyTotals, GroupLiveBytes};
-use super::memtable::{BodyState, Memtables, ScanRange};
+use super::memtable::{BodyState, Memtables};
 use super::packed_rows::PackedRows;
 use super::quarantine::Quarantine;
 use super::row_snapshot::RowSnapshot;
@@ -188,22 +189,6 @@ impl RocksRows {
         self.store.dense.is_some_and(|dense| dense.contains(key))
     }
 
-    fn visit(
-        &self,
-        range: ScanRange<'_>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        let ScanRange { from, to, is_descending } = range;
-        if from >= to {
-            return Ok(());
-        }
-        let db = self.db();
-        let rows = PackedRows::of_rows(&db, self.store.dense)?;
-        let is_one_time = false;
-        let stored = || Ok(rows.scan(Some((from, to)), is_descending, is_one_time));
-        self.store.memtables.visit(range, stored, visit)
-    }
-
     /// Reads a body. Damage that can be repaired goes to `quarantine`. Any other error stops the
     /// replica.
     pub(super) fn read_body_or_record_damage(
@@ -271,22 +256,16 @@ impl RowSource for RocksRows {
         in_memtables.into_iter().map(row).collect()
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.visit(ScanRange { from, to, is_descending: false }, visit)
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.visit(ScanRange { from, to, is_descending: true }, visit)
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        let ScanRange { from, to, is_descending } = range;
+        if from >= to {
+            return Ok(());
+        }
+        let db = self.db();
+        let rows = PackedRows::of_rows(&db, self.store.dense)?;
+        let is_one_time = false;
+        let stored = || Ok(rows.scan(Some((from, to)), is_descending, is_one_time));
+        self.store.memtables.visit(range, stored, visit)
     }
 
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {

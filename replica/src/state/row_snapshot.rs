@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use machine::{BodyRef, RowSource, StoreFailure};
+use machine::{BodyRef, RowSource, RowVisitor, ScanRange, StoreFailure};
 use rocksdb::Snapshot;
 
-use super::memtable::{Memtable, ScanRange, visit_merged};
+use super::memtable::{Memtable, visit_merged};
 use super::packed_rows::PackedRows;
 use super::rocks::RocksRows;
 use super::tables::{ROWS, failed, family};
@@ -28,21 +28,6 @@ impl RowSnapshot<'_> {
     fn packed_rows(&self) -> Result<PackedRows<'_>, StoreFailure> {
         Ok(PackedRows::of_rows(self.db, self.rows.store.dense)?.at(self.snapshot))
     }
-
-    fn visit(
-        &self,
-        range: ScanRange<'_>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        let ScanRange { from, to, is_descending } = range;
-        if from >= to {
-            return Ok(());
-        }
-        let is_one_time = true;
-        let stored = self.packed_rows()?.scan(Some((from, to)), is_descending, is_one_time);
-        let frozen = self.frozen.iter().flat_map(|frozen| frozen.scan(&range));
-        visit_merged(frozen, stored, is_descending, visit)
-    }
 }
 
 impl RowSource for RowSnapshot<'_> {
@@ -57,22 +42,15 @@ impl RowSource for RowSnapshot<'_> {
         Ok(row.map(Bytes::from))
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.visit(ScanRange { from, to, is_descending: false }, visit)
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.visit(ScanRange { from, to, is_descending: true }, visit)
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        let ScanRange { from, to, is_descending } = range;
+        if from >= to {
+            return Ok(());
+        }
+        let is_one_time = true;
+        let stored = self.packed_rows()?.scan(Some((from, to)), is_descending, is_one_time);
+        let frozen = self.frozen.iter().flat_map(|frozen| frozen.scan(&range));
+        visit_merged(frozen, stored, is_descending, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {

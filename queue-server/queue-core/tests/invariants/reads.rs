@@ -1,7 +1,7 @@
 //! Reads: lists, peeks and bodies. They change nothing.
 
 use bytes::Bytes;
-use machine::{BodyRef, MemoryStore, RowSource, StoreFailure, TimestampMs};
+use machine::{BodyRef, MemoryStore, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs};
 use queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageId, NewMessage, PeekState, QueueId, Reply,
     SearchCandidates, SearchFilter, matches_search,
@@ -141,19 +141,13 @@ fn search_returns_one_page() {
 /// Rows without access to bodies.
 struct RowsOnly<'a>(&'a MemoryStore);
 
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
-
 impl RowSource for RowsOnly<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
         self.0.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StoreFailure> {
-        self.0.scan(from, to, visit)
-    }
-
-    fn scan_back(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StoreFailure> {
-        self.0.scan_back(from, to, visit)
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.0.scan_range(range, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {

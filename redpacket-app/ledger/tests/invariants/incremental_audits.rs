@@ -8,7 +8,7 @@ use ledger::{
     Account, AccountId, AccountKey, AuditSlice, Discrepancy, Fen, HashedPage, IncrementalAudit,
     JournalNumber, StoredResult,
 };
-use machine::{BodyRef, Layout, MemoryStore, RowSource, StoreFailure};
+use machine::{BodyRef, Layout, MemoryStore, RowSource, RowVisitor, ScanRange, StoreFailure};
 use proptest::prelude::*;
 
 use crate::audits::{Rows, change_row, row_key};
@@ -114,14 +114,9 @@ impl RowSource for CountingSource<'_> {
         self.rows.get(key)
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.rows.scan(from, to, &mut |key, value| {
-            if key.first() == Some(&tags::JOURNAL) {
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.rows.scan_range(range, &mut |key, value| {
+            if !range.is_descending && key.first() == Some(&tags::JOURNAL) {
                 let page = HashedPage::from_bytes(&Bytes::copy_from_slice(value))
                     .expect("the page decodes");
                 self.entries_read.set(
@@ -130,15 +125,6 @@ impl RowSource for CountingSource<'_> {
             }
             visit(key, value)
         })
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreFailure> {
-        self.rows.scan_back(from, to, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
