@@ -111,13 +111,6 @@ impl QueueMachine {
         self.redirect(name).map(|migration| migration.queue)
     }
 
-    /// Whether the queue was migrated to another replication group: commands are refused with
-    /// `QueueMigrated`.
-    #[must_use]
-    pub fn has_migrated(&self, queue: QueueId) -> bool {
-        self.live_queue(queue).is_none() && self.redirect_by_id(queue).is_some()
-    }
-
     /// The last migration of the queue `name` to another replication group.
     #[must_use]
     pub fn outgoing_migration(&self, name: &str) -> Option<&OutgoingMigration> {
@@ -197,12 +190,6 @@ impl QueueMachine {
     #[must_use]
     pub fn ready(&self, queue: QueueId) -> Option<u64> {
         self.live_queue(queue).map(|queue| queue.lanes.ready())
-    }
-
-    /// Whether visible messages wait for the ack of an earlier one of their message group.
-    #[must_use]
-    pub fn has_messages_waiting_for_acks(&self, queue: QueueId) -> bool {
-        self.live_queue(queue).is_some_and(|queue| queue.lanes.visible() > queue.lanes.ready())
     }
 
     /// When [`machine::Machine::due`] has to be called next. `TimestampMs(0)` means now, and `None`

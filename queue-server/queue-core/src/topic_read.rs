@@ -1,6 +1,6 @@
-//! Queries for topics, subscriptions and redrives. They are answered from memory, without reading
-//! rows. Each subscription has a queue that buffers its copies of the published messages, and is
-//! identified by the id of that queue.
+//! Queries for topics and subscriptions. They are answered from memory, without reading rows. Each
+//! subscription has a queue that buffers its copies of the published messages, and is identified by
+//! the id of that queue.
 
 use machine::TimestampMs;
 
@@ -11,7 +11,6 @@ use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
 use crate::queue_machine::QueueMachine;
 use crate::read::MessageCounts;
-use crate::redrive::RedriveJob;
 use crate::subscription::{DeliveryFailure, SubscriptionAttributes};
 use crate::topic::{Topic, TopicAttributes};
 use crate::totals::QueueTotals;
@@ -151,11 +150,5 @@ impl QueueMachine {
             |queue: &Queue| PushBacklog { queue: queue.id, ready: queue.lanes.visible() };
         let backlogs = self.topics.subscriptions.keys().filter_map(push_queue).map(to_backlog);
         backlogs.filter(|backlog| backlog.ready > 0).collect()
-    }
-
-    /// The last redrive of a queue, running or finished.
-    #[must_use]
-    pub fn redrive_status(&self, queue: QueueId) -> Option<&RedriveJob> {
-        self.redrives.get(&queue)
     }
 }

@@ -251,7 +251,7 @@ fn redrive_ends_when_the_other_group_has_accepted_everything() {
     assert_eq!(local.run_topic(TopicCommand::Redrive { queue: dead, options }), Reply::Done);
     local.tick();
     deliver_all_records(&mut local, &mut remote);
-    let job = local.machine().redrive_status(dead).expect("it was started").clone();
+    let job = local.machine().redrives_of(dead).next().expect("it was started").clone();
     assert_eq!(
         (job.state, job.moved, job.blocked),
         (RedriveState::Running, 0, Some(BlockedReason::QueueFull))
@@ -264,7 +264,7 @@ fn redrive_ends_when_the_other_group_has_accepted_everything() {
         local.tick();
         deliver_all_records(&mut local, &mut remote);
     }
-    let job = local.machine().redrive_status(dead).expect("it was started").clone();
+    let job = local.machine().redrives_of(dead).next().expect("it was started").clone();
     assert_eq!((job.state, job.moved, job.matched), (RedriveState::Done, 3, 3));
     assert_eq!((local.counts(dead), remote.counts(full)), ((0, 0, 0), (4, 0, 0)));
 }
@@ -291,7 +291,7 @@ fn late_rejections_of_a_stopped_redrive_do_not_fail_the_next() {
         local.advance_ms(REDRIVE_RETRY_MS);
         local.tick();
     }
-    let job = local.machine().redrive_status(dead).expect("it was started");
+    let job = local.machine().redrives_of(dead).next().expect("it was started");
     assert_eq!((job.state, job.moved, job.blocked), (RedriveState::Done, 3, None));
     assert_eq!(remote.counts(orders), (3, 0, 0));
 }
@@ -793,7 +793,7 @@ proptest! {
         }
         assert_eq!(in_transit(&groups.local) + in_transit(&groups.remote), 0);
         assert_eq!(groups.local.counts(groups.copies), (0, 0, 0));
-        if let Some(job) = groups.local.machine().redrive_status(groups.dead) {
+        if let Some(job) = groups.local.machine().redrives_of(groups.dead).next() {
             assert_eq!(job.state, RedriveState::Done);
         }
     }

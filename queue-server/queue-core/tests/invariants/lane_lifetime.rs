@@ -207,7 +207,7 @@ fn redrive_covers_all_lanes_and_keeps_their_order() {
     };
     assert_eq!(test.run_topic(TopicCommand::Redrive { queue: dead, options }), Reply::Done);
     test.tick();
-    let job = test.machine().redrive_status(dead).expect("a redrive exists");
+    let job = test.machine().redrives_of(dead).next().expect("a redrive exists");
     assert_eq!((job.state, job.scanned, job.matched, job.moved), (RedriveState::Done, 5, 5, 5));
     assert_eq!((lanes(&test, dead), lanes(&test, orders)), (0, 3));
     assert_eq!(consume(&mut test, orders), ["high", "1", "2", "3", "low"]);

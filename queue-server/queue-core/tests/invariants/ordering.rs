@@ -88,10 +88,7 @@ fn message_group_waits_for_its_leased_message() {
     );
     assert!(!test.machine().has_ready(queue));
     assert_eq!(test.machine().ready(queue), Some(0));
-    assert!(
-        test.machine().has_messages_waiting_for_acks(queue),
-        "the next message is visible after an ack"
-    );
+    assert!(test.counts(queue).0 > 0, "the next messages are visible, and wait for an ack");
     assert_eq!(test.run(&Command::Receive { queue, count: 9, lease_ms: None }), Reply::Empty);
     test.release_failed(queue, deliveries[0].receipt, 10_000);
     assert_eq!(test.receive_bodies(queue, 9, 1_000), [""; 0], "it waits for its delay");
@@ -111,10 +108,7 @@ fn message_group_waits_for_its_leased_message() {
     assert_eq!(test.receive_bodies(queue, 9, 1_000), ["g2"]);
     let (mut test, queue) = queue_with(&[("1", (4, "", "")), ("2", (4, "", ""))]);
     test.receive(queue, 1, 60_000);
-    assert!(
-        !test.machine().has_messages_waiting_for_acks(queue),
-        "messages without a group do not wait"
-    );
+    assert_eq!(test.machine().ready(queue), Some(1), "messages without a group do not wait");
 }
 
 #[test]

@@ -454,7 +454,7 @@ impl History {
 
     fn redrive_status(&self) -> Option<RedriveJob> {
         let at = self.model.named(NAMES[DEAD_LETTERS])?;
-        self.test.machine().redrive_status(self.id(at)).cloned()
+        self.test.machine().redrives_of(self.id(at)).next().cloned()
     }
 
     /// The model moves as many messages as the state machine did. If the target queue blocked the

@@ -24,7 +24,7 @@ fn start_redrive(test: &mut TestGroup, queue: QueueId, options: RedriveOptions) 
 }
 
 fn job(test: &TestGroup, queue: QueueId) -> RedriveJob {
-    test.machine().redrive_status(queue).expect("a redrive exists").clone()
+    test.machine().redrives_of(queue).next().expect("a redrive exists").clone()
 }
 
 /// Two queues and their dead-letter queue, which contains a and b from `orders` and c from `mails`.
@@ -389,7 +389,7 @@ fn redrive_is_deleted_with_its_queue() {
     start_redrive(&mut test, dead, options_to(None));
     test.run(&Command::DeleteQueue { name: "dead".into() });
     test.tick();
-    assert_eq!((test.machine().redrive_status(dead), test.machine().next_due()), (None, None));
+    assert_eq!((test.machine().redrives_of(dead).next(), test.machine().next_due()), (None, None));
 }
 
 #[test]
