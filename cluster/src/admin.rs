@@ -1,11 +1,14 @@
 //! Reads the status of all nodes concurrently, through their `Admin` service. Most commands start
 //! from the resulting [`NodeView`]s, for example to find the leader of a Raft group.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::admin::v1::{StatusReply, StatusRequest};
 use proto::credentials::Authorized;
 use proto::health;
+use proto::placement::Placement;
 use proto::replica_check::Nodes;
 use tokio::time::timeout;
 
@@ -58,6 +61,17 @@ pub(crate) fn connections(nodes: &[NodeEntry]) -> Result<Nodes, Error> {
 /// The name and the status of each node that responded.
 pub(crate) fn responding(views: &[NodeView]) -> impl Iterator<Item = (&str, &StatusReply)> {
     views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
+}
+
+/// Every group that a responding node reports, even if all nodes of the group are down.
+pub(crate) fn known_groups(views: &[NodeView]) -> BTreeSet<u32> {
+    health::known_groups(responding(views).map(|(_, status)| status))
+}
+
+/// The nodes that hold each queue group.
+pub(crate) fn placement(views: &[NodeView]) -> Placement {
+    let states: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
+    Placement::from_nodes(&states)
 }
 
 /// The name of the node that leads a group, if that node responded.

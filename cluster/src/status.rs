@@ -213,6 +213,7 @@ impl ClusterView {
             node["groups"] = self.replica_records(view).iter().map(Record::json).collect();
             node
         });
+        let Placement(groups) = admin::placement(&self.nodes);
         let placement = |(group, members): (&u32, &GroupMembers)| {
             let GroupMembers { leader, voters, learners } = members;
             json!({"group": group, "leader": leader, "voters": voters, "learners": learners})
@@ -222,16 +223,9 @@ impl ClusterView {
             "reasons": self.health.reasons,
             "warnings": warnings(&self.nodes),
             "nodes": nodes.collect::<Vec<_>>(),
-            "placement": self.placement().0.iter().map(placement).collect::<Vec<_>>(),
+            "placement": groups.iter().map(placement).collect::<Vec<_>>(),
             "queues": self.queue_records(None).iter().map(Record::json).collect::<Vec<_>>(),
         })
-    }
-
-    /// The nodes that hold each queue group.
-    fn placement(&self) -> Placement {
-        let states: Vec<_> =
-            self.nodes.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
-        Placement::from_nodes(&states)
     }
 
     /// The highest committed index that any node reports for each group. The key includes the state

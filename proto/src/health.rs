@@ -59,11 +59,7 @@ impl HealthReport {
             .iter()
             .filter_map(|(node, status)| Some((*node, status.as_ref().ok()?)))
             .collect();
-        // A group with all its nodes down appears only among the remote groups of other nodes.
-        let statuses = || responding.iter().map(|(_, status)| *status);
-        let local = statuses().flat_map(|status| &status.groups).map(|replica| replica.group);
-        let remote = statuses().flat_map(|status| &status.remote_groups).copied();
-        let groups: BTreeSet<u32> = local.chain(remote).collect();
+        let groups = known_groups(responding.iter().map(|(_, status)| *status));
         if groups.is_empty() && !nodes.is_empty() {
             self.is_unavailable = true;
             self.reasons.push(format!("no {kind}node has a group"));
@@ -108,6 +104,18 @@ impl HealthReport {
                 .extend(problems.iter().map(|problem| format!("{group}: node {node} {problem}")));
         }
     }
+}
+
+/// The groups that the nodes report. A group with all its nodes down appears only among the remote
+/// groups of other nodes.
+#[must_use]
+pub fn known_groups<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> BTreeSet<u32> {
+    let mut groups = BTreeSet::new();
+    for status in statuses {
+        groups.extend(status.groups.iter().map(|replica| replica.group));
+        groups.extend(&status.remote_groups);
+    }
+    groups
 }
 
 /// The leader of a group. If two replicas claim to lead, it is the one with the later term.

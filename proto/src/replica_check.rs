@@ -180,8 +180,7 @@ fn groups(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
             .find_map(|(node, state)| Some(format!("node {node}: {}", state.as_ref().err()?)));
         return Err(reason.unwrap_or_else(|| "no nodes given".to_owned()));
     }
-    let local = responding().flat_map(|status| &status.groups).map(|replica| replica.group);
-    Ok(local.chain(responding().flat_map(|status| &status.remote_groups).copied()).collect())
+    Ok(health::known_groups(responding()))
 }
 
 /// The replicas of a group.

@@ -9,7 +9,6 @@
 //! Messages and payments in transit between groups are then in the same state as after a power
 //! failure of the whole cluster, and are recovered in the same way.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -161,11 +160,7 @@ fn group_sources<'a>(
     older: Option<&OlderBackup>,
 ) -> Result<Vec<GroupSource<'a>>, Error> {
     let nodes = cluster.of(if kind == BackupKind::Queue { NodeKind::Queue } else { NodeKind::App });
-    // Other nodes report a group even if all its nodes are down.
-    let statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
-    let remote_groups = statuses.flat_map(|status| &status.remote_groups).copied();
-    let groups: BTreeSet<u32> =
-        replicas(views).map(|(_, group, _)| group).chain(remote_groups).collect();
+    let groups = admin::known_groups(views);
     if groups.is_empty() && !nodes.is_empty() {
         let addresses: Vec<&str> = nodes.iter().map(|entry| entry.grpc.as_str()).collect();
         let reason = format!("no {kind} node responds at {}", addresses.join(", "));

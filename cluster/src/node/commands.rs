@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep};
 use super::members::{GroupChange, Members, client, led_by};
 use super::new_node::NewNode;
 use super::placement::{
-    apply_moves, join_directory, leave_directory, placement, replacement_moves, responding_nodes,
+    apply_moves, join_directory, leave_directory, replacement_moves, responding_nodes,
     wait_for_placement,
 };
 use super::plan;
-use crate::admin::NodeView;
+use crate::admin::{NodeView, placement};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL, STATUS_POLL_INTERVAL};

@@ -16,7 +16,7 @@ use proto::placement::{GroupMembers, MembershipChange, Placement, REPLICAS, Repl
 use tokio::time::{Instant, sleep};
 
 use super::members::{GroupChange, Members};
-use crate::admin::NodeView;
+use crate::admin::{NodeView, known_groups, placement};
 use crate::cluster_dir::NodeEntry;
 use crate::error::Error;
 use crate::limits::{CHANGE_TIMEOUT, STATUS_POLL_INTERVAL};
@@ -24,12 +24,6 @@ use crate::output::Progress;
 
 /// The directory's group.
 const DIRECTORY: u32 = 0;
-
-/// The nodes that hold each queue group.
-pub(super) fn placement(views: &[NodeView]) -> Placement {
-    let states: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
-    Placement::from_nodes(&states)
-}
 
 /// Waits until every queue group has a leader. Returns the statuses of the nodes and the placement.
 /// Fails if a group stays without a leader for `CHANGE_TIMEOUT`.
@@ -54,12 +48,8 @@ pub(super) async fn wait_for_placement(
 
 /// A queue group without a leader.
 fn leaderless_group(views: &[NodeView], placement: &Placement) -> Option<u32> {
-    let statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
-    let mut all_groups = statuses.flat_map(|status| {
-        let local_groups = status.groups.iter().map(|group| group.group);
-        local_groups.chain(status.remote_groups.iter().copied())
-    });
-    all_groups.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
+    let mut groups = known_groups(views).into_iter();
+    groups.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
 }
 
 pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {

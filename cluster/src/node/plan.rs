@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::admin::v1::{GroupStatus, Role, StatusReply};
 use proto::limits::MAX_LAG_ENTRIES;
 
-use crate::admin::{NodeView, responding};
+use crate::admin::{NodeView, known_groups, responding};
 
 /// The leader of a group, and its view of the group.
 #[derive(Clone, Copy, Debug)]
@@ -132,11 +132,7 @@ pub(super) fn transfer_blocker(
     group: u32,
     node: Option<&str>,
 ) -> Option<String> {
-    let mut all_groups = responding(views).flat_map(|(_, status)| {
-        let local_groups = status.groups.iter().map(|replica| replica.group);
-        local_groups.chain(status.remote_groups.iter().copied())
-    });
-    if responding(views).next().is_some() && !all_groups.any(|other| other == group) {
+    if responding(views).next().is_some() && !known_groups(views).contains(&group) {
         return Some(format!("group {group} not found"));
     }
     let node = node?;
