@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+pub use proto::backup::NodeKind;
 use serde::{Deserialize, Serialize};
 
 use crate::connection::{self, CredentialFiles};
@@ -18,22 +19,11 @@ const FILE: &str = "cluster.json";
 const TEMPORARY_FILE: &str = "cluster.json.new";
 const LOCK: &str = "cluster.lock";
 
-/// The server that a node runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeKind {
-    /// The queue.
-    Queue,
-    /// Wallets and red packets.
-    App,
-}
-
-impl NodeKind {
-    /// The name of the server's binary.
-    pub const fn binary(self) -> &'static str {
-        match self {
-            Self::Queue => "queue-server",
-            Self::App => "redpacket-app",
-        }
+/// The name of the binary of a server.
+pub(crate) const fn binary_name(kind: NodeKind) -> &'static str {
+    match kind {
+        NodeKind::Queue => "queue-server",
+        NodeKind::App => "redpacket-app",
     }
 }
 

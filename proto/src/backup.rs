@@ -60,7 +60,7 @@ pub enum BackupError {
         /// The groups in the backup.
         found: String,
         /// The kind of server.
-        kind: ServerKind,
+        kind: NodeKind,
         /// The groups of the cluster.
         expected: String,
     },
@@ -72,16 +72,16 @@ impl BackupError {
     }
 }
 
-/// The server to which groups belong.
+/// The server that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServerKind {
+pub enum NodeKind {
     /// The queue server.
     Queue,
     /// The payment server.
     App,
 }
 
-impl std::fmt::Display for ServerKind {
+impl std::fmt::Display for NodeKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if *self == Self::Queue { "queue" } else { "app" })
     }
@@ -186,13 +186,9 @@ impl Backup {
     }
 
     /// The groups of one kind of server. Errors: `Groups`, if their numbers differ from `expected`.
-    pub fn groups(
-        &self,
-        kind: ServerKind,
-        expected: &[u32],
-    ) -> Result<&[BackupGroup], BackupError> {
+    pub fn groups(&self, kind: NodeKind, expected: &[u32]) -> Result<&[BackupGroup], BackupError> {
         let groups =
-            if kind == ServerKind::Queue { &self.manifest.queue } else { &self.manifest.app };
+            if kind == NodeKind::Queue { &self.manifest.queue } else { &self.manifest.app };
         let mut found_numbers: Vec<u32> = groups.iter().map(|group| group.group).collect();
         let mut expected_numbers = expected.to_vec();
         found_numbers.sort_unstable();
@@ -417,12 +413,12 @@ mod tests {
         let (folder, manifest) = sample();
         let backup = Backup::open(folder.path()).expect("it is complete");
         assert_eq!((&backup.manifest, backup.chunks().len()), (&manifest, 2));
-        let groups = backup.groups(ServerKind::Queue, &[3]).expect("the groups match");
+        let groups = backup.groups(NodeKind::Queue, &[3]).expect("the groups match");
         let target = tempfile::tempdir().expect("a temporary folder");
         backup.restore_files(&groups[0], target.path()).expect("restored");
         assert_eq!(fs::read(target.path().join("1.sst")).expect("read"), b"onetwoone");
         for (kind, expected) in
-            [(ServerKind::Queue, &[3, 4][..]), (ServerKind::Queue, &[]), (ServerKind::App, &[1])]
+            [(NodeKind::Queue, &[3, 4][..]), (NodeKind::Queue, &[]), (NodeKind::App, &[1])]
         {
             assert!(
                 matches!(backup.groups(kind, expected), Err(BackupError::Groups { .. })),

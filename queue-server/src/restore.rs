@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use machine::GroupId;
-use proto::backup::{Backup, BackupError, ServerKind, from_hex};
+use proto::backup::{Backup, BackupError, NodeKind, from_hex};
 use queue_core::{DirectoryMachine, QueueMachine};
 use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
@@ -29,7 +29,7 @@ pub(crate) async fn restore(
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
     let expected_groups: Vec<u32> = (GroupId::DIRECTORY.0..=config.groups).collect();
     let groups =
-        backup.groups(ServerKind::Queue, &expected_groups).map_err(invalid)?.iter().map(|group| {
+        backup.groups(NodeKind::Queue, &expected_groups).map_err(invalid)?.iter().map(|group| {
             let (id, backup, group_files) =
                 (GroupId(group.group), Arc::clone(&backup), group.clone());
             GroupBackup {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ledger::LedgerMachine;
 use machine::GroupId;
 use packets::PacketsMachine;
-use proto::backup::{Backup, BackupError, ServerKind, from_hex};
+use proto::backup::{Backup, BackupError, NodeKind, from_hex};
 use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
 use crate::limits::PACKET_GROUPS_BASE;
@@ -25,7 +25,7 @@ pub(crate) async fn restore(
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
     let group_ids: Vec<u32> = groups.iter().map(|group| group.0).collect();
     let group_backups =
-        backup.groups(ServerKind::App, &group_ids).map_err(invalid)?.iter().map(|group| {
+        backup.groups(NodeKind::App, &group_ids).map_err(invalid)?.iter().map(|group| {
             let (backup, manifest_entry) = (Arc::clone(&backup), group.clone());
             GroupBackup {
                 group: GroupId(group.group),

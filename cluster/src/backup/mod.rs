@@ -13,7 +13,7 @@ mod store;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use proto::backup::{Backup, BackupError, Manifest, ServerKind as BackupKind};
+use proto::backup::{Backup, BackupError, Manifest, NodeKind};
 
 use self::store::{GroupCopy, OlderBackup, Store};
 use crate::error::Error;
@@ -124,7 +124,7 @@ async fn write_backup(
 ) -> Result<(Store, GroupCounts), Error> {
     let mut manifest = Manifest::default();
     for copy in copies {
-        let is_queue = copy.kind == BackupKind::Queue;
+        let is_queue = copy.kind == NodeKind::Queue;
         let groups = if is_queue { &mut manifest.queue } else { &mut manifest.app };
         groups.push(store.receive(copy, &mut progress).await?);
     }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use proto::admin::v1::backups_client::BackupsClient;
 use proto::admin::v1::{BackupRequest, PauseWritesRequest, ResumeWritesRequest, Role};
-use proto::backup::ServerKind as BackupKind;
 use proto::credentials::Authorized;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
@@ -33,7 +32,7 @@ const MAX_PART_BYTES: usize = 8 * 1024 * 1024;
 
 /// A group to copy.
 struct GroupSource<'a> {
-    kind: BackupKind,
+    kind: NodeKind,
     group: u32,
     leader: &'a NodeEntry,
     /// The node from which the replica is copied.
@@ -74,8 +73,8 @@ async fn try_begin_copies(
 ) -> Result<(Vec<GroupCopy>, Duration), Error> {
     let (queue, app) =
         futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
-    let mut groups = group_sources(BackupKind::Queue, cluster, &queue, older)?;
-    groups.extend(group_sources(BackupKind::App, cluster, &app, older)?);
+    let mut groups = group_sources(NodeKind::Queue, cluster, &queue, older)?;
+    groups.extend(group_sources(NodeKind::App, cluster, &app, older)?);
     // Connects before the pause, to keep it short. Each copy has its own connection, because the
     // copies are read one after another.
     let connect = |entry: &NodeEntry| {
@@ -154,12 +153,12 @@ async fn begin_copy(
 /// The leader and the source node of every group of one kind of server. Fails if no node responds,
 /// or if a group has no leader.
 fn group_sources<'a>(
-    kind: BackupKind,
+    kind: NodeKind,
     cluster: &'a ClusterFile,
     views: &[NodeView],
     older: Option<&OlderBackup>,
 ) -> Result<Vec<GroupSource<'a>>, Error> {
-    let nodes = cluster.of(if kind == BackupKind::Queue { NodeKind::Queue } else { NodeKind::App });
+    let nodes = cluster.of(kind);
     let groups = admin::known_groups(views);
     if groups.is_empty() && !nodes.is_empty() {
         let addresses: Vec<&str> = nodes.iter().map(|entry| entry.grpc.as_str()).collect();

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use proto::admin::v1::BackupPart;
 use proto::backup::{
-    Backup, BackupFile, BackupGroup, Chunk, ChunkWriter, Manifest, ServerKind as BackupKind,
-    chunk_path, from_hex, to_hex,
+    Backup, BackupFile, BackupGroup, Chunk, ChunkWriter, Manifest, NodeKind, chunk_path, from_hex,
+    to_hex,
 };
 use tonic::Streaming;
 
@@ -41,20 +41,20 @@ impl OlderBackup {
         Ok(Self { directory: directory.to_owned(), backup, valid_chunks })
     }
 
-    fn group(&self, kind: BackupKind, group: u32) -> Option<&BackupGroup> {
+    fn group(&self, kind: NodeKind, group: u32) -> Option<&BackupGroup> {
         let Manifest { queue, app } = &self.backup.manifest;
-        let groups = if kind == BackupKind::Queue { queue } else { app };
+        let groups = if kind == NodeKind::Queue { queue } else { app };
         groups.iter().find(|entry| entry.group == group)
     }
 
     /// The node from which a group was copied.
-    pub(super) fn node(&self, kind: BackupKind, group: u32) -> Option<&str> {
+    pub(super) fn node(&self, kind: NodeKind, group: u32) -> Option<&str> {
         self.group(kind, group).map(|entry| entry.node.as_str())
     }
 
     /// The checksums of the undamaged chunks of a group, which the node need not send. Chunks
     /// beyond `MAX_KNOWN_CHUNKS` are left out, and so are sent again.
-    pub(super) fn known_chunks(&self, kind: BackupKind, group: u32) -> Vec<Bytes> {
+    pub(super) fn known_chunks(&self, kind: NodeKind, group: u32) -> Vec<Bytes> {
         let files = self.group(kind, group).into_iter().flat_map(|entry| &entry.files);
         let names: BTreeSet<&str> =
             files.flat_map(|file| &file.chunks).map(|chunk| chunk.sha256.as_str()).collect();
@@ -65,7 +65,7 @@ impl OlderBackup {
 
 /// The open backup stream of one group. Its files have not been read yet.
 pub(super) struct GroupCopy {
-    pub(super) kind: BackupKind,
+    pub(super) kind: NodeKind,
     pub(super) group: u32,
     /// The node from which the replica is copied.
     pub(super) node: String,

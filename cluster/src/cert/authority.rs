@@ -34,7 +34,7 @@ pub(super) fn is_complete(directory: &Path) -> bool {
 
 /// The name of a node in its certificate.
 pub(super) fn node_name(kind: NodeKind, number: u64) -> CertName {
-    CertName::node(if kind == NodeKind::Queue { "queue" } else { "app" }, number)
+    CertName::node(&kind.to_string(), number)
 }
 
 /// A certificate authority.

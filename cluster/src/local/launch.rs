@@ -11,7 +11,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::{Child, Command};
 
 use crate::cert;
-use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind, binary_name};
 use crate::error::Error;
 use crate::limits::{GROUPS, LOG_TAIL_BYTES, LOG_TAIL_LINES};
 
@@ -149,11 +149,11 @@ fn arguments(
 pub(crate) fn binary(kind: NodeKind) -> Result<PathBuf, Error> {
     let this_program = std::env::current_exe()
         .map_err(|source| Error::Io { what: "path of this program".to_owned(), source })?;
-    let path = this_program.with_file_name(kind.binary());
+    let path = this_program.with_file_name(binary_name(kind));
     if path.is_file() {
         return Ok(path);
     }
-    let (path, name) = (path.display(), kind.binary());
+    let (path, name) = (path.display(), binary_name(kind));
     let reason = format!("{path} not found; build it with: cargo build --release -p {name}");
     Err(Error::Other(reason))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
+use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind, binary_name};
 use crate::error::Error;
 use crate::limits::{KILL_TIMEOUT, POLL_INTERVAL, STOP_TIMEOUT};
 
@@ -33,7 +33,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn of(directory: &ClusterDir, kind: NodeKind, entry: &NodeEntry) -> Self {
-        Self::new(&entry.node, entry.pid, kind.binary(), directory.data(&entry.node))
+        Self::new(&entry.node, entry.pid, binary_name(kind), directory.data(&entry.node))
     }
 
     /// The process `pid`, as long as it runs `binary` with the argument `data`.

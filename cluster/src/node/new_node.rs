@@ -66,7 +66,6 @@ fn with_node(
         NodeEntry { node: name.to_owned(), grpc: address.to_owned(), ..NodeEntry::default() };
     let nodes = cluster.of_mut(kind);
     if nodes.is_empty() {
-        let kind = if kind == NodeKind::App { "app" } else { "queue" };
         let reason =
             format!("no {kind} node is known that node {name} can join; name one with --server");
         return Err(Error::Other(reason));
