@@ -10,7 +10,6 @@
 //! it does when a client reads that body.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -68,13 +67,6 @@ pub struct ScrubStats {
     pub passed_ms: u64,
 }
 
-#[derive(Default)]
-struct ScrubCounters {
-    bytes: AtomicU64,
-    damaged: AtomicU64,
-    passed_ms: AtomicU64,
-}
-
 /// What is scrubbed, and how.
 pub(crate) struct ScrubConfig {
     pub log: Weak<dyn LogEngine>,
@@ -85,22 +77,20 @@ pub(crate) struct ScrubConfig {
 
 /// The handle of a process's scrub task. Dropping it stops the task.
 pub(crate) struct Scrubber {
-    counters: Arc<ScrubCounters>,
+    stats: Arc<Mutex<ScrubStats>>,
     stop: watch::Sender<bool>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Scrubber {
     pub(crate) fn start(config: ScrubConfig) -> Self {
-        let (counters, stop) = (Arc::<ScrubCounters>::default(), watch::Sender::new(false));
-        let task = ScrubTask { config, counters: Arc::clone(&counters), stop: stop.subscribe() };
-        Self { counters, stop, task: Mutex::new(Some(tokio::spawn(task.run()))) }
+        let (stats, stop) = (Arc::<Mutex<ScrubStats>>::default(), watch::Sender::new(false));
+        let task = ScrubTask { config, stats: Arc::clone(&stats), stop: stop.subscribe() };
+        Self { stats, stop, task: Mutex::new(Some(tokio::spawn(task.run()))) }
     }
 
     pub(crate) fn stats(&self) -> ScrubStats {
-        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let ScrubCounters { bytes, damaged, passed_ms } = &*self.counters;
-        ScrubStats { bytes: read(bytes), damaged: read(damaged), passed_ms: read(passed_ms) }
+        *self.stats.lock()
     }
 
     /// Stops the task and waits for its end.
@@ -120,7 +110,7 @@ struct Stopped;
 
 struct ScrubTask {
     config: ScrubConfig,
-    counters: Arc<ScrubCounters>,
+    stats: Arc<Mutex<ScrubStats>>,
     stop: watch::Receiver<bool>,
 }
 
@@ -135,7 +125,7 @@ impl ScrubTask {
             if self.run_pass().await.is_err() {
                 return;
             }
-            self.counters.passed_ms.store((self.config.wall)(), Ordering::Relaxed);
+            self.stats.lock().passed_ms = (self.config.wall)();
             pause = self.config.schedule.every.saturating_sub(began.elapsed());
         }
     }
@@ -150,7 +140,7 @@ impl ScrubTask {
 
     /// Counts bytes that were read, and pauses to limit the rate.
     async fn count_and_throttle(&mut self, bytes: u64) -> Result<(), Stopped> {
-        self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.stats.lock().bytes += bytes;
         self.pause(self.config.schedule.pause_after(bytes)).await
     }
 
@@ -173,7 +163,7 @@ impl ScrubTask {
                 let step = step.unwrap_or_else(|error| {
                     let id = group.status().group.0;
                     tracing::error!(group = id, error, "a stored body is damaged");
-                    self.counters.damaged.fetch_add(1, Ordering::Relaxed);
+                    self.stats.lock().damaged += 1;
                     StoreScrubStep::default()
                 });
                 next_start = step.next;
@@ -185,7 +175,7 @@ impl ScrubTask {
 
     /// Reports damaged log entries to their groups.
     async fn report_damage(&self, damaged: Vec<(GroupId, u64)>) -> Result<(), Stopped> {
-        self.counters.damaged.fetch_add(damaged.len() as u64, Ordering::Relaxed);
+        self.stats.lock().damaged += damaged.len() as u64;
         let mut by_group: BTreeMap<GroupId, BTreeSet<u64>> = BTreeMap::new();
         for (group, entry) in damaged {
             by_group.entry(group).or_default().insert(entry);
