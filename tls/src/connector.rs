@@ -67,7 +67,7 @@ impl Connector {
         if self.is_plain() {
             endpoint.connect_lazy()
         } else {
-            endpoint.connect_with_connector_lazy(self.for_tonic())
+            endpoint.connect_with_connector_lazy(self.clone())
         }
     }
 
@@ -76,7 +76,7 @@ impl Connector {
         if self.is_plain() {
             endpoint.connect().await
         } else {
-            endpoint.connect_with_connector(self.for_tonic()).await
+            endpoint.connect_with_connector(self.clone()).await
         }
     }
 
@@ -119,16 +119,10 @@ impl Connector {
             },
         )
     }
-
-    fn for_tonic(&self) -> ChannelConnector {
-        ChannelConnector(self.clone())
-    }
 }
 
-/// Adapts [`Connector`] to tonic.
-struct ChannelConnector(Connector);
-
-impl Service<Uri> for ChannelConnector {
+/// Opens the connections of a tonic channel.
+impl Service<Uri> for Connector {
     type Response = TokioIo<PeerStream>;
     type Error = Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Error>> + Send>>;
@@ -138,7 +132,7 @@ impl Service<Uri> for ChannelConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = self.0.clone();
+        let connector = self.clone();
         Box::pin(async move {
             let address =
                 uri.authority().map(|authority| authority.as_str().to_owned()).unwrap_or_default();
