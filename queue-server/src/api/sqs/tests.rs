@@ -430,7 +430,7 @@ impl AdmissionController for RejectAfterUnsubscribe {
     fn admit(&self, _: u64) -> bool {
         let Some(node) = self.0.upgrade() else { return false };
         let has_subscription = node.groups()[0].with_machine(|machine| {
-            machine.topic_id("t").is_some_and(|id| machine.subscriptions(id, "", 0, 1).total > 0)
+            machine.topic_id("t").is_some_and(|id| machine.subscription_names(id).count() > 0)
         });
         has_subscription.unwrap_or(false)
     }
