@@ -11,9 +11,9 @@ use super::{cmd, result};
 use crate::api::cmq::{
     Cmq, CmqError, CmqResult, DisconnectSignal, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S,
     OutgoingMessages, ReceiveParams, TopicMessages, check_bodies, check_routing_key, check_tags,
-    codes,
+    codes, key_error,
 };
-use crate::service::{Caller, RequiredPermission, ServiceError, ServiceRefusal};
+use crate::service::{Caller, RequiredPermission};
 
 /// The states of a half message in a confirmation. `STATE_FAILED` occurs only in responses.
 const STATE_COMMIT: i32 = 1;
@@ -87,11 +87,7 @@ impl ClientCalls {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, name).await?;
         let authorized = self.caller.authorize(&RequiredPermission::one(permission, &name));
-        authorized.map(|()| name).map_err(|error: ServiceError| {
-            let is_revoked = error.is(ServiceRefusal::KeyWrong);
-            let code = if is_revoked { codes::NOT_LOGGED_IN } else { codes::PERMISSION_DENIED };
-            code.into()
-        })
+        authorized.map(|()| name).map_err(|error| key_error(&error, codes::NOT_LOGGED_IN))
     }
 
     async fn send(&self, request: &Envelope) -> CmqResult<Envelope> {
