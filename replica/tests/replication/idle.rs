@@ -10,7 +10,7 @@ use crate::loopback::{LoopbackCluster, wait_for, write};
 const GROUPS: u32 = 6;
 /// Heartbeats cause about a third of this many wakeups. The limit would be exceeded if each group
 /// had a task that polls every 20 ms, or if openraft's timer ran.
-const MAX_WAKEUPS_PER_S: u128 = 120;
+const MAX_WAKEUPS_PER_S: u128 = 75;
 const WINDOW: Duration = Duration::from_secs(1);
 /// An election or the start can disturb a measurement, so it is repeated up to this many times.
 const MAX_WINDOWS: usize = 20;
