@@ -142,7 +142,7 @@ where
     }
 }
 
-/// Whether openraft only reports that a request or a heartbeat has met a group that has stopped.
+/// Whether the event is openraft's error about a request or a heartbeat for a stopped group.
 /// If a failure has stopped the group, openraft logs that failure in another event.
 fn is_stop_error(event: &Event<'_>) -> bool {
     let metadata = event.metadata();
@@ -159,7 +159,7 @@ fn is_stop_error(event: &Event<'_>) -> bool {
     let is_clean_stop = message.ends_with(": raft stopped");
     match module {
         "raft::stream_append" => is_clean_stop,
-        // The second message always follows an event that has the cause.
+        // openraft logs the cause of "failed to receive" in a separate event.
         "raft::raft_inner" => {
             is_clean_stop || message.starts_with("failed to receive from RaftCore: ")
         }

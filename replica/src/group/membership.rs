@@ -269,8 +269,8 @@ impl MemberProgress {
         others.any(|node| self.matched.get(node).is_none_or(|matched| *matched < index))
     }
 
-    /// The other voters. The first can take over the leadership fastest: it is a live one with the
-    /// longest log. In an idle group the log of a dead voter is just as long.
+    /// The other voters, best candidate first: live ones before dead ones, then by log length. The
+    /// length alone is not enough, because in an idle group a dead voter's log is just as long.
     fn successors(&self) -> Vec<u64> {
         let mut others: Vec<u64> =
             self.voters.iter().copied().filter(|node| *node != self.node).collect();

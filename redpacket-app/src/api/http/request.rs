@@ -84,7 +84,7 @@ async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Fai
     Ok(bytes)
 }
 
-/// What a handler needs besides its parameters.
+/// The context of a request: the services, the headers and the client's address.
 pub(super) struct HttpCall {
     pub(super) api: ApiService,
     pub(super) headers: HeaderMap,
