@@ -29,6 +29,7 @@ mod node;
 mod raft_runtime;
 mod raft_types;
 mod recover;
+mod recover_command;
 mod restore;
 mod rng;
 mod scrub;
@@ -51,6 +52,7 @@ pub use net::{
 };
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
 pub use recover::{GroupInspection, Inspection, Recovered, Recovery};
+pub use recover_command::{RecoverCommand, RecoverGroup};
 pub use restore::{GroupBackup, PutFiles, RestoreHooks};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use state::{ChangeListener, RowStoreMemory};

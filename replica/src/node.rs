@@ -509,6 +509,14 @@ impl RaftNode {
         call(&*self.transport, ConnectionClass::ForwardedCall, &to.address, payload, within).await
     }
 
+    /// The address of a group's leader, if it is known and this node is a member.
+    #[must_use]
+    pub fn leader_address(&self, id: GroupId) -> Option<String> {
+        let status = self.groups.find(id).ok()?.status();
+        let leader = status.members.into_iter().find(|(node, _, _)| Some(*node) == status.leader);
+        leader.map(|(_, address, _)| address)
+    }
+
     /// Flushes the rows of a group and purges its log, except for the newest `kept_entries`. This
     /// also happens automatically. A follower that needs older entries gets a snapshot.
     pub async fn flush(&self, id: GroupId, kept_entries: u64) -> Result<(), String> {

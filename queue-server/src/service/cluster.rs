@@ -279,9 +279,7 @@ impl QueueService {
         let hint = Hint::default();
         match error {
             MemberError::NotLeader => {
-                let mut groups = self.node().replica().status().into_iter();
-                let status = groups.find(|status| status.group == group);
-                ServiceError::NotLeader { leader: status.as_ref().and_then(leader_address) }
+                ServiceError::NotLeader { leader: self.node().replica().leader_address(group) }
             }
             MemberError::InProgress
             | MemberError::Behind { .. }
@@ -300,12 +298,6 @@ fn parse_node_id(text: &str) -> ServiceResult<u64> {
         ServiceRefusal::MembershipChangeRefused
             .because(format!("invalid node id {text:?}: expected a number from 1"))
     })
-}
-
-fn leader_address(status: &ReplicaStatus) -> Option<String> {
-    let leader = status.leader?;
-    let mut members = status.members.iter();
-    members.find(|(node, _, _)| *node == leader).map(|(_, address, _)| address.clone())
 }
 
 fn outbox_backlogs(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {

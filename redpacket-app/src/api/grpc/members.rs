@@ -29,15 +29,7 @@ impl ApiService {
 fn to_status(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status {
     match error {
         MemberError::NotLeader => {
-            let status = replica.status().into_iter().find(|status| status.group == group);
-            let leader = status.and_then(|status| {
-                let leader = status.leader?;
-                status
-                    .members
-                    .into_iter()
-                    .find(|(node, _, _)| *node == leader)
-                    .map(|(_, address, _)| address)
-            });
+            let leader = replica.leader_address(group);
             not_applied(&error.to_string(), Hint { leader, ..Hint::default() })
         }
         MemberError::InProgress | MemberError::Behind { .. } | MemberError::StaleReplica { .. } => {
