@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::admission::NO_PRIORITY;
 use super::errors::{Leader, ProposeError, ReadError};
 use super::handle::{Applied, Group, View, unknown};
-use crate::net::{ConnectionClass, ProposeResponse, Request, TransportError, call};
+use crate::net::{ConnectionClass, ProposeResponse, Request, TransportError};
 use crate::raft_types::LogId;
 
 /// How long a follower waits for the leader's read index before it retries.
@@ -147,10 +147,9 @@ impl<M: Machine> Group<M> {
             Command::System(system) => (true, system.to_bytes()),
             Command::Machine(bytes) => (false, bytes.clone()),
         };
-        let message =
-            Request::Propose { request, priority, is_system, command: bytes }.encode(self.0.id);
+        let message = Request::Propose { request, priority, is_system, command: bytes };
         let forwarded =
-            call(&*self.0.transport, ConnectionClass::Forward, &leader.address, message, remaining);
+            self.call_peer(ConnectionClass::Forward, &leader.address, message, remaining);
         let body = match self.while_led_by(leader.node, forwarded).await {
             None => return unknown("the leader changed before it replied"),
             Some(Ok(body)) => body,
@@ -209,14 +208,9 @@ impl<M: Machine> Group<M> {
         let Some(leader) = self.leader().filter(|leader| leader.node != self.0.node) else {
             return self.read_index().await;
         };
-        let message = Request::ReadIndex.encode(self.0.id);
-        let response = call(
-            &*self.0.transport,
-            ConnectionClass::Forward,
-            &leader.address,
-            message,
-            READ_INDEX_TIMEOUT,
-        );
+        let message = Request::ReadIndex;
+        let response =
+            self.call_peer(ConnectionClass::Forward, &leader.address, message, READ_INDEX_TIMEOUT);
         let response = self.while_led_by(leader.node, response).await;
         let index =
             response.and_then(Result::ok).and_then(|body| machine::Reader::new(body).u64().ok());

@@ -25,7 +25,7 @@ use super::membership::MemberError;
 use super::peer_queries::hello_members;
 use super::status::GroupControl;
 use crate::blocking::run_blocking;
-use crate::net::{ConnectionClass, Request, SnapshotRecipient, call, send_snapshot};
+use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
 use crate::raft_types::Snapshot;
 use crate::state::SnapshotData;
 
@@ -99,16 +99,9 @@ async fn transfer_halted_leadership<M: Machine>(group: &Group<M>, index: LogInde
 
 async fn request_snapshot<M: Machine>(group: &Group<M>) -> Result<(), String> {
     let leader = group.leader().ok_or("the group has no leader")?;
-    let request = Request::FetchSnapshot { node: group.0.node }.encode(group.0.id);
-    let result = call(
-        &*group.0.transport,
-        ConnectionClass::Control,
-        &leader.address,
-        request,
-        REQUEST_TIMEOUT,
-    )
-    .await;
-    result.map(drop).map_err(|error| error.to_string())
+    let request = Request::FetchSnapshot { node: group.0.node };
+    let sent = group.call_peer(ConnectionClass::Control, &leader.address, request, REQUEST_TIMEOUT);
+    sent.await.map(drop).map_err(|error| error.to_string())
 }
 
 impl<M: Machine> Group<M> {

@@ -15,7 +15,7 @@ use machine::{GroupId, Machine};
 use super::handle::Group;
 use super::membership::check_caught_up;
 use super::status::{GroupControl as _, GroupStatus, Role};
-use crate::net::{ConnectionClass, Request, call};
+use crate::net::{ConnectionClass, Request};
 
 /// The pause between two checks. A node requests the leadership only after two checks in a row have
 /// seen the same leader, so that it does not disturb an election.
@@ -65,10 +65,10 @@ pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
         match (next_step(&status, group.0.node, last_leader), group.leader()) {
             (BalanceStep::Done, _) => return,
             (BalanceStep::Request, Some(leader)) => {
-                let request = Request::ClaimLeadership { node: group.0.node }.encode(group.0.id);
-                let (transport, class) = (&*group.0.transport, ConnectionClass::Control);
-                let result =
-                    call(transport, class, &leader.address, request, REQUEST_TIMEOUT).await;
+                let request = Request::ClaimLeadership { node: group.0.node };
+                let result = group
+                    .call_peer(ConnectionClass::Control, &leader.address, request, REQUEST_TIMEOUT)
+                    .await;
                 tracing::debug!(group = group.0.id.0, ?result, "requested the leadership");
                 transfers += u32::from(result.is_ok());
             }

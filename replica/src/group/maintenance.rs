@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::handle::Group;
 use super::retention::Retention;
 use crate::clock::STEP_THRESHOLD_MS;
-use crate::net::{ConnectionClass, Hello, Request, call};
+use crate::net::{ConnectionClass, Hello, Request};
 use crate::raft_types::StoredMembership;
 
 /// How often a leader checks the timers while entries are applied or a timer is about to expire.
@@ -149,12 +149,9 @@ async fn step_clock<M: Machine>(group: &Group<M>) {
     };
     let requests =
         voters.iter().filter(|(node, _)| *node != group.0.node).map(|(_, address)| async move {
-            let hello = Request::Hello { node: group.0.node }.encode(group.0.id);
-            let body =
-                call(&*group.0.transport, ConnectionClass::Control, address, hello, HELLO_TIMEOUT)
-                    .await
-                    .ok()?;
-            Hello::from_bytes(&body).ok().map(|hello| hello.wall_ms)
+            let hello = Request::Hello { node: group.0.node };
+            let body = group.call_peer(ConnectionClass::Control, address, hello, HELLO_TIMEOUT);
+            Hello::from_bytes(&body.await.ok()?).ok().map(|hello| hello.wall_ms)
         });
     let mut requests: FuturesUnordered<_> = requests.collect();
     let mut readings = vec![group.0.clock.wall_ms()];

@@ -1,17 +1,30 @@
-//! Requests for the state of other nodes. A [`Hello`] reports a node's applied index, wall clock
-//! and supported feature level, among others. The functions return `None` for a node that did not
-//! answer.
+//! Requests to other nodes. A [`Hello`] reports a node's applied index, wall clock and supported
+//! feature level, among others. The queries return `None` for a node that did not answer.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use machine::{Layout as _, Machine};
 
 use super::handle::Group;
-use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, call};
+use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, TransportError, call};
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl<M: Machine> Group<M> {
+    /// Sends a request to this group on the node at `address`, and returns the response's body.
+    pub(super) async fn call_peer(
+        &self,
+        class: ConnectionClass,
+        address: &str,
+        request: Request,
+        time_limit: Duration,
+    ) -> Result<Bytes, TransportError> {
+        call(&*self.0.transport, class, address, request.encode(self.0.id), time_limit).await
+    }
+}
 
 /// The id and the `Hello` of each other member.
 pub(super) async fn hello_members<M: Machine>(group: &Group<M>) -> Vec<(u64, Option<Hello>)> {
@@ -22,11 +35,9 @@ pub(super) async fn hello_members<M: Machine>(group: &Group<M>) -> Vec<(u64, Opt
 
 /// The `Hello` of the node at `address`.
 pub(super) async fn hello_at<M: Machine>(group: &Group<M>, address: &str) -> Option<Hello> {
-    let hello = Request::Hello { node: group.0.node }.encode(group.0.id);
-    let body = call(&*group.0.transport, ConnectionClass::Control, address, hello, HELLO_TIMEOUT)
-        .await
-        .ok()?;
-    Hello::from_bytes(&body).ok()
+    let hello = Request::Hello { node: group.0.node };
+    let body = group.call_peer(ConnectionClass::Control, address, hello, HELLO_TIMEOUT).await;
+    Hello::from_bytes(&body.ok()?).ok()
 }
 
 /// The membership according to the node at `address`. Also `None` if that node is not a member,
@@ -35,10 +46,7 @@ pub(super) async fn membership_at<M: Machine>(
     group: &Group<M>,
     address: &str,
 ) -> Option<MembershipInfo> {
-    let request = Request::MembershipInfo.encode(group.0.id);
-    let body =
-        call(&*group.0.transport, ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT)
-            .await
-            .ok()?;
-    MembershipInfo::from_bytes(&body).ok()
+    let request = Request::MembershipInfo;
+    let body = group.call_peer(ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
+    MembershipInfo::from_bytes(&body.await.ok()?).ok()
 }

@@ -137,16 +137,9 @@ fn is_any_still_missing<M: Machine>(
 async fn repair_body<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
     let mut outcome = FetchResult::Missing;
     for (_, address) in group.members().into_iter().filter(|(node, _)| *node != group.0.node) {
-        let request = Request::Body { body }.encode(group.0.id);
-        let Ok(response) = call(
-            &*group.0.transport,
-            ConnectionClass::Forward,
-            &address,
-            request,
-            FETCH_BODY_TIMEOUT,
-        )
-        .await
-        else {
+        let request = Request::Body { body };
+        let sent = group.call_peer(ConnectionClass::Forward, &address, request, FETCH_BODY_TIMEOUT);
+        let Ok(response) = sent.await else {
             outcome = FetchResult::Unknown;
             continue;
         };
