@@ -14,8 +14,9 @@ needs_packaging=""
 # Packages to install, and the purpose of each.
 packages=()
 purposes=()
-# The process group of the running step.
+# The process groups of the running step, and of a step in the background.
 child=""
+background=""
 
 log() { printf '%s\n' "$*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
@@ -31,17 +32,17 @@ fail() {
     exit "$code"
 }
 
-# Stops the running step and everything that it started.
-stop_child() {
-    local code=$?
+# Stops the running steps and everything that they started.
+stop_steps() {
+    local code=$? group
     trap - EXIT INT TERM HUP
-    if [[ -n "$child" ]] && kill -0 -- "-$child" 2>/dev/null; then
-        kill -TERM -- "-$child" 2>/dev/null || true
-        wait "$child" 2>/dev/null || true
-    fi
+    for group in $child $background; do
+        kill -TERM -- "-$group" 2>/dev/null || continue
+        wait "$group" 2>/dev/null || true
+    done
     exit "$code"
 }
-trap stop_child EXIT
+trap stop_steps EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 trap 'exit 129' HUP
@@ -64,6 +65,24 @@ step() {
     child=""
     ((code == 0)) || fail "$code" "$name failed after $((SECONDS - begin)) s"
     log "    $name: $((SECONDS - begin)) s"
+}
+
+# Starts a step that runs beside the following ones, until finish_background: start_background NAME COMMAND…
+start_background() {
+    background_name="$1"
+    shift
+    log "==> $background_name, in the background"
+    start "$@"
+    background="$child"
+    child=""
+}
+
+# Waits for the step in the background, and exits with its code if it failed.
+finish_background() {
+    local code=0
+    wait "$background" || code=$?
+    background=""
+    ((code == 0)) || fail "$code" "$background_name failed; its output is above"
 }
 
 # Runs cargo and shows one line with its progress: build WHAT USUAL_TIME CARGO_ARGUMENT…
