@@ -17,7 +17,9 @@ export function launchBrowser() {
     .find((path) => existsSync(path));
   assert.ok(executablePath, "Chromium is missing; run: sudo apt-get install chromium");
   const rules = "MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.*";
-  return chromium.launch({ executablePath, args: [`--host-resolver-rules=${rules}`] });
+  // Without a graphics card, emulating one takes more processor time than drawing directly.
+  const args = [`--host-resolver-rules=${rules}`, "--disable-gpu", "--disable-software-rasterizer"];
+  return chromium.launch({ executablePath, args });
 }
 
 /**
