@@ -328,6 +328,20 @@ fn record_that_was_damaged_before_the_write_prevents_the_start() {
 }
 
 #[test]
+fn later_write_is_found_megabytes_after_a_damaged_record() {
+    let dir = closed_log(5);
+    let LogOp::Append { index, frame } = append(5) else { panic!("not an append") };
+    // The frame's checksum does not cover this payload.
+    let frame = codec::Frame { head: frame.join(), payload: Bytes::from(vec![1; 2_500_001]) };
+    let log = open(dir.path()).expect("an intact log opens");
+    submit(&log, vec![LogOp::Append { index, frame }]);
+    submit(&log, vec![append(6)]);
+    drop(log);
+    let error = reopen(dir.path()).expect_err("the log is damaged");
+    assert!(error.to_string().contains("but a later write at"), "{error}");
+}
+
+#[test]
 fn gap_between_entries_stops_the_log() {
     let dir = closed_log(5);
     let log = open(dir.path()).expect("an intact log opens");

@@ -25,7 +25,8 @@ use crate::raft_types::{LogId, Vote};
 
 const MAGIC: [u8; 8] = *b"TERCETLG";
 const VERSION: u32 = 1;
-const RECORD_MAGIC: [u8; 2] = [0x7e, 0x5e];
+/// The first bytes of every record.
+pub(super) const RECORD_MAGIC: [u8; 2] = [0x7e, 0x5e];
 
 pub(super) const SEGMENT_HEADER_BYTES: usize = 32;
 /// Bytes of a record before its frame.

@@ -20,12 +20,12 @@ use bytes::Bytes;
 use super::disk::{LogDir, Segment, damaged};
 use super::index::SegmentIndex;
 use super::record::{
-    ALIGNMENT, LogChange, RECORD_HEADER_BYTES, RECORD_PREFIX_BYTES, RecordHeader,
+    ALIGNMENT, LogChange, RECORD_HEADER_BYTES, RECORD_MAGIC, RECORD_PREFIX_BYTES, RecordHeader,
     SEGMENT_HEADER_BYTES,
 };
 
 /// The least number of bytes that a [`BlockReader`] reads at a time.
-const BLOCK_BYTES: u64 = 1024 * 1024;
+const BLOCK_BYTES: usize = 1024 * 1024;
 
 /// Reads a segment in blocks.
 pub(super) struct BlockReader<'a> {
@@ -49,7 +49,7 @@ impl<'a> BlockReader<'a> {
         }
         let block_end = self.block_offset + self.block.len() as u64;
         if offset < self.block_offset || end > block_end {
-            let new_end = end.max(offset.saturating_add(BLOCK_BYTES)).min(self.file_bytes);
+            let new_end = end.max(offset.saturating_add(BLOCK_BYTES as u64)).min(self.file_bytes);
             let bytes = usize::try_from(new_end - offset).map_err(io::Error::other)?;
             (self.block, self.block_offset) = (self.segment.read(offset, bytes)?, offset);
         }
@@ -129,7 +129,7 @@ fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
         index.apply(header.group, change, offset)?;
         offset = to_offset(offset as usize + header.record_bytes())?;
     };
-    if let Some(later) = find_later_write(&mut blocks, offset, segment.header.salt)? {
+    if let Some(later) = find_later_write(&mut blocks, offset)? {
         return Err(
             segment.damaged(format!("{stop_reason} at {offset}, but a later write at {later}"))
         );
@@ -139,24 +139,27 @@ fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
 
 /// Searches after `offset` for a valid record that is the first one of a write, and returns its
 /// offset.
-fn find_later_write(
-    blocks: &mut BlockReader<'_>,
-    offset: u32,
-    salt: u64,
-) -> io::Result<Option<u32>> {
-    let mut offset = to_offset(offset as usize + ALIGNMENT)?;
+fn find_later_write(blocks: &mut BlockReader<'_>, offset: u32) -> io::Result<Option<u32>> {
+    let mut block_offset = offset as usize + ALIGNMENT;
     loop {
-        let prefix = blocks.read(u64::from(offset), RECORD_PREFIX_BYTES)?;
-        if prefix.len() < RECORD_PREFIX_BYTES {
+        let block = blocks.read(block_offset as u64, BLOCK_BYTES)?;
+        if block.is_empty() {
             return Ok(None);
         }
-        if RecordHeader::read(&prefix, salt, offset).is_some_and(|header| header.is_first)
-            && let Some((header, frame)) = blocks.record(offset)?
-            && LogChange::decode(header.kind, &frame).is_ok()
-        {
-            return Ok(Some(offset));
+        // Most of a segment can be unused, so only offsets with the magic bytes are decoded.
+        for (number, &[first, second, ..]) in block.as_chunks::<ALIGNMENT>().0.iter().enumerate() {
+            if first != RECORD_MAGIC[0] || second != RECORD_MAGIC[1] {
+                continue;
+            }
+            let offset = to_offset(block_offset + number * ALIGNMENT)?;
+            if let Some((header, frame)) = blocks.record(offset)?
+                && header.is_first
+                && LogChange::decode(header.kind, &frame).is_ok()
+            {
+                return Ok(Some(offset));
+            }
         }
-        offset = to_offset(offset as usize + ALIGNMENT)?;
+        block_offset += block.len();
     }
 }
 
