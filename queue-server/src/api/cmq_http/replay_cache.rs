@@ -23,7 +23,8 @@ pub(super) const MAX_CLOCK_SKEW_S: u64 = 120;
 /// before the lookup, so a replay in the last valid instant must still find its entry.
 const EXPIRY_MARGIN_S: u64 = 5;
 /// Capacity in signatures. It is divided equally among callers, and one caller gets at most half.
-const MAX_SIGNATURES: usize = 1 << 20;
+/// It is small in unit tests, which fill it.
+const MAX_SIGNATURES: usize = if cfg!(test) { 1 << 12 } else { 1 << 20 };
 /// Bytes of the responses in the cache.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
