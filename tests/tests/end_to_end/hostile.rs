@@ -359,7 +359,7 @@ async fn get_readyz_from(source_ip: &str, address: &str) -> String {
 async fn cross_site_requests_are_refused_and_data_files_are_private() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
     let get = |host: &str, headers: &str| {
-        format!("GET /readyz HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{headers}\r\n")
+        format!("GET /healthz HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{headers}\r\n")
     };
     let own_address = node.http.as_str();
     for (host, headers, status) in [
