@@ -4,6 +4,7 @@
 //! node has a handle for every group, even if it has no replica of it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,9 @@ use crate::tls_listeners::TlsListeners;
 
 /// Pause before the next attempt to reopen a group that this node has left.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
+/// A node that was ready stays ready while at most this many committed entries of a group are not
+/// applied. Under load there are often a few.
+const MAX_APPLY_LAG: u64 = 1000;
 
 /// One node of the queue.
 pub(crate) struct Node {
@@ -34,6 +38,8 @@ pub(crate) struct Node {
     queue_groups: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
     /// See [`Self::replacement_status`].
     replacement_status: RwLock<String>,
+    /// The node was found ready at least once since its start.
+    was_ready: AtomicBool,
 }
 
 impl Node {
@@ -53,6 +59,7 @@ impl Node {
             directory: OnceLock::new(),
             queue_groups: RwLock::default(),
             replacement_status: RwLock::default(),
+            was_ready: AtomicBool::new(false),
         }
     }
 
@@ -142,7 +149,7 @@ impl Node {
     }
 
     /// Why this node is not ready: each group needs a leader, and the replicas on this node must
-    /// have applied all committed entries.
+    /// have applied all committed entries. After the first success, [`MAX_APPLY_LAG`] is allowed.
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         let groups = self.replica.status();
@@ -150,7 +157,9 @@ impl Node {
         if groups.len() <= self.group_count as usize {
             reasons.push(format!("{} of {} groups are open", groups.len(), self.group_count + 1));
         }
-        reasons.extend(groups.iter().filter_map(not_ready_reason));
+        let max_lag = if self.was_ready.load(Ordering::Relaxed) { MAX_APPLY_LAG } else { 0 };
+        reasons.extend(groups.iter().filter_map(|group| not_ready_reason(group, max_lag)));
+        self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
         reasons
     }
 
@@ -174,7 +183,7 @@ fn is_halted(group: &GroupStatus) -> bool {
 
 /// Why this node is not ready because of a group. A halted group does not count: it may be halted
 /// on every node while the other groups serve.
-fn not_ready_reason(group: &GroupStatus) -> Option<String> {
+fn not_ready_reason(group: &GroupStatus, max_lag: u64) -> Option<String> {
     let id = group.group.0;
     if is_halted(group) {
         None
@@ -182,7 +191,7 @@ fn not_ready_reason(group: &GroupStatus) -> Option<String> {
         Some("this node is not a member of the cluster".to_owned())
     } else if group.role == Role::Stopped || group.leader.is_none() {
         Some(format!("group {id} has no leader"))
-    } else if !group.is_non_member && group.applied < group.committed {
+    } else if !group.is_non_member && group.committed.saturating_sub(group.applied) > max_lag {
         Some(format!("group {id} has applied {} of {}", group.applied, group.committed))
     } else {
         None
@@ -224,12 +233,15 @@ mod tests {
             (GroupStatus { applied: 0, is_non_member: true, ..serving() }, None),
         ];
         for (group, expected) in table {
-            assert_eq!(not_ready_reason(&group).as_deref(), expected, "{group:?}");
+            assert_eq!(not_ready_reason(&group, 0).as_deref(), expected, "{group:?}");
         }
+        let two_behind = GroupStatus { applied: 5, ..serving() };
+        assert_eq!(not_ready_reason(&two_behind, 2), None);
+        assert!(not_ready_reason(&two_behind, 1).is_some());
         let removed_from_cluster =
             GroupStatus { group: GroupId::DIRECTORY, is_non_member: true, ..serving() };
         assert_eq!(
-            not_ready_reason(&removed_from_cluster).as_deref(),
+            not_ready_reason(&removed_from_cluster, 0).as_deref(),
             Some("this node is not a member of the cluster")
         );
     }
