@@ -114,7 +114,7 @@ fn parse_file(text: &str) -> Option<(StoreIdentity, PeerStores)> {
 #[derive(Default)]
 pub(crate) struct StoreIds {
     state: Mutex<StoreIdState>,
-    /// This node's identity as the last accepted caller remembers it.
+    /// Set to this node's identity when an accepted request carries it as `to`.
     remembered: watch::Sender<Option<StoreIdentity>>,
     /// The file's path. The mutex is locked while the file is written. The path is `None` if there
     /// is no file, and after [`Self::close`].
@@ -169,7 +169,7 @@ impl StoreIds {
     ) -> bool {
         let Some(from) = from else { return self.state.lock().replaced.is_none() };
         let matches = self.check_and_remember(from, to, IdentitySource::Request);
-        if matches {
+        if matches && to == self.state.lock().own {
             self.remembered.send_if_modified(|last| std::mem::replace(last, to) != to);
         }
         matches
@@ -363,6 +363,14 @@ mod tests {
         assert!(one.try_count_start() && two.try_count_start());
         one.handshake(&two);
         (one, two)
+    }
+
+    #[test]
+    fn a_later_caller_without_the_counter_does_not_prevent_its_increase() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let (one, _two) = cluster(work.path(), "1", "2");
+        assert!(start(work.path(), "3", 3).calls(&one), "a new node is accepted");
+        assert!(one.try_count_start(), "node 2 has called with the current counter");
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod catch_up;
 mod commit_notifier;
 mod grpc;
 mod heartbeat_acks;
+mod heartbeat_sender;
 mod membership_info;
 mod message;
 mod peer;

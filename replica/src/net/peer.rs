@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
 use super::commit_notifier::coalesce_commits;
 use super::heartbeat_acks::HeartbeatAcks;
+use super::heartbeat_sender::HeartbeatSender;
 use super::message::{
     AppendResult, Request, read_append_result, read_response, read_vote_response,
 };
@@ -35,9 +36,6 @@ use crate::state::SnapshotData;
 /// The pause between calls to an unreachable peer. It is short, so that the peer catches up soon
 /// after a restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// An answer to a heartbeat that takes longer than this is useless.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Makes a [`Peer`] for each member of a group.
 pub(crate) struct Peers {
@@ -54,6 +52,8 @@ pub(crate) struct Peers {
 impl Peers {
     fn peer(&self, class: ConnectionClass, target: u64, node: &BasicNode) -> Peer {
         self.transport.register_peer(target, &node.addr);
+        let heartbeat_sender =
+            HeartbeatSender::new(self.group, node.addr.clone(), Arc::clone(&self.transport));
         Peer {
             group: self.group,
             class,
@@ -63,6 +63,7 @@ impl Peers {
             last_index: Arc::clone(&self.last_index),
             purge_limit: Arc::clone(&self.purge_limit),
             catch_up: Arc::clone(&self.catch_up),
+            heartbeat_sender: Arc::new(heartbeat_sender),
             heartbeat_acks: Arc::clone(&self.heartbeat_acks),
         }
     }
@@ -94,6 +95,7 @@ pub(crate) struct Peer {
     last_index: Arc<AtomicU64>,
     purge_limit: Arc<AtomicU64>,
     catch_up: Arc<CatchUpThrottle>,
+    heartbeat_sender: Arc<HeartbeatSender>,
     heartbeat_acks: Arc<HeartbeatAcks>,
 }
 
@@ -122,15 +124,11 @@ impl Peer {
         heartbeat: AppendEntriesRequest<Config>,
     ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
         let (leader_id, sent) = (heartbeat.vote.leader_id, Instant::now());
-        let message = Request::Append(heartbeat).encode(self.group);
-        let (transport, address) = (Arc::clone(&self.transport), self.address.clone());
+        let heartbeat_sender = Arc::clone(&self.heartbeat_sender);
         let (heartbeat_acks, node) = (Arc::clone(&self.heartbeat_acks), self.node);
         let task = tokio::spawn(async move {
-            let body =
-                call(&*transport, ConnectionClass::Control, &address, message, HEARTBEAT_TIMEOUT)
-                    .await;
-            let response = read_append_result(body.map_err(|error| rpc_error(&error))?)
-                .map_err(bad_response)?;
+            let response =
+                heartbeat_sender.send(heartbeat).await.map_err(|error| rpc_error(&error))?;
             if response.is_ok() {
                 heartbeat_acks.record_ack(leader_id, node, sent);
             }
