@@ -47,6 +47,10 @@ async fn handle_halts<M: Machine>(group: &Group<M>) {
     let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
     loop {
+        // A healthy replica sleeps until it halts or skips an entry.
+        if !was_halted && !group.0.state.has_skipped.load(Ordering::Relaxed) {
+            group.0.state.halted_or_skipped.notified().await;
+        }
         group.0.ticker.tick().await;
         if group.0.proposals.is_closed() || group.0.leadership.has_failed(&group.0.raft) {
             return;

@@ -65,6 +65,8 @@ pub(crate) struct ApplyProgress {
     pub halted: Mutex<Option<Halted>>,
     /// Whether an entry was skipped since the rows were last flushed.
     pub has_skipped: AtomicBool,
+    /// Notified when the group halts, and when an entry is skipped.
+    pub halted_or_skipped: Notify,
     pub metadata: NodeMetadata,
     /// The group's feature level.
     pub feature_level: AtomicU32,
@@ -115,6 +117,7 @@ impl ApplyProgress {
             "the group is halted: a committed entry cannot be applied"
         );
         *self.halted.lock() = Some(halted);
+        self.halted_or_skipped.notify_one();
         self.notify_reset();
     }
 
@@ -145,6 +148,7 @@ impl<M: Machine> AppliedState<M> {
             position: Mutex::new(position),
             halted: Mutex::new(None),
             has_skipped: AtomicBool::new(false),
+            halted_or_skipped: Notify::new(),
             unflushed_bytes: AtomicU64::new(0),
             relocated_index: AtomicU64::new(0),
             max_unrelocated: AtomicU64::new(u64::MAX),
@@ -312,6 +316,7 @@ impl<M: Machine> Applier for AppliedState<M> {
         *self.position.lock() = position;
         self.applied_index.send_replace(entry.index);
         self.has_skipped.store(true, Ordering::Relaxed);
+        self.halted_or_skipped.notify_one();
         Ok(())
     }
 
