@@ -1,7 +1,7 @@
 //! Replaces a node automatically when it has been down for too long.
 //!
 //! ```text
-//!  leader of the directory ─ polls all nodes ─> down for too long, and a majority is up?
+//!  leader of the directory ─ checks all nodes ─> down for too long, and a majority is up?
 //!      ─> plan of moves ─> one change per group and poll: add, promote, remove
 //! ```
 //!
@@ -49,13 +49,18 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
             continue;
         };
         let nodes: Addresses = directory.members().into_iter().collect();
-        let responses = poll(&service, &nodes).await;
+        let alive = directory.alive_members();
+        // The responses are needed only if a node does not answer the directory's heartbeats.
+        let responses = match nodes.keys().all(|id| alive.contains(id)) {
+            true => PollResponses::new(),
+            false => poll(&service, &nodes).await,
+        };
         let now = Instant::now();
         last_response.retain(|id, _| nodes.contains_key(id));
         let mut downtimes = BTreeMap::new();
         for id in nodes.keys() {
             let last_response_at = last_response.entry(*id).or_insert(now);
-            if responses.contains_key(id) {
+            if alive.contains(id) || responses.contains_key(id) {
                 *last_response_at = now;
             } else {
                 downtimes.insert(*id, now.duration_since(*last_response_at));

@@ -336,6 +336,15 @@ fn member_progress<M: Machine>(group: &Group<M>) -> Result<MemberProgress, Membe
     Ok(MemberProgress::of(group.0.node, &metrics))
 }
 
+impl<M: Machine> Group<M> {
+    /// This leader, and the members that have answered its heartbeats recently. The set is empty if
+    /// this node does not lead.
+    #[must_use]
+    pub fn alive_members(&self) -> BTreeSet<u64> {
+        member_progress(self).map(|members| members.alive).unwrap_or_default()
+    }
+}
+
 /// Whether this node leads, and a live member needs a snapshot because it lacks purged entries.
 pub(super) fn is_sending_snapshot<M: Machine>(group: &Group<M>, purged: u64) -> bool {
     member_progress(group).is_ok_and(|progress| progress.has_member_behind(purged))
