@@ -18,6 +18,7 @@ mod fixtures;
 mod forged_messages;
 mod hostile;
 mod http2_floods;
+mod idle;
 mod install_guide;
 mod journal;
 mod killed_leader;
