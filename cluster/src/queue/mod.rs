@@ -120,7 +120,7 @@ pub(crate) enum QueueCommand {
         partitions: u32,
     },
     /// Migrate a queue to another group while it is in use.
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "move")]
     Migrate(MigrateCommand),
 }
 

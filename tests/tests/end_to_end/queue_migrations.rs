@@ -115,7 +115,7 @@ async fn queue_migration_under_load_survives_a_leader_failover() {
     wait_for_phase(&client, MigrationPhase::Done).await;
     cluster.run_ok(&["dev", "start", &victim]);
     assert_eq!(client.get_queue(QUEUE).await.expect("get the queue").group, 2);
-    cluster.run_ok(&["queue", "migrate", "status", QUEUE]);
+    cluster.run_ok(&["queue", "move", "status", QUEUE]);
 
     stop_producer.store(true, Ordering::Relaxed);
     let sent_count = producer.await.expect("join the producer");
