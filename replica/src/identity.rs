@@ -2,7 +2,7 @@
 //! of the stored formats), and the cluster epoch (see [`crate::cluster_epoch`]).
 //!
 //! ```text
-//!  feature-level 2
+//!  feature-level 1
 //!  node 3
 //!  epoch 1-00000000beef       only if the cluster was recovered
 //! ```

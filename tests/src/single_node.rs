@@ -130,25 +130,6 @@ impl SingleNode {
         self
     }
 
-    /// Waits until all Raft groups have reached a feature level, which is the version of the
-    /// commands and stored formats that a group may use.
-    #[must_use]
-    pub fn wait_for_feature_level(self, level: u32) -> Self {
-        let (deadline, suffix) = (Instant::now() + TIMEOUT, format!(" {level}"));
-        let has_level = |page: String| {
-            let mut levels = page
-                .lines()
-                .filter(|line| line.starts_with("tercet_group_feature_level{"))
-                .peekable();
-            levels.peek().is_some() && levels.all(|line| line.ends_with(&suffix))
-        };
-        while !self.http_get("/metrics").is_some_and(has_level) {
-            assert!(Instant::now() < deadline, "feature level not reached: {}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        self
-    }
-
     /// Connects a new client without credentials.
     pub async fn client(&self) -> Client {
         Client::connect(ClientConfig::new([&self.grpc])).await.expect("connect to the node")

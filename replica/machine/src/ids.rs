@@ -39,10 +39,8 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: Self = Self(1);
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self(4);
+    pub const LATEST: Self = Self(1);
 }
-
-const _: () = assert!(FeatureLevel::FIRST.0 <= FeatureLevel::LATEST.0);
 
 /// The index of an entry in a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]

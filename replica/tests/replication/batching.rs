@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use machine::{FeatureLevel, GroupId, RequestId};
+use machine::{GroupId, RequestId};
 use replica::AdmissionController;
 use replica::limits::BACKGROUND_LINGER;
 use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
@@ -146,11 +146,14 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
     for group in &groups {
         group.set_admission_controller(Arc::new(AdmitAll));
     }
-    // The feature level upgrade is an entry too, and a lingering command would share it.
-    while groups.iter().any(|group| group.feature_level() < FeatureLevel::LATEST) {
-        sleep(Duration::from_millis(10)).await;
-    }
     let command = write(1, 1);
+    // Every node must have found the leader, or a retry would delay its background command.
+    for group in &groups {
+        group
+            .propose_via_leader(RequestId::NONE, &command, DEADLINE)
+            .await
+            .expect("the proposal is applied");
+    }
     for (group, other) in groups.iter().zip(groups.iter().cycle().skip(1)) {
         let background =
             group.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);

@@ -1,7 +1,7 @@
 //! A panic while an entry is applied halts one group, or one replica, and nothing else. A halted
 //! replica applies no further entries until the entry is skipped or it gets a snapshot.
 
-use machine::{FeatureLevel, GroupId, RequestId};
+use machine::{GroupId, RequestId};
 use replica::{MemberError, ProposeError};
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
@@ -49,10 +49,6 @@ async fn halted_at(cluster: &LoopbackCluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
     let mut cluster = start().await;
-    // A new group raises its feature level with an entry, which must not come after the hash.
-    let level = || cluster.group(1, GROUP).status().feature_level;
-    let is_raised = || (level() == FeatureLevel::LATEST.0).then_some(());
-    wait_for("the feature level is raised", is_raised).await;
     let before = cluster.nodes[&1].replica.state_hash(GROUP);
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();

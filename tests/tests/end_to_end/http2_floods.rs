@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use machine::FeatureLevel;
 use proto::queue::v1::queue_client::QueueClient;
 use proto::queue::v1::{ConsumeRequest, MessageState, PeekRequest};
 use queue_client::{DeadLetterCount, DeadLetterPolicy, NewMessage, QueueAttributes, Receive};
@@ -261,8 +260,7 @@ async fn undelivered_messages_of_a_closed_connection_return_at_once_and_count_as
     // The first batch may already be in the connection's buffer. The other two wait for it.
     const BATCHES: usize = 3;
     const LEASE: Duration = Duration::from_secs(3_600);
-    let node =
-        SingleNode::keyless(&[]).wait_until_ready().wait_for_feature_level(FeatureLevel::LATEST.0);
+    let node = SingleNode::keyless(&[]).wait_until_ready();
     let client = node.client().await;
     client.create_queue("dead", QueueAttributes::default()).await.expect("create the queue");
     // A single counted delivery makes a message a dead letter.
