@@ -10,11 +10,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::Layout;
 use crate::contract::{Context, LoadError, Machine};
 use crate::entry::{Command, EntryView, RequestId, SystemCommand};
 use crate::host_rows::HostKey;
 use crate::ids::{Destination, FeatureLevel, GroupId, LogIndex, TimestampMs};
-use crate::layout::{DecodeError, Layout};
+use crate::layout::DecodeError;
 use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
@@ -23,11 +24,13 @@ use crate::session::{RequestStatus, SessionRefusal, SessionTable};
 const SEED_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The answer to one command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum Answer {
     /// The encoded reply of the state machine, or of the host to a system command.
+    #[layout(tag = 0)]
     Reply(Bytes),
     /// The request id cannot be used. The command was not applied.
+    #[layout(tag = 1)]
     Refused(SessionRefusal),
 }
 

@@ -32,7 +32,7 @@ use crate::limits::{
 use crate::rows::{RowSource, Rows};
 
 /// Why a request was rejected. The numbers never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[repr(u16)]
 pub enum SessionRefusal {
     /// The session does not exist, or the request is older than its window. The request may have

@@ -74,14 +74,10 @@ impl<M: Machine> RpcHandler<M> {
                 Ok(propose_response(&self.group, answer).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
-            Request::ReadIndex => {
-                let mut out = Writer::default();
-                out.u64(self.group.read_index().await.map_err(error_text)?);
-                Ok(out.finish())
-            }
+            Request::ReadIndex => Ok(self.group.read_index().await.map_err(error_text)?.to_bytes()),
             Request::Body { body } => {
                 // If the body is damaged on this replica too, the response reports it as missing.
-                Ok(optional_bytes(self.group.0.state.rows.body(body).ok().flatten()))
+                Ok(self.group.0.state.rows.body(body).ok().flatten().to_bytes())
             }
             Request::Entry { index } => {
                 // Only committed entries are equal on all members. The commit index is taken from
@@ -90,7 +86,7 @@ impl<M: Machine> RpcHandler<M> {
                 let committed = self.group.0.log.state().committed;
                 let is_committed = committed.is_some_and(|committed| index <= committed.index);
                 let entry = is_committed.then(|| self.group.0.log.entry(index)).flatten();
-                Ok(optional_bytes(entry.map(|entry| codec::Frame::of(&entry).join())))
+                Ok(entry.map(|entry| codec::Frame::of(&entry).join()).to_bytes())
             }
             Request::MembershipInfo => self
                 .group
@@ -275,17 +271,6 @@ async fn wait_for_log<M: Machine>(group: &Group<M>, last: u64) -> Result<(), Str
         reached = group.0.log.wait_synced(last) => reached.map_err(error_text),
         _ = closed.wait_for(|closed| *closed) => Err("the replica is stopping".to_owned()),
     }
-}
-
-/// Encodes the response with a body or an entry for a repair. `None` means that this node does not
-/// have it.
-fn optional_bytes(bytes: Option<Bytes>) -> Bytes {
-    let mut out = Writer::default();
-    out.bool(bytes.is_some());
-    if let Some(bytes) = bytes {
-        out.bytes(&bytes);
-    }
-    out.finish()
 }
 
 /// Whether a chunk of the file `name` lies within `file`. The offset comes from a peer, so the end

@@ -8,8 +8,7 @@
 
 use bytes::Bytes;
 use machine::{
-    Answer, BodyRef, DecodeError, FeatureLevel, GroupId, Layout, Reader, RequestId, SessionRefusal,
-    Writer,
+    Answer, BodyRef, DecodeError, FeatureLevel, GroupId, Layout, Reader, RequestId, Writer,
 };
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -113,7 +112,7 @@ pub(crate) enum Request {
 }
 
 /// The response to [`Request::Hello`]: the state of the responding node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct Hello {
     /// The group has a membership, on this node or on others.
     pub is_initialized: bool,
@@ -129,27 +128,42 @@ pub(crate) struct Hello {
     pub max_feature_level: FeatureLevel,
     /// The last applied index.
     pub applied: u64,
-    /// The responding node's cluster epoch. It is encoded only if the cluster was recovered.
+    /// The responding node's cluster epoch.
     pub cluster_epoch: ClusterEpoch,
 }
 
 /// The response to [`Request::Propose`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum ProposeResponse {
+    #[layout(tag = 0)]
     Applied {
         answer: Answer,
+        #[layout(with = log_id_layout)]
         log_id: LogId,
         /// How loaded the leader is, in the encoding of its admission controller.
         load_hint: u64,
     },
     /// Not applied: the node is not the leader, or is stopping. The sender tries the next leader.
+    #[layout(tag = 1)]
     NotLeader,
     /// Not applied: the leader refused the command for this reason.
+    #[layout(tag = 2)]
     NotApplied(String),
     /// It may have been applied, or may be later.
+    #[layout(tag = 3)]
     Unknown(String),
     /// Not applied: the leader's admission controller rejected it.
+    #[layout(tag = 4)]
     Overloaded { load_hint: u64 },
+}
+
+/// `LogId` is a type of openraft, so this crate cannot implement `Layout` for it.
+mod log_id_layout {
+    pub(super) use crate::codec::read_log_id as decode;
+
+    pub(super) fn encode(id: &super::LogId, out: &mut machine::Writer) {
+        crate::codec::write_log_id(out, id);
+    }
 }
 
 impl Request {
@@ -398,100 +412,6 @@ pub(crate) fn read_append_result(body: Bytes) -> Result<AppendResult, DecodeErro
         2 => Err(StreamAppendError::HigherVote(codec::read_vote(&mut input)?)),
         tag => return Err(DecodeError::Unknown { what: "append result", tag }),
     })
-}
-
-impl Layout for Hello {
-    fn encode(&self, out: &mut Writer) {
-        out.bool(self.is_initialized);
-        out.bool(self.is_voter);
-        out.bool(self.is_drained);
-        out.bool(self.acknowledged.is_some());
-        out.u64(self.acknowledged.unwrap_or(0));
-        out.u64(self.wall_ms);
-        out.u32(self.max_feature_level.0);
-        out.u64(self.applied);
-        if self.cluster_epoch != ClusterEpoch::NONE {
-            out.u64(self.cluster_epoch.number());
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let (is_initialized, is_voter, is_drained) = (input.bool()?, input.bool()?, input.bool()?);
-        let (has_acknowledged, index) = (input.bool()?, input.u64()?);
-        let (acknowledged, wall_ms) = (has_acknowledged.then_some(index), input.u64()?);
-        let (max_feature_level, applied) = (FeatureLevel(input.u32()?), input.u64()?);
-        let cluster_epoch = if input.left() > 0 {
-            ClusterEpoch::from_number(input.u64()?)
-        } else {
-            ClusterEpoch::NONE
-        };
-        Ok(Self {
-            is_initialized,
-            is_voter,
-            is_drained,
-            acknowledged,
-            wall_ms,
-            max_feature_level,
-            applied,
-            cluster_epoch,
-        })
-    }
-}
-
-impl Layout for ProposeResponse {
-    fn encode(&self, out: &mut Writer) {
-        match self {
-            Self::Applied { answer: Answer::Reply(reply), log_id, load_hint } => {
-                out.u8(0);
-                codec::write_log_id(out, log_id);
-                out.u64(*load_hint);
-                out.bytes(reply);
-            }
-            Self::Applied { answer: Answer::Refused(refusal), log_id, load_hint } => {
-                out.u8(1);
-                codec::write_log_id(out, log_id);
-                out.u64(*load_hint);
-                out.u16(*refusal as u16);
-            }
-            Self::NotApplied(reason) => {
-                out.u8(2);
-                out.str(reason);
-            }
-            Self::Unknown(reason) => {
-                out.u8(3);
-                out.str(reason);
-            }
-            Self::Overloaded { load_hint } => {
-                out.u8(4);
-                out.u64(*load_hint);
-            }
-            Self::NotLeader => out.u8(5),
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match input.u8()? {
-            0 => {
-                let (log_id, load_hint) = (codec::read_log_id(input)?, input.u64()?);
-                Self::Applied { answer: Answer::Reply(input.bytes()?), log_id, load_hint }
-            }
-            1 => {
-                let (log_id, load_hint) = (codec::read_log_id(input)?, input.u64()?);
-                let refusal = match input.u16()? {
-                    1 => SessionRefusal::RequestTooOld,
-                    2 => SessionRefusal::TooManySessions,
-                    3 => SessionRefusal::RequestIdReused,
-                    _ => return Err(DecodeError::Invalid("session refusal")),
-                };
-                Self::Applied { answer: Answer::Refused(refusal), log_id, load_hint }
-            }
-            2 => Self::NotApplied(input.str()?),
-            3 => Self::Unknown(input.str()?),
-            4 => Self::Overloaded { load_hint: input.u64()? },
-            5 => Self::NotLeader,
-            tag => return Err(DecodeError::Unknown { what: "response to a proposal", tag }),
-        })
-    }
 }
 
 /// Encodes a response.
