@@ -102,16 +102,13 @@ pub struct BackupGroup {
     /// The group's number.
     pub group: u32,
     /// The index of the last log entry that is applied in this copy.
-    #[serde(default)]
     pub index: u64,
     /// SHA-256 over the rows of the group's database, in hex.
     pub hash: String,
     /// The node from which it was copied. An incremental backup prefers the same node, because its
     /// files differ least.
-    #[serde(default)]
     pub node: String,
     /// The files of the group's database.
-    #[serde(default)]
     pub files: Vec<BackupFile>,
 }
 
@@ -458,6 +455,22 @@ mod tests {
             matches!(Backup::open(folder.path()), Err(BackupError::Io { .. })),
             "a backup without a manifest is incomplete"
         );
+    }
+
+    #[test]
+    fn manifest_with_a_missing_field_is_refused() {
+        let (folder, _) = sample();
+        let path = folder.path().join(MANIFEST);
+        // With default values, the checksum does not reveal that a field is missing.
+        let manifest = Manifest { queue: vec![BackupGroup::default()], app: Vec::new() };
+        write_manifest(folder.path(), manifest).expect("written");
+        assert!(Backup::open(folder.path()).is_ok(), "the manifest is complete");
+        let original = fs::read_to_string(&path).expect("read");
+        for field in ["index", "node", "files"] {
+            fs::write(&path, original.replace(field, "other")).expect("written");
+            let error = Backup::open(folder.path()).expect_err(field).to_string();
+            assert!(error.contains(&format!("missing field `{field}`")), "{error}");
+        }
     }
 
     #[test]
