@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use machine::{Command, Layout as _, Machine, SystemCommand, Writer};
+use machine::{Command, Layout as _, Machine, SystemCommand};
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
@@ -24,7 +24,7 @@ use crate::blocking::run_blocking;
 use crate::codec;
 use crate::net::{
     AppendResult, GroupRpc, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse,
-    Request, write_append_result, write_vote_response,
+    Request, write_append_result, write_install_response, write_vote_response,
 };
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::state::{ApplyLoop, SnapshotFile};
@@ -191,9 +191,7 @@ impl<M: Machine> RpcHandler<M> {
             Ok::<_, String>(response)
         });
         let response = installed.await.map_err(error_text)??;
-        let mut out = Writer::default();
-        codec::write_vote(&mut out, &response.vote);
-        Ok(out.finish())
+        Ok(write_install_response(&response.vote))
     }
 
     fn hello(&self, node: u64) -> Hello {

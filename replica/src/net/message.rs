@@ -414,6 +414,31 @@ pub(crate) fn read_append_result(body: Bytes) -> Result<AppendResult, DecodeErro
     })
 }
 
+/// Encodes the response to [`Request::SnapshotOffer`]: the received bytes of each file.
+pub(crate) fn write_snapshot_progress(offsets: &[u64]) -> Bytes {
+    let mut out = Writer::default();
+    for offset in offsets {
+        out.u64(*offset);
+    }
+    out.finish()
+}
+
+pub(crate) fn read_snapshot_progress(body: Bytes, files: usize) -> Result<Vec<u64>, DecodeError> {
+    let mut input = Reader::new(body);
+    (0..files).map(|_| input.u64()).collect()
+}
+
+/// Encodes the response to [`Request::SnapshotInstall`]: the receiver's vote.
+pub(crate) fn write_install_response(vote: &Vote) -> Bytes {
+    let mut out = Writer::default();
+    codec::write_vote(&mut out, vote);
+    out.finish()
+}
+
+pub(crate) fn read_install_response(body: Bytes) -> Result<Vote, DecodeError> {
+    codec::read_vote(&mut Reader::new(body))
+}
+
 /// Encodes a response.
 pub(crate) fn write_response(response: Result<Bytes, String>) -> Bytes {
     let mut out = Writer::default();
@@ -437,4 +462,228 @@ pub(crate) fn read_response(response: Bytes) -> Result<Bytes, String> {
     let left = input.left();
     let body = input.raw(left).map_err(|error| error.to_string())?;
     if status == 0 { Ok(body) } else { Err(String::from_utf8_lossy(&body).into_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use machine::SessionRefusal;
+    use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
+    use openraft::{EntryPayload, Membership};
+
+    use super::*;
+    use crate::raft_types::{Entry, Payload, StoredMembership};
+
+    const GROUP: GroupId = GroupId(7);
+    /// The protocol version and the group.
+    const HEADER: &str = "01 00000007";
+    const VOTE: &str = "0000000000000005 0000000000000004 01";
+    const LOG_ID: &str = "0000000000000001 0000000000000002 0000000000000003";
+    const EIGHT: &str = "0000000000000008";
+    const NINE: &str = "0000000000000009";
+    /// The text `hi` with its length.
+    const HI: &str = "00000002 6869";
+
+    /// An encoded value, the same after decoding and encoding it again, and the golden bytes.
+    type Row = (Bytes, Bytes, String);
+
+    fn vote() -> Vote {
+        Vote { leader_id: LeaderId { term: 5, node_id: 4 }, committed: true }
+    }
+
+    fn log_id() -> LogId {
+        LogId::new(LeaderId { term: 1, node_id: 2 }, 3)
+    }
+
+    fn hi() -> Bytes {
+        Bytes::from_static(b"hi")
+    }
+
+    fn request_row(request: &Request, golden: &str) -> Row {
+        let encoded = request.encode(GROUP);
+        let (group, decoded) = Request::decode(encoded.clone()).expect(golden);
+        (encoded, decoded.encode(group), format!("{HEADER} {golden}"))
+    }
+
+    fn layout_row<T: Layout>(value: &T, golden: &str) -> Row {
+        let encoded = value.to_bytes();
+        let decoded = T::from_bytes(&encoded).expect(golden);
+        (encoded, decoded.to_bytes(), golden.to_owned())
+    }
+
+    fn raft_requests() -> Vec<Row> {
+        let mut transfer_vote = VoteRequest::<Config>::new(vote(), Some(log_id()));
+        transfer_vote.leadership_transfer = true;
+        let transfer = TransferLeaderRequest::<Config>::new(vote(), 8, Some(log_id()));
+        let entry = Entry { log_id: log_id(), payload: EntryPayload::Normal(Payload::new(hi())) };
+        let append = AppendEntriesRequest::<Config> {
+            vote: vote(),
+            prev_log_id: None,
+            entries: vec![entry],
+            leader_commit: Some(log_id()),
+        };
+        let files = vec![SnapshotFile { name: "hi".to_owned(), bytes: 9 }];
+        let nodes = BTreeMap::from([(9, BasicNode { addr: "hi".to_owned() })]);
+        let membership =
+            Membership::new(vec![BTreeSet::from([9])], nodes).expect("a valid membership");
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id()),
+            last_membership: StoredMembership::new(None, membership),
+        };
+        let members = format!("00000001 00000001 {NINE} 00000001 {NINE} {HI}");
+        vec![
+            request_row(&Request::Vote(transfer_vote), &format!("01 {VOTE} 01 {LOG_ID} 01")),
+            request_row(
+                &Request::PreVote(VoteRequest::new(vote(), None)),
+                &format!("02 {VOTE} 00 00"),
+            ),
+            request_row(
+                &Request::TransferLeader(transfer),
+                &format!("03 {VOTE} {EIGHT} 01 {LOG_ID}"),
+            ),
+            request_row(
+                &Request::Append(append),
+                &format!("04 {VOTE} 00 01 {LOG_ID} 00000001 0000001f 191b0ae0 {LOG_ID} 01 6869"),
+            ),
+            request_row(
+                &Request::SnapshotOffer { id: 8, files },
+                &format!("05 {EIGHT} 00000001 {HI} {NINE}"),
+            ),
+            request_row(
+                &Request::SnapshotChunk { id: 8, name: "a".to_owned(), offset: 9, chunk: hi() },
+                &format!("06 {EIGHT} 00000001 61 {NINE} d8932aac {HI}"),
+            ),
+            request_row(
+                &Request::SnapshotInstall { id: 8, vote: vote(), meta },
+                &format!("07 {EIGHT} {VOTE} 01 {LOG_ID} 00 {members}"),
+            ),
+        ]
+    }
+
+    fn other_requests() -> Vec<Row> {
+        let propose = |request, is_system| Request::Propose {
+            request,
+            priority: 9,
+            is_system,
+            command: hi(),
+        };
+        let id = RequestId { session: 1, sequence: 2, owner: 3, digest: 4 };
+        let id_bytes = "0000000000000001 0000000000000002 0000000000000003 0000000000000004";
+        vec![
+            request_row(&propose(id, false), &format!("08 {id_bytes} {NINE} 00 {HI}")),
+            request_row(
+                &propose(RequestId::NONE, true),
+                &format!("08 0000000000000000 {NINE} 01 {HI}"),
+            ),
+            request_row(&Request::Hello { node: 8 }, &format!("09 {EIGHT}")),
+            request_row(&Request::ReadIndex, "0a"),
+            request_row(&Request::Body { body: BodyRef(8) }, &format!("0b {EIGHT}")),
+            request_row(&Request::MembershipInfo, "0c"),
+            request_row(&Request::ForwardedCall { payload: hi() }, &format!("0d {HI}")),
+            request_row(&Request::Entry { index: 8 }, &format!("0e {EIGHT}")),
+            request_row(&Request::FetchSnapshot { node: 8 }, &format!("0f {EIGHT}")),
+            request_row(&Request::ClaimLeadership { node: 8 }, &format!("10 {EIGHT}")),
+        ]
+    }
+
+    fn raft_responses() -> Vec<Row> {
+        let vote_row = |last_log_id: Option<LogId>, is_granted: bool, golden: String| {
+            let encoded = write_vote_response(&VoteResponse::new(vote(), last_log_id, is_granted));
+            let decoded = read_vote_response(encoded.clone()).expect("it decodes");
+            (encoded, write_vote_response(&decoded), golden)
+        };
+        let append_row = |result: AppendResult, golden: String| {
+            let encoded = write_append_result(&result);
+            let decoded = read_append_result(encoded.clone()).expect("it decodes");
+            (encoded, write_append_result(&decoded), golden)
+        };
+        let progress = write_snapshot_progress(&[8, 9]);
+        let offsets = read_snapshot_progress(progress.clone(), 2).expect("it decodes");
+        let installed = write_install_response(&vote());
+        let receiver_vote = read_install_response(installed.clone()).expect("it decodes");
+        vec![
+            vote_row(None, true, format!("{VOTE} 01 00")),
+            vote_row(Some(log_id()), false, format!("{VOTE} 00 01 {LOG_ID}")),
+            append_row(Ok(None), "00 00".to_owned()),
+            append_row(Ok(Some(log_id())), format!("00 01 {LOG_ID}")),
+            append_row(Err(StreamAppendError::Conflict(log_id())), format!("01 {LOG_ID}")),
+            append_row(Err(StreamAppendError::HigherVote(vote())), format!("02 {VOTE}")),
+            (progress, write_snapshot_progress(&offsets), format!("{EIGHT} {NINE}")),
+            (installed, write_install_response(&receiver_vote), VOTE.to_owned()),
+        ]
+    }
+
+    /// `MembershipInfo` has a golden test in its own module.
+    fn other_responses() -> Vec<Row> {
+        let status_row = |response: Result<Bytes, String>, golden: &str| {
+            let encoded = write_response(response);
+            (encoded.clone(), write_response(read_response(encoded)), golden.to_owned())
+        };
+        let applied = |answer| ProposeResponse::Applied { answer, log_id: log_id(), load_hint: 9 };
+        let refused_row = |refusal: SessionRefusal, tag: &str| {
+            layout_row(&applied(Answer::Refused(refusal)), &format!("00 01 {tag} {LOG_ID} {NINE}"))
+        };
+        let hello = Hello {
+            is_initialized: true,
+            is_voter: false,
+            is_drained: false,
+            acknowledged: None,
+            wall_ms: 8,
+            max_feature_level: FeatureLevel(2),
+            applied: 9,
+            cluster_epoch: ClusterEpoch::NONE,
+        };
+        let recovered = Hello {
+            is_voter: true,
+            acknowledged: Some(9),
+            cluster_epoch: ClusterEpoch::NONE.next(0xbeef),
+            ..hello
+        };
+        vec![
+            status_row(Ok(Bytes::new()), "00"),
+            status_row(Ok(hi()), "00 6869"),
+            status_row(Err("hi".to_owned()), "01 6869"),
+            layout_row(&hello, &format!("01 00 00 00 {EIGHT} 00000002 {NINE} 0000000000000000")),
+            layout_row(
+                &recovered,
+                &format!("01 01 00 01 {NINE} {EIGHT} 00000002 {NINE} 000100000000beef"),
+            ),
+            layout_row(&applied(Answer::Reply(hi())), &format!("00 00 {HI} {LOG_ID} {NINE}")),
+            refused_row(SessionRefusal::RequestTooOld, "01"),
+            refused_row(SessionRefusal::TooManySessions, "02"),
+            refused_row(SessionRefusal::RequestIdReused, "03"),
+            layout_row(&ProposeResponse::NotLeader, "01"),
+            layout_row(&ProposeResponse::NotApplied("hi".to_owned()), &format!("02 {HI}")),
+            layout_row(&ProposeResponse::Unknown("hi".to_owned()), &format!("03 {HI}")),
+            layout_row(&ProposeResponse::Overloaded { load_hint: 9 }, &format!("04 {NINE}")),
+            // The response to `ReadIndex`.
+            layout_row(&8_u64, EIGHT),
+            // The responses to `Body` and `Entry`.
+            layout_row(&Some(hi()), &format!("01 {HI}")),
+            layout_row(&None::<Bytes>, "00"),
+        ]
+    }
+
+    #[test]
+    fn messages_have_golden_bytes() {
+        let table = [raft_requests(), other_requests(), raft_responses(), other_responses()];
+        for (encoded, round_trip, golden) in table.concat() {
+            let hex: String = encoded.iter().map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(hex, golden.replace(' ', ""));
+            assert_eq!(round_trip, encoded, "the round trip of {golden}");
+        }
+    }
+
+    #[test]
+    fn every_request_kind_has_golden_bytes() {
+        let table = [raft_requests(), other_requests()].concat();
+        for kind in 0..=u8::MAX {
+            let head = [VERSION, 0, 0, 0, 7, kind];
+            let decoded = Request::decode(Bytes::copy_from_slice(&head));
+            let is_known = !matches!(decoded, Err(DecodeError::Unknown { .. }));
+            let has_row = table.iter().any(|(encoded, ..)| encoded.starts_with(&head));
+            assert_eq!(has_row, is_known, "kind {kind}");
+        }
+    }
 }

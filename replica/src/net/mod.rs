@@ -29,7 +29,7 @@ pub(crate) use heartbeat_acks::{HeartbeatAcks, TermLeader};
 pub(crate) use membership_info::MembershipInfo;
 pub(crate) use message::{
     AppendResult, Hello, ProposeResponse, Request, read_response, write_append_result,
-    write_vote_response,
+    write_install_response, write_vote_response,
 };
 pub(crate) use peer::Peers;
 pub(crate) use peer_identity::PeerIdentity;

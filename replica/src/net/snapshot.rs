@@ -7,16 +7,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use machine::{GroupId, Layout as _, Reader, Writer};
+use machine::{GroupId, Layout as _, Writer};
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use tokio::time::timeout;
 
-use super::message::Request;
+use super::message::{
+    Request, read_install_response, read_snapshot_progress, write_snapshot_progress,
+};
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::blocking::run_blocking;
-use crate::codec;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotWriter};
@@ -71,11 +72,9 @@ impl IncomingSnapshot {
 
     /// The received bytes of each file, which the sender can skip.
     pub(crate) fn progress(&self) -> Bytes {
-        let mut out = Writer::default();
-        for file in &self.files {
-            out.u64(self.writer.received(&file.name));
-        }
-        out.finish()
+        let offsets: Vec<u64> =
+            self.files.iter().map(|file| self.writer.received(&file.name)).collect();
+        write_snapshot_progress(&offsets)
     }
 }
 
@@ -149,9 +148,8 @@ pub(crate) async fn send_snapshot(
     let id = snapshot_id(&snapshot);
     let progress =
         to.send(&Request::SnapshotOffer { id, files: files.clone() }, time_limit).await?;
-    let mut progress = Reader::new(progress);
-    for file in &files {
-        let mut offset = progress.u64().map_err(network_error)?;
+    let offsets = read_snapshot_progress(progress, files.len()).map_err(network_error)?;
+    for (file, mut offset) in files.iter().zip(offsets) {
         while offset < file.bytes {
             let chunk = snapshot
                 .snapshot
@@ -165,7 +163,7 @@ pub(crate) async fn send_snapshot(
     }
     let install = Request::SnapshotInstall { id, vote, meta: snapshot.meta };
     let response = to.send(&install, time_limit.max(MIN_INSTALL_TIMEOUT)).await?;
-    let vote = codec::read_vote(&mut Reader::new(response)).map_err(network_error)?;
+    let vote = read_install_response(response).map_err(network_error)?;
     Ok(SnapshotResponse::new(vote))
 }
 
