@@ -20,7 +20,7 @@ use ledger::{
 };
 use machine::{
     BodyRef, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex, MemoryStore,
-    RequestId, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs,
+    RequestId, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs, mix_bits,
 };
 
 const BATCH_TRANSFERS: u64 = 8_000;
@@ -129,12 +129,8 @@ fn batch(operations: Vec<Operation>) -> Command {
 
 /// Hashes `number` with SplitMix64.
 fn pseudorandom_id(number: u64) -> u128 {
-    let mix = |z: u64| {
-        let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    };
-    u128::from(mix(number.wrapping_add(0x9e37_79b9_7f4a_7c15))) << 64 | u128::from(mix(number))
+    u128::from(mix_bits(number.wrapping_add(0x9e37_79b9_7f4a_7c15))) << 64
+        | u128::from(mix_bits(number))
 }
 
 fn account(number: u64) -> AccountId {

@@ -1,6 +1,6 @@
 //! The identifiers of the ledger, and the function that assigns an account to a shard.
 
-use machine::{GroupId, Layout};
+use machine::{GroupId, Layout, mix_bits};
 
 /// A customer's account. Any number, chosen by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
@@ -90,11 +90,4 @@ fn big_endian_u64(bytes: &[u8]) -> u64 {
 /// One step of SplitMix64 (Steele, Lea, Flood 2014).
 const fn mix(z: u64) -> u64 {
     mix_bits(z.wrapping_add(0x9e37_79b9_7f4a_7c15))
-}
-
-/// The output function of SplitMix64.
-pub(crate) const fn mix_bits(z: u64) -> u64 {
-    let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

@@ -27,14 +27,14 @@
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, Key, LoadError, RowSource, prefix_end};
+use machine::{GroupId, Key, LoadError, RowSource, mix_bits, prefix_end};
 
 use crate::account::{Account, AccountKey};
 use crate::audit::{increment, may_be_negative};
 use crate::buckets;
 use crate::discrepancy::Discrepancy;
 use crate::idempotency::{IdempotencyKey, StoredResult};
-use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, ShareId, TransferId, mix_bits};
+use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, ShareId, TransferId};
 use crate::journal::{ChainHash, HashedPage, JournalEntry};
 use crate::journal_reader::entries_of;
 use crate::money::{Currency, Fen};

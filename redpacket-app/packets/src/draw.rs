@@ -6,17 +6,10 @@
 //! if this mean is above half of [`MAX_SHARE_FEN`]: the limit then cuts off the largest draws, and
 //! early users get less than late ones.
 
+use machine::mix_bits;
+
 use crate::fen::Fen;
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
-
-/// The output function of SplitMix64.
-///
-/// Source: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014.
-pub(crate) const fn mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
 
 /// The generator SplitMix64.
 struct SplitMix(u64);
@@ -24,7 +17,7 @@ struct SplitMix(u64);
 impl SplitMix {
     const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
+        mix_bits(self.0)
     }
 
     /// A uniform number in `0..=max`, by rejection sampling with a bit mask. Fewer than half of the

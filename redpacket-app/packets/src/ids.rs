@@ -13,9 +13,7 @@
 //! share number for a credit, and the packet for a refund. So the ledger books each of these
 //! transfers once. Invariant: the derivation never changes.
 
-use machine::{DecodeError, GroupId, Layout, Reader, Writer};
-
-use crate::draw::mix;
+use machine::{DecodeError, GroupId, Layout, Reader, Writer, mix_bits};
 
 /// A user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
@@ -103,9 +101,9 @@ pub fn group_for(packet: PacketId, groups: &[GroupId]) -> GroupId {
 }
 
 fn weight(packet: PacketId, group: GroupId) -> u64 {
-    let mut weight = mix(u64::from(group.0));
+    let mut weight = mix_bits(u64::from(group.0));
     for part in packet.0.to_be_bytes().as_chunks::<8>().0 {
-        weight = mix(weight ^ u64::from_be_bytes(*part));
+        weight = mix_bits(weight ^ u64::from_be_bytes(*part));
     }
     weight
 }

@@ -118,12 +118,9 @@ pub(crate) fn level(class: RequestClass, user: u128, now_ms: u64) -> u32 {
     }
 }
 
-/// The finalizer of SplitMix64 (Steele, Lea, Flood 2014).
+/// One step of SplitMix64 (Steele, Lea, Flood 2014).
 const fn mix(z: u64) -> u64 {
-    let z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    machine::mix_bits(z.wrapping_add(0x9e37_79b9_7f4a_7c15))
 }
 
 /// The limit that the leader of a group reports to its callers.

@@ -19,6 +19,7 @@ use crate::layout::DecodeError;
 use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
+use crate::split_mix::mix_bits;
 
 /// Increment of the SplitMix64 generator (Steele, Lea, Flood 2014).
 const SEED_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -225,7 +226,7 @@ impl<M: Machine> Host<M> {
                     group: self.group,
                     index: entry.index,
                     now: self.now,
-                    seed: split_mix(seed),
+                    seed: mix_bits(seed),
                     feature_level: self.feature_level,
                 };
                 entry_answers.push(self.apply_command(&context, request, command, &mut rows));
@@ -436,11 +437,4 @@ impl<M: Machine> Host<M> {
         self.inbox.set_applied(source, epoch, applied, rows);
         DeliveryReply { applied, refused }
     }
-}
-
-/// The output function of SplitMix64.
-const fn split_mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

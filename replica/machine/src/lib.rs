@@ -40,6 +40,7 @@ mod outbox;
 mod refusals;
 mod rows;
 mod session;
+mod split_mix;
 
 pub use contract::{Context, LoadError, Machine};
 pub use entry::{Command, EntryView, EntryWriter, RequestId, SystemCommand};
@@ -52,3 +53,4 @@ pub use memory::MemoryStore;
 pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;
+pub use split_mix::mix_bits;
