@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connection::CredentialFiles;
 use crate::error::Error;
-use crate::output::{Record, note};
+use crate::output::Record;
 use crate::target::CommonOptions;
 
 /// Commands of `tercet context`.
@@ -102,7 +102,7 @@ impl Contexts {
 /// Runs a command.
 pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bool, Error> {
     let mut contexts = Contexts::read()?;
-    let text = match command {
+    let (text, name) = match command {
         ContextCommand::Set { name } => {
             let servers = options.cluster.server.clone();
             if servers.is_empty() {
@@ -111,7 +111,7 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
             }
             let credentials = options.cluster.credentials.absolute()?;
             contexts.contexts.insert(name.clone(), SavedContext { servers, credentials });
-            format!("context {name} saved")
+            (format!("context {name} saved"), name)
         }
         ContextCommand::List => {
             let record = |(name, context): (&String, &SavedContext)| {
@@ -126,16 +126,16 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
         ContextCommand::Use { name } => {
             contexts.find(&name)?;
             contexts.current = Some(name.clone());
-            format!("switched to context {name}")
+            (format!("switched to context {name}"), name)
         }
         ContextCommand::Delete { name } => {
             contexts.find(&name)?;
             contexts.contexts.remove(&name);
             contexts.current = contexts.current.filter(|current| *current != name);
-            format!("context {name} deleted")
+            (format!("context {name} deleted"), name)
         }
     };
     contexts.write()?;
-    note(&text);
+    options.output.result(&text, &Record::default().with("context", name));
     Ok(true)
 }

@@ -21,7 +21,7 @@ use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
 use crate::local;
-use crate::output::{Confirmation, Record, note, out};
+use crate::output::{Confirmation, Output, Record, note};
 use crate::target::CommonOptions;
 
 /// The subdirectory of group 0. Only the data directory of a queue node has it.
@@ -60,7 +60,8 @@ pub(crate) async fn run(options: &CommonOptions, command: RecoverCommand) -> Res
             } else {
                 NodeKind::App
             };
-            recover(kind, &data, confirmation).await.map(|outcome| outcome != Outcome::Impossible)
+            let outcome = recover(options.output, kind, &data, confirmation).await?;
+            Ok(outcome != Outcome::Impossible)
         }
         RecoverCommand::Run { node, confirmation, .. } => {
             recover_local(options, &node.unwrap_or_default(), confirmation).await
@@ -96,7 +97,7 @@ async fn recover_local(
         let advice = "recover only after the other nodes are lost for good";
         return Err(Error::Other(format!("node {other} is running; {advice}")));
     }
-    let outcome = recover(kind, &directory.data(node), confirmation).await?;
+    let outcome = recover(options.output, kind, &directory.data(node), confirmation).await?;
     if outcome == Outcome::Recovered {
         cluster.of_mut(kind).retain(|entry| entry.node == node);
         directory.write(&cluster)?;
@@ -104,44 +105,49 @@ async fn recover_local(
     Ok(outcome != Outcome::Impossible)
 }
 
+/// Recovers a node if that is confirmed, and prints the result.
 async fn recover(
+    output: Output,
     kind: NodeKind,
     data: &Path,
     confirmation: Confirmation,
 ) -> Result<Outcome, Error> {
-    if !confirmation.yes {
-        if !run_server_recovery(kind, data, false).await? {
-            return Ok(Outcome::Impossible);
-        }
-        if !Confirmation::is_possible() {
-            note("confirm it with --yes");
-            return Ok(Outcome::DryRun);
-        }
+    let (mut outcome, mut report) = run_server_recovery(kind, data, confirmation.yes).await?;
+    if outcome == Outcome::DryRun && Confirmation::is_possible() {
+        note(&report);
         confirmation.confirm("Recover this node? All other nodes of its kind are lost.")?;
+        (outcome, report) = run_server_recovery(kind, data, true).await?;
     }
-    let is_recovered = run_server_recovery(kind, data, true).await?;
-    Ok(if is_recovered { Outcome::Recovered } else { Outcome::Impossible })
+    let record = Record::default()
+        .with("ok", outcome != Outcome::Impossible)
+        .with("recovered", outcome == Outcome::Recovered)
+        .with("report", report.as_str());
+    output.result(&report, &record);
+    if outcome == Outcome::DryRun {
+        note("confirm it with --yes");
+    }
+    Ok(outcome)
 }
 
 /// Runs the `recover` command of the server's binary, because only the server can read its data.
-/// Unless `is_confirmed`, that command only shows what would be lost. Returns `false` if the node
-/// cannot be recovered.
+/// Unless `is_confirmed`, that command only shows what would be lost. Returns the outcome and the
+/// server's report.
 async fn run_server_recovery(
     kind: NodeKind,
     data: &Path,
     is_confirmed: bool,
-) -> Result<bool, Error> {
+) -> Result<(Outcome, String), Error> {
     let binary = local::binary(kind)?;
     let mut command = Command::new(&binary);
     command.arg("recover").arg("--data").arg(data).args(is_confirmed.then_some("--yes"));
     let output = command.output().await.map_err(Error::on(&binary))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
     match output.status.code() {
-        Some(0) => out(&text(&output.stdout)),
-        Some(1) => note(&text(&output.stderr)),
-        _ => return Err(Error::Other(text(&output.stderr))),
+        Some(0) if is_confirmed => Ok((Outcome::Recovered, text(&output.stdout))),
+        Some(0) => Ok((Outcome::DryRun, text(&output.stdout))),
+        Some(1) => Ok((Outcome::Impossible, text(&output.stderr))),
+        _ => Err(Error::Other(text(&output.stderr))),
     }
-    Ok(output.status.success())
 }
 
 /// Makes each node of the payment server run an audit, and accept writes again if it passes.

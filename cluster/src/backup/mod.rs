@@ -18,7 +18,7 @@ use proto::backup::{Backup, BackupError, Manifest, NodeKind};
 use self::store::{GroupCopy, OlderBackup, Store};
 use crate::error::Error;
 use crate::interrupt::interruption;
-use crate::output::{Output, Progress, Record, note, out};
+use crate::output::{Output, Progress, Record, note};
 use crate::target::CommonOptions;
 
 /// Commands of `tercet backup`.
@@ -59,7 +59,7 @@ pub(crate) async fn run(options: &CommonOptions, command: BackupCommand) -> Resu
         }
         BackupCommand::Verify { directory } => verify(options.output, &directory),
         BackupCommand::Restore { directory } => {
-            out(&restore_steps(&directory, &Backup::open(&directory)?.manifest));
+            print_restore_steps(options.output, &directory, &Backup::open(&directory)?.manifest);
             Ok(true)
         }
     }
@@ -166,17 +166,22 @@ fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
     Ok(damaged == 0)
 }
 
-fn restore_steps(directory: &Path, manifest: &Manifest) -> String {
+fn print_restore_steps(output: Output, directory: &Path, manifest: &Manifest) {
     let directory = directory.display();
-    format!(
-        "Restore this backup ({} queue groups, {} app groups) into a new cluster:
+    let (queue, app) = (queue_groups(manifest.queue.len()), manifest.app.len());
+    let text = format!(
+        "Restore this backup ({queue} queue groups, {app} app groups) into a new cluster:
   1. Check it:             tercet backup verify {directory}
   2. Copy it to every node of the new cluster.
   3. Start every node with empty data and TERCET_RESTORE={directory} in its environment.
-On this machine:           TERCET_RESTORE={directory} tercet dev up --dir NEW",
-        queue_groups(manifest.queue.len()),
-        manifest.app.len(),
-    )
+On this machine:           TERCET_RESTORE={directory} tercet dev up --dir NEW"
+    );
+    let record = Record::default()
+        .with("directory", directory.to_string())
+        .with("queue_groups", queue)
+        .with("app_groups", app)
+        .with("environment", format!("TERCET_RESTORE={directory}"));
+    output.result(&text, &record);
 }
 
 impl From<BackupError> for Error {

@@ -157,8 +157,11 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         }
         QueueCommand::Ack { queue, receipts } => {
             let accepted = ack(&client, &queue, &receipts).await?;
-            note(&format!("{accepted} of {} messages acknowledged", receipts.len()));
-            return Ok(accepted == receipts.len());
+            let refused = receipts.len() - accepted;
+            let text = format!("{accepted} of {} messages acknowledged", receipts.len());
+            let record = Record::default().with("acked", accepted).with("refused", refused);
+            output.result(&text, &record);
+            return Ok(refused == 0);
         }
         QueueCommand::Tail(tail) => messages::tail(&client, output, &tail).await?,
         QueueCommand::Peek(peek) => messages::peek(&client, output, &peek).await?,

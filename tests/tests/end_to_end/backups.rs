@@ -245,6 +245,8 @@ async fn backup_under_load_restores_into_clusters_of_any_size() {
     load.assert_no_long_gap(since, baseline);
     load.stop().await;
     assert!(payments.wait().expect("wait for the payment load").success());
+    let restore = cluster.run_json(&["backup", "restore", full_path]);
+    assert_eq!(restore["environment"], format!("TERCET_RESTORE={full_path}"));
     drop((client, cluster));
 
     assert!(verify(&full).0 && verify(&incremental).0, "a backup failed verification");

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use queue_client::{Client, FilterKind, NewMessage, QueueAttributes, Receive, TopicAttributes};
 use rustix::process::Signal;
+use serde_json::json;
 use tests::local::{LocalCluster, binary, signal};
 
 use tests::single_node::SingleNode;
@@ -198,6 +199,19 @@ fn check_stop_does_not_wait_on_a_single_node_cluster() {
     assert!(started.elapsed() < Duration::from_secs(30), "waited although no other node exists");
 }
 
+#[test]
+fn context_commands_print_json() {
+    let cluster = LocalCluster::empty();
+    let file = cluster.path().join("contexts.json");
+    let env = [("TERCET_CONTEXTS", file.to_str().expect("UTF-8"))];
+    for command in ["set prod --server 10.0.0.1:7101", "use prod", "delete prod"] {
+        let line = format!("context {command} -o json");
+        let args: Vec<&str> = line.split(' ').collect();
+        let printed = cluster.run_ok_with_env(&args, &env);
+        assert_eq!(printed.trim_end(), r#"{"context":"prod"}"#, "{line}");
+    }
+}
+
 /// Creates more topics than one page lists, and a subscription.
 async fn check_topic_commands(cluster: &LocalCluster, client: &Client) {
     cluster.run_ok(&["topic", "create", "news"]);
@@ -265,6 +279,10 @@ async fn queue_topic_and_cluster_commands_work() {
     assert!(cluster.run_ok(&["check", "replicas"]).contains("3  equal"));
     assert!(!cluster.run(&["queue", "purge", "orders"]).status.success(), "purged without --yes");
     assert!(cluster.run_ok(&["queue", "purge", "orders", "--yes"]).contains("2 messages"));
+    cluster.run_ok(&["queue", "send", "orders", "to acknowledge"]);
+    let received = client.receive("orders", Receive::default()).await.expect("receive");
+    let acked = cluster.run_json(&["queue", "ack", "orders", &received[0].receipt.to_string()]);
+    assert_eq!(acked, json!({"acked": 1, "refused": 0}));
     check_topic_commands(&cluster, &client).await;
 
     // The address of one node is enough, without the cluster's directory.

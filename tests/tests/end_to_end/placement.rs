@@ -228,7 +228,7 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
         first_voters.difference(second_voters).next().expect("the groups have different nodes");
     cluster.run_ok(&["dev", "kill", node]);
     let refused = cluster.run(&["recover", "run", node]);
-    let text = String::from_utf8_lossy(&refused.stderr);
+    let text = String::from_utf8_lossy(&refused.stdout);
     assert!(!refused.status.success() && text.contains("restore a backup"), "{text}");
 }
 

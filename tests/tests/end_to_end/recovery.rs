@@ -166,8 +166,11 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
         "{report}"
     );
     assert!(files_before == read_files(&dir), "the dry run changed a file");
-    let recovered = expect_success(&cluster, &["recover", "run", "3", "--yes"]);
-    assert!(recovered.contains("only member of every group, cluster epoch 1-"), "{recovered}");
+    assert_eq!(cluster.run_json(&["recover", "run", "3"])["recovered"], false);
+    let recovered = cluster.run_json(&["recover", "run", "3", "--yes"]);
+    assert_eq!(recovered["recovered"], true, "{recovered}");
+    let report = recovered["report"].as_str().expect("report");
+    assert!(report.contains("only member of every group, cluster epoch 1-"), "{report}");
 
     cluster.run_ok(&["dev", "start", "3"]);
     cluster.wait_until_healthy();
