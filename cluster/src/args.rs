@@ -337,6 +337,8 @@ mod tests {
             "queue create q --retention 86400",
             "queue create q --dead-letter-queue d",
             "queue create q --trace --no-trace",
+            "queue create q --dedup-per-group --no-dedup-per-group",
+            "queue create q --group-batches --no-group-batches",
             "queue send q body --lines",
             "queue send q --lines --dedup-id d",
             "queue rewind q --to 0",

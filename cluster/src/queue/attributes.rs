@@ -21,8 +21,13 @@ pub(crate) struct TraceOption {
 
 impl From<TraceOption> for Option<bool> {
     fn from(option: TraceOption) -> Self {
-        (option.trace || option.no_trace).then_some(option.trace)
+        flag_pair(option.trace, option.no_trace)
     }
+}
+
+/// The value that a pair of flags `--x` and `--no-x` sets, or `None` if neither is given.
+fn flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
+    (is_on || is_off).then_some(is_on)
 }
 
 /// Attributes of a queue.
@@ -53,13 +58,19 @@ pub(crate) struct AttributeOptions {
     /// deduplication off.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     dedup_window: Option<u32>,
-    /// Whether a deduplication id is compared only within its message group.
-    #[arg(long, value_name = "BOOL")]
-    dedup_per_group: Option<bool>,
-    /// Whether a receive takes several consecutive messages of a message group, as in the FIFO
-    /// queues of SQS.
-    #[arg(long, value_name = "BOOL")]
-    group_batches: Option<bool>,
+    /// Compare a deduplication id only within its message group.
+    #[arg(long)]
+    dedup_per_group: bool,
+    /// Compare a deduplication id within the whole queue.
+    #[arg(long, conflicts_with = "dedup_per_group")]
+    no_dedup_per_group: bool,
+    /// Deliver several consecutive messages of a message group in one receive, as the FIFO queues
+    /// of SQS do.
+    #[arg(long)]
+    group_batches: bool,
+    /// Deliver the messages of a message group one at a time.
+    #[arg(long, conflicts_with = "group_batches")]
+    no_group_batches: bool,
     /// Text that is stored with the queue. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     metadata: Vec<(String, String)>,
@@ -94,8 +105,8 @@ impl From<AttributeOptions> for QueueAttributes {
             transaction: None,
             trace: options.trace.into(),
             delay_s: options.delay,
-            group_batches: options.group_batches,
-            dedup_per_group: options.dedup_per_group,
+            group_batches: flag_pair(options.group_batches, options.no_group_batches),
+            dedup_per_group: flag_pair(options.dedup_per_group, options.no_dedup_per_group),
             metadata: options.metadata.into_iter().collect(),
         }
     }
@@ -132,4 +143,31 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
 fn format_pairs<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={value}")).collect();
     if pairs.is_empty() { "-".to_owned() } else { pairs.join(", ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        attributes: AttributeOptions,
+    }
+
+    #[test]
+    fn flag_pairs_turn_attributes_on_or_off_or_keep_them() {
+        for (line, expected) in [
+            ("update", [None, None, None]),
+            ("update --dedup-per-group --no-group-batches", [Some(true), Some(false), None]),
+            ("update --no-dedup-per-group --trace", [Some(false), None, Some(true)]),
+            ("update --group-batches --no-trace", [None, Some(true), Some(false)]),
+        ] {
+            let parsed = CommandLine::try_parse_from(line.split(' ')).expect("valid flags");
+            let set = QueueAttributes::from(parsed.attributes);
+            assert_eq!([set.dedup_per_group, set.group_batches, set.trace], expected, "{line}");
+        }
+    }
 }
