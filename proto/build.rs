@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const CONTRACTS: [&str; 13] = [
+const CONTRACTS: [&str; 14] = [
     "tercet/queue/v1/queue.proto",
     "tercet/queue/v1/topic.proto",
     "tercet/queue/v1/history.proto",
@@ -20,6 +20,7 @@ const CONTRACTS: [&str; 13] = [
     "tercet/pay/v1/pay.proto",
     "tercet/admin/v1/admin.proto",
     "tercet/admin/v1/backup.proto",
+    "tercet/admin/v1/degradation.proto",
     "tercet/admin/v1/keys.proto",
     "tercet/admin/v1/members.proto",
     "tercet/admin/v1/recovery.proto",

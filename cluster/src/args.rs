@@ -192,7 +192,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Ledger(command) => ledger::run(options, command).await,
         TercetCommand::Audit => audit::run(options).await,
         TercetCommand::Check(command) => check::run(options, command).await,
-        TercetCommand::Degrade(command) => degrade::run(options, &command),
+        TercetCommand::Degrade(command) => degrade::run(options, command).await,
         TercetCommand::Context(command) => context::run(options, command),
         TercetCommand::Dev(args) => dev::run(options, args).await,
         TercetCommand::SupportBundle { file } => support_bundle::run(options, &file).await,
@@ -301,7 +301,7 @@ mod tests {
         ledger suspense retry 1 77 --account 0000000000000000000000000000000a
         audit -o json
         check replicas
-        degrade set lists=off grabs=500 credits=queued --data F
+        degrade set lists=off grabs=500 credits=queued --node a1
         degrade status
         context set prod --server H:1
         context list
@@ -350,7 +350,7 @@ mod tests {
             "cert issue F --ca A",
             "cert issue F --ca A --node 2 --client ops",
             "cert issue F --ca A --client ops --valid-for 10000d",
-            "degrade set grabs=some",
+            "degrade set",
             "recover run",
             "recover run 3 --data F",
             "group rebalance --replicas 4",

@@ -42,6 +42,8 @@ pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
 /// A node that does not respond within this time is down.
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum time until an app node has stored its degradation settings.
+pub(crate) const DEGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time of one attempt to change the members of a group.
 pub(crate) const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum time to change the members of a group, including all attempts.

@@ -29,6 +29,7 @@ fn descriptor_set_holds_every_service() {
         "tercet.pay.v1.Risk",
         "tercet.admin.v1.Admin",
         "tercet.admin.v1.Backups",
+        "tercet.admin.v1.Degradation",
         "tercet.admin.v1.Keys",
         "tercet.admin.v1.Members",
         "tercet.admin.v1.Recovery",

@@ -1,7 +1,6 @@
 //! [`App`] holds all services of a node. The API handlers and the background workers share one
 //! instance. The few operations that span several services are its methods.
 
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use ledger::{AccountId, OrderId};
@@ -56,8 +55,6 @@ pub(crate) struct App {
     pub(crate) tls: TlsSetup,
     /// The operator's switches that turn features off under load.
     pub(crate) degradation: Arc<Degradation>,
-    /// The data directory.
-    pub(crate) data: PathBuf,
     pub(crate) sessions: SessionTokens,
     pub(crate) logins: Logins,
     pub(crate) account_passwords: PasswordVerifier,
@@ -114,7 +111,7 @@ impl App {
         secrets: Secrets,
         risk_client: Option<Arc<dyn RiskClient>>,
     ) -> Result<Self, Error> {
-        let degradation = Arc::new(Degradation::default());
+        let degradation = Arc::new(Degradation::load(&config.data));
         let ledger_writer = LedgerWriter::start(Arc::clone(&shards));
         let queues =
             Queues::new(&config.queues, config.queue_key.as_deref(), tls.identity.certificates())?;
@@ -169,7 +166,6 @@ impl App {
             admission: AdmissionControl::new(config, Arc::clone(&degradation)),
             tls,
             degradation,
-            data: config.data.clone(),
             guesses: GuessLimiter::default(),
             sessions: SessionTokens::new(keys.sessions, programs, config.open_registration),
             orders,

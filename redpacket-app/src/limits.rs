@@ -233,8 +233,6 @@ pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
 /// Capacity of each cache of recent requests, password guesses or sessions.
 pub(crate) const MAX_CACHE_KEYS: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("the number is not zero");
-/// How often a node reads the file in which the operator turns features off.
-pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
 
 // Event streams of phones.
 

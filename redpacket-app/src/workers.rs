@@ -2,7 +2,7 @@
 //!
 //! | where | tasks |
 //! |---|---|
-//! | every node | consumers of "credits", "packet-paid" and "packet-expiry"; background audit; degradation file |
+//! | every node | consumers of "credits", "packet-paid" and "packet-expiry"; background audit |
 //! | leader of a ledger shard | outbox relay, journal publisher, search for orphaned payments |
 //! | leader of a packet group | sweep of claims and refunds |
 //! | leader of the first ledger shard | periodic full audit |
@@ -89,8 +89,6 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
     }));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
     workers.spawn(async move { queues.create_queue(DEAD_WEBHOOKS, &mut stopped).await });
-    let (degradation, data, stop) = (Arc::clone(&app.degradation), app.data.clone(), stop.clone());
-    workers.spawn(async move { degradation.follow_file(&data, stop).await });
     workers
 }
 

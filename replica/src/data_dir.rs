@@ -66,7 +66,7 @@ pub(crate) fn read_only_marker(id: GroupId) -> String {
 }
 
 /// Replaces a file. After a crash it has either the old or the new content.
-pub(crate) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
+pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let temporary_path = path.with_extension("new");
     let mut file = File::create(&temporary_path)?;
     file.write_all(text.as_bytes())?;

@@ -195,7 +195,7 @@ mod tests {
              --member 1=127.0.0.1:1 --queue 127.0.0.1:4 {flags}"
         );
         let config = Config::try_parse_from(line.split_whitespace()).expect("the flags are valid");
-        AdmissionControl::new(&config, Arc::default())
+        AdmissionControl::new(&config, Arc::new(Degradation::load(&config.data)))
     }
 
     #[test]

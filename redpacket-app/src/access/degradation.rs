@@ -1,42 +1,78 @@
 //! Graceful degradation: an operator can turn off less important functions under overload.
 //!
-//! The file `degradation` in the data directory has one setting per line. It is read every second;
-//! without the file everything is on.
+//! | setting | default | effect |
+//! |---|---|---|
+//! | `lists=off` | `lists=on` | lists and views are rejected |
+//! | `grabs=500` | `grabs=all` | more than 500 grabs a second are rejected |
+//! | `credits=queued` | `credits=direct` | credits go to the queue instead of the ledger |
 //!
-//! | line | effect |
-//! |---|---|
-//! | `lists off` | lists and views are rejected |
-//! | `grabs 500` | more than 500 grabs a second are rejected |
-//! | `credits queued` | credits go to the queue instead of the ledger, so opens put no load on it |
-//!
-//! The settings are in a file so that they survive a restart and only an operator can change them.
-//! Opens and payments cannot be turned off. With `credits queued` an open still succeeds, and its
-//! money arrives later.
+//! The node stores its settings in the file `degradation` in its data directory, so that they
+//! survive a restart. Opens and payments cannot be turned off. With `credits=queued` an open puts
+//! no load on the ledger; it still succeeds, and its money arrives later.
 //!
 //! A *grab* checks whether a packet has a share left, an *open* claims the share, and a *credit*
 //! pays it into the wallet.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::access::load_shedding::RequestClass;
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::Failure;
-use crate::limits::DEGRADATION_POLL;
 
 const FILE_NAME: &str = "degradation";
 /// Retry-after time of a request that is turned off.
 const RETRY_AFTER_MS: u64 = 5000;
 
+/// Why settings cannot be changed or loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DegradationError {
+    #[error("invalid setting {0:?}; write lists=on|off, grabs=all|NUMBER or credits=direct|queued")]
+    InvalidSetting(String),
+    #[error("cannot access the file with the settings: {0}")]
+    File(#[from] io::Error),
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DegradationFlags {
-    pub(crate) has_lists_off: bool,
+struct DegradationFlags {
+    has_lists_off: bool,
     /// The maximum grabs per second, or `None` for no limit.
-    pub(crate) grabs_per_s: Option<u32>,
-    pub(crate) has_queued_credits: bool,
+    grabs_per_s: Option<u32>,
+    has_queued_credits: bool,
+}
+
+impl DegradationFlags {
+    /// These flags with one setting changed.
+    fn with(mut self, setting: &str) -> Result<Self, DegradationError> {
+        let invalid = || DegradationError::InvalidSetting(setting.to_owned());
+        match setting.split_once('=').ok_or_else(invalid)? {
+            ("lists", value @ ("on" | "off")) => self.has_lists_off = value == "off",
+            ("grabs", "all") => self.grabs_per_s = None,
+            ("grabs", count) => self.grabs_per_s = Some(count.parse().map_err(|_| invalid())?),
+            ("credits", value @ ("direct" | "queued")) => {
+                self.has_queued_credits = value == "queued";
+            }
+            _ => return Err(invalid()),
+        }
+        Ok(self)
+    }
+
+    fn settings(self) -> Vec<String> {
+        let lists = self.has_lists_off.then(|| "lists=off".to_owned());
+        let grabs = self.grabs_per_s.map(|count| format!("grabs={count}"));
+        let credits = self.has_queued_credits.then(|| "credits=queued".to_owned());
+        [lists, grabs, credits].into_iter().flatten().collect()
+    }
+
+    fn read(file: &Path) -> Result<Self, DegradationError> {
+        match fs::read_to_string(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            text => text?.lines().try_fold(Self::default(), Self::with),
+        }
+    }
 }
 
 struct DegradationState {
@@ -45,12 +81,10 @@ struct DegradationState {
 }
 
 /// The settings of a node.
-pub(crate) struct Degradation(Mutex<DegradationState>);
-
-impl Default for Degradation {
-    fn default() -> Self {
-        Self(Mutex::new(DegradationFlags::default().into()))
-    }
+pub(crate) struct Degradation {
+    state: Mutex<DegradationState>,
+    /// Locked during a change. Requests lock only `state`, so they do not wait for the disk.
+    file: Mutex<PathBuf>,
 }
 
 impl From<DegradationFlags> for DegradationState {
@@ -61,9 +95,22 @@ impl From<DegradationFlags> for DegradationState {
 }
 
 impl Degradation {
+    /// Loads the settings from a data directory. If they cannot be read, everything is on.
+    pub(crate) fn load(data_dir: &Path) -> Self {
+        let file = data_dir.join(FILE_NAME);
+        let flags = DegradationFlags::read(&file).unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot load the degradation settings; everything is on");
+            DegradationFlags::default()
+        });
+        if flags != DegradationFlags::default() {
+            tracing::warn!(?flags, "the node starts degraded");
+        }
+        Self { state: Mutex::new(flags.into()), file: Mutex::new(file) }
+    }
+
     /// Checks that requests of this class are enabled and within their rate limit. Errors: `Busy`.
     pub(crate) fn check(&self, class: RequestClass) -> Result<(), Failure> {
-        let settings = self.0.lock();
+        let settings = self.state.lock();
         let DegradationState { flags, grabs } = &*settings;
         let is_off = match class {
             RequestClass::List => flags.has_lists_off,
@@ -76,112 +123,89 @@ impl Degradation {
         if class == RequestClass::Grab { grabs.check(&()) } else { Ok(()) }
     }
 
-    /// Whether the setting `credits queued` is on, so that opens skip the ledger and queue their
+    /// Whether the setting `credits=queued` is on, so that opens skip the ledger and queue their
     /// credits.
     pub(crate) fn has_queued_credits(&self) -> bool {
-        self.0.lock().flags.has_queued_credits
+        self.state.lock().flags.has_queued_credits
     }
 
-    pub(crate) fn set(&self, flags: DegradationFlags) {
-        let mut settings = self.0.lock();
-        if settings.flags != flags {
+    /// The settings that differ from their defaults.
+    pub(crate) fn settings(&self) -> Vec<String> {
+        self.state.lock().flags.settings()
+    }
+
+    /// Stores and applies all of these settings, or none. Blocks until they are on disk.
+    pub(crate) fn change(&self, settings: &[String]) -> Result<(), DegradationError> {
+        let file = self.file.lock();
+        let before = self.state.lock().flags;
+        let flags = settings.iter().map(String::as_str).try_fold(before, DegradationFlags::with)?;
+        replica::replace_file(&file, &flags.settings().join("\n"))?;
+        if flags != before {
             tracing::warn!(?flags, "degradation settings changed");
-            *settings = flags.into();
+            *self.state.lock() = flags.into();
         }
+        Ok(())
     }
-
-    /// Reads the file in `folder` every second, until `stop`. An invalid file is ignored.
-    pub(crate) async fn follow_file(&self, folder: &Path, mut stop: watch::Receiver<bool>) {
-        loop {
-            match tokio::fs::read_to_string(folder.join(FILE_NAME)).await {
-                Ok(text) => match parse(&text) {
-                    Ok(flags) => self.set(flags),
-                    Err(line) => {
-                        tracing::error!(
-                            line,
-                            "invalid line in the degradation file; settings kept"
-                        );
-                    }
-                },
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    self.set(DegradationFlags::default());
-                }
-                Err(error) => {
-                    tracing::error!(%error, "cannot read the degradation file; settings kept");
-                }
-            }
-            tokio::select! {
-                () = tokio::time::sleep(DEGRADATION_POLL) => {}
-                _ = stop.wait_for(|stopped| *stopped) => return,
-            }
-        }
-    }
-}
-
-/// Parses the file. An error holds the first invalid line.
-fn parse(text: &str) -> Result<DegradationFlags, &str> {
-    let mut flags = DegradationFlags::default();
-    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        match line.split_once(' ') {
-            Some(("lists", "off")) => flags.has_lists_off = true,
-            Some(("credits", "queued")) => flags.has_queued_credits = true,
-            Some(("grabs", count)) => {
-                flags.grabs_per_s = Some(count.trim().parse().map_err(|_| line)?);
-            }
-            _ => return Err(line),
-        }
-    }
-    Ok(flags)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn change(degradation: &Degradation, settings: &str) -> Result<(), DegradationError> {
+        degradation.change(&settings.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    }
+
     #[test]
-    fn file_has_one_setting_per_line() {
+    fn change_keeps_the_other_settings_and_survives_a_restart() {
+        let data_dir = tempfile::tempdir().expect("a temporary directory");
+        let degradation = Degradation::load(data_dir.path());
         let table = [
-            // The expected flags are `(has_lists_off, grabs_per_s, has_queued_credits)`. An error
-            // contains the invalid line.
-            ("", Ok((false, None, false))),
-            ("lists off\n", Ok((true, None, false))),
-            ("\n grabs 500 \nlists off", Ok((true, Some(500), false))),
-            ("credits queued", Ok((false, None, true))),
-            ("grabs none", Err("grabs none")),
-            ("credits off", Err("credits off")),
-            ("lists on", Err("lists on")),
-            ("opens off", Err("opens off")),
+            // The change, whether it is valid, and the settings after it.
+            ("grabs=500", true, "grabs=500"),
+            ("credits=queued lists=off", true, "lists=off grabs=500 credits=queued"),
+            ("grabs=9 credits=direct", true, "lists=off grabs=9"),
+            ("lists=on grabs=some", false, "lists=off grabs=9"),
+            ("lists", false, "lists=off grabs=9"),
+            ("lists=maybe", false, "lists=off grabs=9"),
+            ("opens=off", false, "lists=off grabs=9"),
+            ("lists=on grabs=all", true, ""),
         ];
-        for (text, expected) in table {
-            let flags = parse(text)
-                .map(|flags| (flags.has_lists_off, flags.grabs_per_s, flags.has_queued_credits));
-            assert_eq!(flags, expected, "{text:?}");
+        for (settings, is_valid, expected) in table {
+            assert_eq!(change(&degradation, settings).is_ok(), is_valid, "{settings}");
+            assert_eq!(degradation.settings().join(" "), expected, "{settings}");
+            let restarted = Degradation::load(data_dir.path());
+            assert_eq!(restarted.settings().join(" "), expected, "{settings}");
         }
     }
 
     #[test]
+    fn change_that_cannot_be_stored_is_not_applied() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        let degradation = Degradation::load(&parent.path().join("missing"));
+        assert!(matches!(change(&degradation, "lists=off"), Err(DegradationError::File(_))));
+        assert!(degradation.settings().is_empty());
+    }
+
+    #[test]
     fn only_lists_and_grabs_can_be_turned_off() {
-        let degradation = Degradation::default();
+        let data_dir = tempfile::tempdir().expect("a temporary directory");
+        let degradation = Degradation::load(data_dir.path());
         let accepted = |class| (0..10).filter(|_| degradation.check(class).is_ok()).count();
         let accepted_by_class = || {
             [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List]
                 .map(accepted)
         };
         assert_eq!(accepted_by_class(), [10, 10, 10, 10]);
-        let defaults = DegradationFlags::default();
         let table = [
-            (DegradationFlags { has_lists_off: true, ..defaults }, [10, 10, 10, 0]),
-            (
-                DegradationFlags { has_lists_off: true, grabs_per_s: Some(3), ..defaults },
-                [10, 10, 3, 0],
-            ),
-            (DegradationFlags { grabs_per_s: Some(0), ..defaults }, [10, 10, 0, 10]),
-            (DegradationFlags { has_queued_credits: true, ..defaults }, [10, 10, 10, 10]),
-            (defaults, [10, 10, 10, 10]),
+            ("lists=off", [10, 10, 10, 0]),
+            ("grabs=3", [10, 10, 3, 0]),
+            ("lists=on grabs=0", [10, 10, 0, 10]),
+            ("grabs=all credits=queued", [10, 10, 10, 10]),
         ];
-        for (flags, expected) in table {
-            degradation.set(flags);
-            assert_eq!(accepted_by_class(), expected, "{flags:?}");
+        for (settings, expected) in table {
+            change(&degradation, settings).expect("the settings are valid");
+            assert_eq!(accepted_by_class(), expected, "{settings}");
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use machine::GroupId;
 use proto::admin::v1::admin_client::AdminClient;
-use proto::admin::v1::{AuditReply, AuditRequest};
+use proto::admin::v1::degradation_client::DegradationClient;
+use proto::admin::v1::{AuditReply, AuditRequest, DegradeRequest};
 use proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -29,6 +30,12 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
 pub(crate) fn assert_refused<T>(result: Result<T, Status>, code: u16, what: &str) {
     let Err(status) = result else { panic!("{what}: the call succeeded") };
     assert_eq!(outcome_of(&status), Outcome::Refused { number: code }, "{what}: {status}");
+}
+
+/// Changes a degradation setting, such as `lists=off`.
+pub(crate) async fn degrade(channel: Channel, setting: &str) -> Result<(), Status> {
+    let request = DegradeRequest { settings: vec![setting.to_owned()] };
+    DegradationClient::new(channel).degrade(request).await.map(|_| ())
 }
 
 /// Runs the node's audit of all money, asserts that it finds no error, and returns its report.

@@ -1,7 +1,6 @@
 //! The phone API over HTTP: errors, rate limits, degradation (features that an operator turns off
 //! under load) and the event stream. This file also has the HTTP client that the other tests use.
 
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -12,7 +11,8 @@ use crate::codes::{
     BAD_FIELD, BAD_FORM, BAD_ID, BAD_TOKEN, BODY_TOO_LARGE, CALL_UNKNOWN, LOCKED_OUT, NOT_MEMBER,
     NOT_RECIPIENT, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, USER_UNKNOWN,
 };
-use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT};
+use crate::grpc_helpers::{assert_refused, degrade};
+use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT, start};
 
 /// A number of chats that does not fit into one page of 100.
 const CHATS: usize = 103;
@@ -243,21 +243,22 @@ fn rate_limited_client_gets_a_retry_after_time() {
     );
 }
 
-#[test]
-fn degradation_file_is_applied_without_a_restart() {
-    let node = Node::start(&["--open-registration"]);
+#[tokio::test]
+async fn degradation_applies_at_once() {
+    let (node, channel) = start(&["--open-registration"]).await;
+    node.wait_until_ready();
     node.register(1, 0);
     let list_status = || node.get(&format!("/api/sent?user={}", hex_id(1)), None).status;
     assert_eq!(list_status(), 200);
-    let file = node.data.path().join("degradation");
-    fs::write(&file, "lists off\n").expect("the file is written");
-    node.wait_until("lists are off", || list_status() == 429);
+    assert_refused(degrade(channel.clone(), "opens=off").await, BAD_FIELD, "an unknown setting");
+    degrade(channel.clone(), "lists=off").await.expect("lists are turned off");
+    assert_eq!(list_status(), 429);
     assert_eq!(
         node.get(&format!("/api/balance?user={}", hex_id(1)), None).status,
         200,
         "the balance can still be read"
     );
-    fs::remove_file(&file).expect("the file is removed");
+    degrade(channel, "lists=on").await.expect("lists are turned on");
     node.wait_until("lists are on", || list_status() == 200);
 }
 

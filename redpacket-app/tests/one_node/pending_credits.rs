@@ -21,7 +21,7 @@ use proto::packet::v1::{
 use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;
-use crate::grpc_helpers::{assert_audit_passes, shard_of};
+use crate::grpc_helpers::{assert_audit_passes, degrade, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
 const SENDER: u128 = 1;
@@ -99,24 +99,13 @@ async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128
 /// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
 async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // The packet's id is that of its order, without the lowest byte.
-    let (mut orders, deadline) =
-        ((5_u128..).map(|number| number << 8), Instant::now() + WAIT_TIMEOUT);
-    for user in users {
-        // The node reads the degradation file only once a second. Until it has done so, credits
-        // arrive immediately.
-        let credit = loop {
-            let credit =
-                send_and_open(phone, orders.next().expect("such an id exists"), *user).await;
-            if credit != CreditState::Arrived {
-                break credit;
-            }
-            assert!(Instant::now() < deadline, "the node reads the degradation file in time");
-            // Each attempt costs the sender a share, and there is money for 400.
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
+    let orders = (5_u128..).map(|number| number << 8);
+    for (user, order) in users.iter().zip(orders) {
+        let credit = send_and_open(phone, order, *user).await;
         assert_eq!(credit, CreditState::Unknown, "there is no queue to confirm the credit");
     }
     // Pending credits are indexed asynchronously.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut spendable = Vec::new();
     for user in users {
         let expected_pending_fen =
@@ -137,13 +126,12 @@ async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
 
 #[tokio::test]
 async fn pending_credits_are_booked_before_a_payment_is_refused() {
-    let (node, channel) = start(&["--open-registration"]).await;
+    let (_node, channel) = start(&["--open-registration"]).await;
     let (mut phone, mut ledger) =
         (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
     let (payer, holder, sender, withdrawer, buyer) = (2, 3, 4, 5, 6);
     fixture(&mut phone, &[payer, holder, sender, withdrawer, buyer]).await;
-    std::fs::write(node.data.path().join("degradation"), "credits queued\n")
-        .expect("the file is written");
+    degrade(channel.clone(), "credits=queued").await.expect("the setting is changed");
     let spendable =
         open_pending_shares(&mut phone, &[payer, holder, sender, withdrawer, buyer, payer]).await;
 

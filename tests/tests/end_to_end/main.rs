@@ -10,6 +10,7 @@ mod console;
 mod consume;
 mod counters;
 mod dead_letters;
+mod degradation;
 mod demo;
 mod dev_server;
 mod failing_disk;

@@ -148,8 +148,11 @@ fn published_methods() -> BTreeSet<String> {
         .filter(|file| ["tercet.queue.v1", "tercet.admin.v1"].contains(&file.package()));
     let of_file = |file: &prost_types::FileDescriptorProto| {
         let package = file.package().to_owned();
-        // Only app nodes serve `Recovery`.
-        let services = file.service.iter().filter(|service| service.name() != "Recovery");
+        // Only app nodes serve `Degradation` and `Recovery`.
+        let services = file
+            .service
+            .iter()
+            .filter(|service| !["Degradation", "Recovery"].contains(&service.name()));
         let services = services.flat_map(move |service| {
             let path = format!("/{package}.{}", service.name());
             service

@@ -279,7 +279,7 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
         );
     }
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
-    // The nodes pick up that setting within a second. Repeat until a credit uses the queue.
+    // Repeat until a trace also has an fsync of the app.
     let deadline = Instant::now() + TIMEOUT;
     for order in 0x500.. {
         let trace = format!("{OPEN_TRACE:.24}{order:08x}");

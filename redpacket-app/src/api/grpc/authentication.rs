@@ -222,6 +222,7 @@ mod tests {
             ("/tercet.admin.v1.Admin/Added/Status", Access::Operator),
             ("/tercet.admin.v1.Admin/", Access::Operator),
             ("/tercet.admin.v1.Backups/Backup", Access::Operator),
+            ("/tercet.admin.v1.Degradation/Degrade", Access::Operator),
             ("/tercet.admin.v1.Added/Status", Access::Operator),
             ("/tercet.ledger.v1.Ledger/Fund", Access::Program),
             ("/tercet.packet.v1.RedPacket/Open", Access::User),

@@ -58,6 +58,13 @@ pub(super) fn ledger_status(failure: impl Into<Failure>) -> Status {
 
 pub(super) type Reply<T> = Result<Response<T>, Status>;
 
+/// Logs an administrative call under the log target `audit`. `failure` is its status if it failed.
+pub(super) fn log_audit(caller: &str, operation: &str, subject: &str, failure: Option<&Status>) {
+    let outcome = failure.map_or("done", |status| proto::outcome::outcome_of(status).name());
+    let error = failure.map(Status::message);
+    tracing::info!(target: "audit", caller, operation, subject, outcome, error);
+}
+
 /// The reply of a service for phones and merchants.
 pub(super) fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
     result.map(Response::new).map_err(packet_status)

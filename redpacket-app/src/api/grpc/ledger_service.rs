@@ -16,10 +16,9 @@ use proto::ledger::v1::{
     StatementReply, StatementRequest, TransferReply, TransferRequest, VoidReply, VoidRequest,
     WatchAccountReply, WatchAccountRequest, WithdrawRequest,
 };
-use proto::outcome::outcome_of;
 use tonic::{Request, Response, Status};
 
-use super::convert::{self, Reply, ledger_status};
+use super::convert::{self, Reply, ledger_status, log_audit};
 use super::service::ApiService;
 use super::{
     ledger_accounts as accounts, ledger_batch as batch, ledger_holds as holds,
@@ -37,12 +36,7 @@ fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
 fn log_call<T>(caller: &str, operation: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
     let subject: String =
         id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
-    let error_status = reply.as_ref().err();
-    let (outcome, error) = (
-        error_status.map_or("done", |status| outcome_of(status).name()),
-        error_status.map(Status::message),
-    );
-    tracing::info!(target: "audit", caller, operation, subject, outcome, error);
+    log_audit(caller, operation, &subject, reply.as_ref().err());
     reply
 }
 

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  connection ─> connection limits ─┬─> certificate of a node ─> Replication
-//!                                   └─> authentication, body limits ─┬─> Admin, Members, Recovery, Backups, health, reflection
+//!                                   └─> authentication, body limits ─┬─> admin, health, reflection
 //!                                                                    └─> timeout ─> RedPacket, Ledger, Merchants, Wallet
 //! ```
 
@@ -12,6 +12,7 @@ pub(super) mod authentication;
 mod backups;
 pub(super) mod convert;
 pub(super) mod decode;
+mod degradation;
 mod encode_ledger;
 pub(super) mod encode_packet;
 pub(super) mod encode_pay;
@@ -42,6 +43,7 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use proto::FILE_DESCRIPTOR_SET;
+use proto::admin::v1::degradation_server::DegradationServer;
 use proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
 use proto::admin::v1::{members_server::MembersServer, recovery_server::RecoveryServer};
 use proto::ledger::v1::ledger_server::LedgerServer;
@@ -103,6 +105,7 @@ pub(crate) async fn serve(
     let routes = Routes::from(routes)
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
+        .add_service(DegradationServer::new(api.clone()))
         .add_service(RecoveryServer::new(api.clone()))
         .add_service(BackupsServer::new(api).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))

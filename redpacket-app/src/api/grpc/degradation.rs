@@ -1,0 +1,45 @@
+//! The gRPC service `Degradation`, with which operators turn functions of a node off under
+//! overload.
+
+use std::sync::Arc;
+
+use proto::admin::v1::degradation_server::Degradation;
+use proto::admin::v1::{DegradeReply, DegradeRequest};
+use proto::outcome::{API_REFUSALS, Hint, not_applied, refused, unknown};
+use tls::PeerInfo;
+use tonic::{Code, Request, Response, Status};
+
+use super::convert::{Reply, log_audit};
+use super::service::ApiService;
+use crate::access::degradation::DegradationError;
+use crate::failure::RequestError;
+
+#[tonic::async_trait]
+impl Degradation for ApiService {
+    async fn degrade(&self, request: Request<DegradeRequest>) -> Reply<DegradeReply> {
+        let degradation = Arc::clone(&self.app()?.degradation);
+        let name = request.extensions().get::<PeerInfo>().and_then(|peer| peer.names.first());
+        let caller = name.map_or_else(|| "loopback".to_owned(), ToString::to_string);
+        let settings = request.into_inner().settings;
+        // The task also writes the audit log, because it continues if the caller disconnects.
+        let task = tokio::task::spawn_blocking(move || -> Reply<DegradeReply> {
+            if !settings.is_empty() {
+                let changed = degradation.change(&settings).map_err(|error| to_status(&error));
+                log_audit(&caller, "Degrade", &settings.join(" "), changed.as_ref().err());
+                changed?;
+            }
+            Ok(Response::new(DegradeReply { settings: degradation.settings() }))
+        });
+        task.await.map_err(|error| unknown(&error.to_string(), Hint::default()))?
+    }
+}
+
+fn to_status(error: &DegradationError) -> Status {
+    let text = error.to_string();
+    match error {
+        DegradationError::InvalidSetting(_) => {
+            refused(Code::InvalidArgument, API_REFUSALS + RequestError::BadField as u16, &text)
+        }
+        DegradationError::File(_) => not_applied(&text, Hint::default()),
+    }
+}

@@ -1,0 +1,31 @@
+//! `tercet degrade` reaches the app nodes through their API.
+
+use serde_json::{Value, json};
+use tests::local::LocalCluster;
+
+/// The exit code of `tercet` after an error.
+const EXIT_ERROR: i32 = 3;
+
+#[test]
+fn degrade_changes_the_reachable_nodes_and_reports_the_others() {
+    let cluster = LocalCluster::start_with_app();
+    let row =
+        |node: &str, degraded: &[&str]| json!({"node": node, "degraded": degraded, "error": null});
+    cluster.run_ok(&["degrade", "set", "lists=off"]);
+    let changed = cluster.run_json(&["degrade", "set", "grabs=9", "--node", "a2"]);
+    assert_eq!(changed, json!([row("a2", &["lists=off", "grabs=9"])]));
+
+    cluster.run_ok(&["dev", "kill", "a3"]);
+    let output = cluster.run(&["degrade", "set", "lists=on", "-o", "json"]);
+    assert_eq!(output.status.code(), Some(EXIT_ERROR), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("failed on a3;"), "{output:?}");
+    let rows: Value = serde_json::from_slice(&output.stdout).expect("parse the output");
+    assert!(rows[2]["degraded"].is_null() && rows[2]["error"].is_string(), "{rows}");
+
+    cluster.run_ok(&["dev", "start", "a3"]);
+    assert_eq!(
+        cluster.run_json(&["degrade", "status"]),
+        json!([row("a1", &[]), row("a2", &["grabs=9"]), row("a3", &["lists=off"])]),
+        "a3 has missed the change, and has kept its settings across the restart"
+    );
+}
