@@ -6,10 +6,9 @@ use std::sync::Arc;
 use machine::key_hash;
 use proto::credentials::Credentials;
 
-use super::error::{ServiceError, ServiceResult};
+use super::error::ServiceResult;
 use super::key_ring::KeyRing;
 use super::permissions::RequiredPermission;
-use super::rate_limits::RateLimit;
 
 /// The session owner that all callers without a key pair share. See [`Caller::session_owner`].
 const KEYLESS_OWNER: u64 = 1;
@@ -29,7 +28,6 @@ pub(crate) struct Caller {
 struct AuthenticatedKey {
     keys: Arc<KeyRing>,
     credentials: Credentials,
-    rate_limit: RateLimit,
 }
 
 impl Caller {
@@ -45,8 +43,7 @@ impl Caller {
         }
         keys.authorize(&credentials, &RequiredPermission::AnyKey)?;
         let (keys, name) = (Arc::clone(keys), credentials.id().into());
-        let rate_limit = keys.rate_limit(credentials.id());
-        let key = AuthenticatedKey { keys, credentials, rate_limit };
+        let key = AuthenticatedKey { keys, credentials };
         Ok(Self { name, protocol: DEFAULT_PROTOCOL, key: Some(Arc::new(key)) })
     }
 
@@ -71,7 +68,7 @@ impl Caller {
     /// Counts a call against the rate limit of the key pair. Errors: `RateLimited`.
     pub(crate) fn count_call(&self) -> ServiceResult<()> {
         let Some(key) = &self.key else { return Ok(()) };
-        key.rate_limit.take().map_err(|retry_after| ServiceError::RateLimited { retry_after })
+        key.keys.count_call(&self.name)
     }
 
     /// Refuses: `KeyWrong` if the key pair was revoked, or `PermissionDenied`.
@@ -92,7 +89,7 @@ mod tests {
     use queue_core::{Grant, Permission};
 
     use super::*;
-    use crate::service::error::ServiceRefusal;
+    use crate::service::error::{ServiceError, ServiceRefusal};
     use crate::service::key_ring::pair;
 
     fn keys() -> KeyRing {
@@ -125,11 +122,7 @@ mod tests {
         }
         let key = caller.key.expect("the caller has a key");
         let keys = Arc::new(KeyRing::of(Vec::new()));
-        let revoked = AuthenticatedKey {
-            keys,
-            credentials: key.credentials.clone(),
-            rate_limit: RateLimit::default(),
-        };
+        let revoked = AuthenticatedKey { keys, credentials: key.credentials.clone() };
         let revoked = Caller { key: Some(Arc::new(revoked)), ..Caller::keyless("AKIDx") };
         let refused = revoked.authorize(&RequiredPermission::AnyKey);
         assert_eq!(refused, Err(ServiceRefusal::KeyWrong.into()));

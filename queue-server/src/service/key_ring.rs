@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq as _;
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::permissions::RequiredPermission;
-use super::rate_limits::{RateLimit, RateLimits};
+use super::rate_limits::RateLimits;
 use crate::node::Node;
 
 /// The id and the secret that the examples of CMQ's SDKs use against a local server.
@@ -60,8 +60,10 @@ impl KeyRing {
         self.accepts_any_key
     }
 
-    pub(super) fn rate_limit(&self, id: &str) -> RateLimit {
-        self.rate_limits.of(id)
+    /// Counts a call against the rate limit of the key pair `id`. Errors: `RateLimited`.
+    pub(super) fn count_call(&self, id: &Arc<str>) -> ServiceResult<()> {
+        let counted = self.rate_limits.count_call(id);
+        counted.map_err(|retry_after| ServiceError::RateLimited { retry_after })
     }
 
     /// Looks up a key pair by its id, and passes it to `inspect` with the current time. The time
@@ -124,7 +126,7 @@ impl KeyRing {
     /// A key ring with only these pairs.
     #[cfg(test)]
     pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
-        Self { node: None, fixed, rate_limits: RateLimits::default(), accepts_any_key: false }
+        Self { node: None, fixed, rate_limits: RateLimits::new(0), accepts_any_key: false }
     }
 
     #[cfg(test)]
