@@ -251,6 +251,8 @@ async fn degradation_applies_at_once() {
     let list_status = || node.get(&format!("/api/sent?user={}", hex_id(1)), None).status;
     assert_eq!(list_status(), 200);
     assert_refused(degrade(channel.clone(), "opens=off").await, BAD_FIELD, "an unknown setting");
+    let padded = format!("grabs={}1", "0".repeat(1024));
+    degrade(channel.clone(), &padded).await.expect_err("the setting is valid, but too long");
     degrade(channel.clone(), "lists=off").await.expect("lists are turned off");
     assert_eq!(list_status(), 429);
     assert_eq!(

@@ -64,8 +64,8 @@ use crate::app::AppCell;
 use crate::limits::{
     GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS,
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT,
-    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS,
-    MAX_REQUEST_BYTES,
+    GRPC_STREAM_WINDOW_BYTES, MAX_DEGRADE_REQUEST_BYTES, MAX_GRPC_HEADER_BYTES,
+    MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
 
 /// Runs the gRPC server. Returns only if it fails.
@@ -96,6 +96,8 @@ pub(crate) async fn serve(
     let phones = RedPacketServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
     let merchants = MerchantsServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
     let wallet = WalletServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
+    let degradation =
+        DegradationServer::new(api.clone()).max_decoding_message_size(MAX_DEGRADE_REQUEST_BYTES);
     let routes = Routes::new(phones)
         .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(merchants)
@@ -105,7 +107,7 @@ pub(crate) async fn serve(
     let routes = Routes::from(routes)
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
-        .add_service(DegradationServer::new(api.clone()))
+        .add_service(degradation)
         .add_service(RecoveryServer::new(api.clone()))
         .add_service(BackupsServer::new(api).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
