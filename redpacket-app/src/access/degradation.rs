@@ -134,7 +134,8 @@ impl Degradation {
         self.state.lock().flags.settings()
     }
 
-    /// Stores and applies all of these settings, or none. Blocks until they are on disk.
+    /// Stores and applies all of these settings, or none. Blocks until they are on disk. After a
+    /// `File` error the old settings stay in effect, but the file may have the new ones.
     pub(crate) fn change(&self, settings: &[String]) -> Result<(), DegradationError> {
         let file = self.file.lock();
         let before = self.state.lock().flags;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::admin::v1::degradation_server::Degradation;
 use proto::admin::v1::{DegradeReply, DegradeRequest};
-use proto::outcome::{API_REFUSALS, Hint, not_applied, refused, unknown};
+use proto::outcome::{API_REFUSALS, Hint, refused, unknown};
 use tls::PeerInfo;
 use tonic::{Code, Request, Response, Status};
 
@@ -40,6 +40,21 @@ fn to_status(error: &DegradationError) -> Status {
         DegradationError::InvalidSetting(_) => {
             refused(Code::InvalidArgument, API_REFUSALS + RequestError::BadField as u16, &text)
         }
-        DegradationError::File(_) => not_applied(&text, Hint::default()),
+        // The error may come after the file was replaced. Then a restart applies the change.
+        DegradationError::File(_) => unknown(&text, Hint::default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::outcome::{Outcome, outcome_of};
+
+    use super::*;
+
+    #[test]
+    fn outcome_of_a_file_error_is_unknown() {
+        let error = DegradationError::File(std::io::Error::other("fsync failed"));
+        let outcome = outcome_of(&to_status(&error));
+        assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
     }
 }
