@@ -44,6 +44,14 @@ pub struct PeerInfo {
 }
 
 impl PeerInfo {
+    /// The `caller` in audit logs, such as `certificate client operator`. Only local peers may make
+    /// audited calls without credentials, so a peer without a certificate is `loopback`.
+    #[must_use]
+    pub fn caller_name(&self) -> String {
+        let name = self.names.first();
+        name.map_or_else(|| "loopback".to_owned(), |name| format!("certificate {name}"))
+    }
+
     /// Marks the connection as authenticated.
     pub fn set_authenticated(&self) {
         self.is_authenticated.store(true, Ordering::Relaxed);

@@ -61,8 +61,7 @@ impl CallAuthentication {
     /// `KeyWrong`. Errors: `RateLimited`.
     fn caller(&self, headers: &HeaderMap, connection: Option<&PeerInfo>) -> ServiceResult<Caller> {
         let Some(header) = headers.get(AUTHORIZATION) else {
-            let name = connection.and_then(|connection| connection.names.first());
-            let name = name.map_or("loopback".to_owned(), |name| format!("certificate {name}"));
+            let name = connection.cloned().unwrap_or_default().caller_name();
             let refused = || Err(ServiceRefusal::KeyNeeded.into());
             return if self.is_keyless { Ok(Caller::keyless(&name)) } else { refused() };
         };

@@ -18,8 +18,8 @@ use crate::failure::RequestError;
 impl Degradation for ApiService {
     async fn degrade(&self, request: Request<DegradeRequest>) -> Reply<DegradeReply> {
         let degradation = Arc::clone(&self.app()?.degradation);
-        let name = request.extensions().get::<PeerInfo>().and_then(|peer| peer.names.first());
-        let caller = name.map_or_else(|| "loopback".to_owned(), ToString::to_string);
+        let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
+        let caller = peer.caller_name();
         let settings = request.into_inner().settings;
         // The task also writes the audit log, because it continues if the caller disconnects.
         let task = tokio::task::spawn_blocking(move || -> Reply<DegradeReply> {
