@@ -8,6 +8,7 @@ use futures::future::join_all;
 use proto::admin::v1::DegradeRequest;
 use proto::admin::v1::degradation_client::DegradationClient;
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::cluster_dir::NodeKind;
 use crate::connection;
@@ -57,6 +58,10 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
     let replies = join_all(nodes.iter().map(|entry| degrade(&entry.grpc, settings.clone()))).await;
     let (mut records, mut failed) = (Vec::new(), Vec::new());
     for (entry, reply) in nodes.iter().zip(replies) {
+        // All nodes refuse an invalid setting, so it is reported only once.
+        if let Err(Error::InvalidArgument(text)) = reply {
+            return Err(Error::InvalidArgument(text));
+        }
         let error = reply.as_ref().err().map(ToString::to_string);
         if error.is_some() {
             failed.push(entry.node.as_str());
@@ -76,7 +81,13 @@ async fn degrade(address: &str, settings: Vec<String>) -> Result<Vec<String>, Er
     let call = async {
         let mut client = DegradationClient::new(connection::connected(address).await?);
         let reply = client.degrade(DegradeRequest { settings }).await;
-        reply.map_err(|status| Error::call(address)(status.message().to_owned()))
+        reply.map_err(|status| {
+            let text = status.message().to_owned();
+            match status.code() {
+                Code::InvalidArgument => Error::InvalidArgument(text),
+                _ => Error::call(address)(text),
+            }
+        })
     };
     let Ok(reply) = timeout(DEGRADE_TIMEOUT, Box::pin(call)).await else {
         let seconds = DEGRADE_TIMEOUT.as_secs();

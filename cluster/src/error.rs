@@ -74,6 +74,9 @@ pub enum Error {
     /// No node of the payment server is known. Such nodes cannot be discovered through queue nodes.
     #[error("no app node is known; name one with --server, or start a local cluster with --app")]
     NoApp,
+    /// A server has refused a value from the command line.
+    #[error("{0}")]
+    InvalidArgument(String),
     /// A call to the cluster failed.
     #[error("{what}: {reason}")]
     Call {

@@ -52,7 +52,9 @@ use crate::args::Args;
 use crate::connection::CredentialFiles;
 use crate::error::Error;
 
-/// The exit code for an error. Code 1 is a negative result, and 2 an invalid command line.
+/// The exit code for an invalid command line, the same as clap's.
+const USAGE_EXIT_CODE: u8 = 2;
+/// The exit code for an error. Code 1 is a negative result.
 const ERROR_EXIT_CODE: u8 = 3;
 
 /// Runs the operators' command with the arguments of this process.
@@ -67,8 +69,8 @@ pub fn command_line() -> clap::Command {
     Args::command()
 }
 
-/// Runs a command to its end. The exit code is 0 for `true`, 1 for `false` and 3 for an error,
-/// which is printed.
+/// Runs a command to its end. The exit code is 0 for `true`, 1 for `false`, 2 for an invalid
+/// argument and 3 for any other error. Errors are printed.
 pub fn run_command(
     credentials: CredentialFiles,
     command: impl Future<Output = Result<bool, Error>>,
@@ -91,7 +93,8 @@ pub fn run_command(
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             output::note(&format!("error: {error}"));
-            ExitCode::from(ERROR_EXIT_CODE)
+            let is_usage_error = matches!(error, Error::InvalidArgument(_));
+            ExitCode::from(if is_usage_error { USAGE_EXIT_CODE } else { ERROR_EXIT_CODE })
         }
     }
 }

@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 use tests::local::LocalCluster;
 
+/// The exit code of `tercet` for an invalid command line.
+const EXIT_USAGE: i32 = 2;
 /// The exit code of `tercet` after an error.
 const EXIT_ERROR: i32 = 3;
 
@@ -14,6 +16,11 @@ fn degrade_changes_the_reachable_nodes_and_reports_the_others() {
     cluster.run_ok(&["degrade", "set", "lists=off"]);
     let changed = cluster.run_json(&["degrade", "set", "grabs=9", "--node", "a2"]);
     assert_eq!(changed, json!([row("a2", &["lists=off", "grabs=9"])]));
+
+    let invalid = cluster.run(&["degrade", "set", "grabs=some"]);
+    assert_eq!(invalid.status.code(), Some(EXIT_USAGE), "{invalid:?}");
+    let text = String::from_utf8_lossy(&invalid.stderr);
+    assert!(text.contains("invalid setting") && !text.contains("repeat"), "{text}");
 
     cluster.run_ok(&["dev", "kill", "a3"]);
     let output = cluster.run(&["degrade", "set", "lists=on", "-o", "json"]);
