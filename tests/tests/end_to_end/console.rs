@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::Engine as _;
 use tests::local::{LocalCluster, binary, output_text};
@@ -12,6 +12,7 @@ use tests::repository::root;
 use tests::single_node::SingleNode;
 
 use crate::hostile::{post_cmq, sign_cmq};
+use crate::placement::console_api;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE_BODY: &str = r#"{"queue": "q", "confirmation": "q"}"#;
@@ -27,6 +28,18 @@ fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
     node.arg(root().join("tests/console/console.js")).arg(binary("tercet")).arg(cluster.path());
     let output = node.output().expect("run Node.js");
     assert!(output.status.success(), "{}", output_text(&output));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_in_an_idle_cluster_report_the_current_time() {
+    let cluster = LocalCluster::start();
+    let started_ms = UNIX_EPOCH.elapsed().expect("the clock is set").as_millis();
+    let cluster_file = cluster.cluster_file();
+    for node in cluster_file["queue"].as_array().expect("a list of nodes") {
+        let state = console_api(node["http"].as_str().expect("an address"), "cluster").await;
+        let now_ms = state["now_ms"].as_u64().expect("a time");
+        assert!(u128::from(now_ms) >= started_ms, "{state}");
+    }
 }
 
 /// Sends a raw request, and returns the status code of the response.

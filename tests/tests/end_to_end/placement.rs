@@ -233,7 +233,7 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
 }
 
 /// Gets a resource of the console's API.
-async fn console_api(http: &str, what: &str) -> Value {
+pub(crate) async fn console_api(http: &str, what: &str) -> Value {
     let request =
         format!("GET /console/api/{what} HTTP/1.1\r\nhost: {http}\r\nconnection: close\r\n\r\n");
     let response = send_until_closed(http, request.as_bytes()).await;

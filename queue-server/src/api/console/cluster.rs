@@ -42,10 +42,12 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     Json(snapshot)
 }
 
-/// The cluster's time, as the directory group has it. It is 0 until that group is open.
+/// The time of the directory group, or the wall clock if that is later. A follower's time is that
+/// of its last applied command: it is 0 in a new group, and stands still in an idle one.
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
-    directory.and_then(|directory| directory.read_stale(|view| view.now.0).ok()).unwrap_or_default()
+    let group_ms = directory.and_then(|directory| directory.read_stale(|view| view.now.0).ok());
+    group_ms.unwrap_or_default().max(replica::system_wall_nanos() / 1_000_000)
 }
 
 /// The status of every node.
