@@ -81,6 +81,7 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
 
 fuzz_target!(|input: &[u8]| {
     let [selector, rest @ ..] = input else { return };
+    // The two levels differ once there is a level 2.
     let level = if selector / 4 % 2 == 0 { FeatureLevel::FIRST } else { FeatureLevel::LATEST };
     match selector % 4 {
         0 => fuzz_machine::<QueueMachine>(level, rest),

@@ -164,6 +164,7 @@ fn run_history<M: Machine>(
     counts: &mut Counts,
 ) {
     let group = GroupId(1);
+    // The two levels differ once there is a level 2.
     let mut store = MemoryStore::with_feature_level(if rng.random() {
         FeatureLevel::LATEST
     } else {
