@@ -461,7 +461,7 @@ mod tests {
     fn manifest_with_a_missing_field_is_refused() {
         let (folder, _) = sample();
         let path = folder.path().join(MANIFEST);
-        // With default values, the checksum does not reveal that a field is missing.
+        // The fields have default values, so only the parser can detect a missing one.
         let manifest = Manifest { queue: vec![BackupGroup::default()], app: Vec::new() };
         write_manifest(folder.path(), manifest).expect("written");
         assert!(Backup::open(folder.path()).is_ok(), "the manifest is complete");

@@ -21,12 +21,12 @@ pub(crate) struct TraceOption {
 
 impl From<TraceOption> for Option<bool> {
     fn from(option: TraceOption) -> Self {
-        flag_pair(option.trace, option.no_trace)
+        resolve_flag_pair(option.trace, option.no_trace)
     }
 }
 
 /// The value that a pair of flags `--x` and `--no-x` sets, or `None` if neither is given.
-fn flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
+fn resolve_flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
     (is_on || is_off).then_some(is_on)
 }
 
@@ -105,8 +105,8 @@ impl From<AttributeOptions> for QueueAttributes {
             transaction: None,
             trace: options.trace.into(),
             delay_s: options.delay,
-            group_batches: flag_pair(options.group_batches, options.no_group_batches),
-            dedup_per_group: flag_pair(options.dedup_per_group, options.no_dedup_per_group),
+            group_batches: resolve_flag_pair(options.group_batches, options.no_group_batches),
+            dedup_per_group: resolve_flag_pair(options.dedup_per_group, options.no_dedup_per_group),
             metadata: options.metadata.into_iter().collect(),
         }
     }

@@ -10,7 +10,7 @@ use governor::state::keyed::HashMapStateStore;
 use governor::{Quota, RateLimiter};
 use queue_core::limits::MAX_KEY_PAIRS;
 
-/// Above this number of entries, those of idle or deleted key pairs are removed.
+/// Entries of idle key pairs are removed above this count.
 const MAX_ENTRIES: usize = 2 * MAX_KEY_PAIRS;
 
 type KeyPairLimiter<C> =

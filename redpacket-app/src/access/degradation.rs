@@ -1,4 +1,4 @@
-//! Graceful degradation: an operator can turn off less important functions under overload.
+//! Graceful degradation: an operator can turn off less important features under overload.
 //!
 //! | setting | default | effect |
 //! |---|---|---|
@@ -37,16 +37,16 @@ pub(crate) enum DegradationError {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct DegradationFlags {
+struct DegradationSettings {
     has_lists_off: bool,
     /// The maximum grabs per second, or `None` for no limit.
     grabs_per_s: Option<u32>,
     has_queued_credits: bool,
 }
 
-impl DegradationFlags {
-    /// These flags with one setting changed.
-    fn with(mut self, setting: &str) -> Result<Self, DegradationError> {
+impl DegradationSettings {
+    /// These settings with one setting changed.
+    fn with_setting(mut self, setting: &str) -> Result<Self, DegradationError> {
         let invalid = || DegradationError::InvalidSetting(setting.to_owned());
         match setting.split_once('=').ok_or_else(invalid)? {
             ("lists", value @ ("on" | "off")) => self.has_lists_off = value == "off",
@@ -60,7 +60,7 @@ impl DegradationFlags {
         Ok(self)
     }
 
-    fn settings(self) -> Vec<String> {
+    fn to_strings(self) -> Vec<String> {
         let lists = self.has_lists_off.then(|| "lists=off".to_owned());
         let grabs = self.grabs_per_s.map(|count| format!("grabs={count}"));
         let credits = self.has_queued_credits.then(|| "credits=queued".to_owned());
@@ -70,13 +70,13 @@ impl DegradationFlags {
     fn read(file: &Path) -> Result<Self, DegradationError> {
         match fs::read_to_string(file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            text => text?.lines().try_fold(Self::default(), Self::with),
+            text => text?.lines().try_fold(Self::default(), Self::with_setting),
         }
     }
 }
 
 struct DegradationState {
-    flags: DegradationFlags,
+    settings: DegradationSettings,
     grabs: KeyedRateLimiter<()>,
 }
 
@@ -87,10 +87,10 @@ pub(crate) struct Degradation {
     file: Mutex<PathBuf>,
 }
 
-impl From<DegradationFlags> for DegradationState {
-    fn from(flags: DegradationFlags) -> Self {
-        let per_s = flags.grabs_per_s.unwrap_or(0);
-        Self { flags, grabs: KeyedRateLimiter::per_second(per_s, Duration::from_secs(1)) }
+impl From<DegradationSettings> for DegradationState {
+    fn from(settings: DegradationSettings) -> Self {
+        let per_s = settings.grabs_per_s.unwrap_or(0);
+        Self { settings, grabs: KeyedRateLimiter::per_second(per_s, Duration::from_secs(1)) }
     }
 }
 
@@ -98,23 +98,23 @@ impl Degradation {
     /// Loads the settings from a data directory. If they cannot be read, everything is on.
     pub(crate) fn load(data_dir: &Path) -> Self {
         let file = data_dir.join(FILE_NAME);
-        let flags = DegradationFlags::read(&file).unwrap_or_else(|error| {
+        let settings = DegradationSettings::read(&file).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot load the degradation settings; everything is on");
-            DegradationFlags::default()
+            DegradationSettings::default()
         });
-        if flags != DegradationFlags::default() {
-            tracing::warn!(?flags, "the node starts degraded");
+        if settings != DegradationSettings::default() {
+            tracing::warn!(?settings, "the node starts degraded");
         }
-        Self { state: Mutex::new(flags.into()), file: Mutex::new(file) }
+        Self { state: Mutex::new(settings.into()), file: Mutex::new(file) }
     }
 
     /// Checks that requests of this class are enabled and within their rate limit. Errors: `Busy`.
     pub(crate) fn check(&self, class: RequestClass) -> Result<(), Failure> {
-        let settings = self.state.lock();
-        let DegradationState { flags, grabs } = &*settings;
+        let state = self.state.lock();
+        let DegradationState { settings, grabs } = &*state;
         let is_off = match class {
-            RequestClass::List => flags.has_lists_off,
-            RequestClass::Grab => flags.grabs_per_s == Some(0),
+            RequestClass::List => settings.has_lists_off,
+            RequestClass::Grab => settings.grabs_per_s == Some(0),
             _ => return Ok(()),
         };
         if is_off {
@@ -126,24 +126,27 @@ impl Degradation {
     /// Whether the setting `credits=queued` is on, so that opens skip the ledger and queue their
     /// credits.
     pub(crate) fn has_queued_credits(&self) -> bool {
-        self.state.lock().flags.has_queued_credits
+        self.state.lock().settings.has_queued_credits
     }
 
     /// The settings that differ from their defaults.
     pub(crate) fn settings(&self) -> Vec<String> {
-        self.state.lock().flags.settings()
+        self.state.lock().settings.to_strings()
     }
 
-    /// Stores and applies all of these settings, or none. Blocks until they are on disk. After a
+    /// Stores and applies all of these changes, or none. Blocks until they are on disk. After a
     /// `File` error the old settings stay in effect, but the file may have the new ones.
-    pub(crate) fn change(&self, settings: &[String]) -> Result<(), DegradationError> {
+    pub(crate) fn change(&self, changes: &[String]) -> Result<(), DegradationError> {
         let file = self.file.lock();
-        let before = self.state.lock().flags;
-        let flags = settings.iter().map(String::as_str).try_fold(before, DegradationFlags::with)?;
-        replica::replace_file(&file, &flags.settings().join("\n"))?;
-        if flags != before {
-            tracing::warn!(?flags, "degradation settings changed");
-            *self.state.lock() = flags.into();
+        let before = self.state.lock().settings;
+        let settings = changes
+            .iter()
+            .map(String::as_str)
+            .try_fold(before, DegradationSettings::with_setting)?;
+        replica::replace_file(&file, &settings.to_strings().join("\n"))?;
+        if settings != before {
+            tracing::warn!(?settings, "degradation settings changed");
+            *self.state.lock() = settings.into();
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The gRPC service `Degradation`, with which operators turn functions of a node off under
+//! The gRPC service `Degradation`, with which operators turn features of a node off under
 //! overload.
 
 use std::sync::Arc;
