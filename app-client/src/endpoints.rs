@@ -249,4 +249,30 @@ mod tests {
             CallError::Refused { number: 7, text: "no".to_owned(), may_have_happened: false };
         assert_eq!(result.await, Err(expected));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_reply_counts_as_possibly_applied_and_a_refusal_is_not_repeated() {
+        for is_silent in [true, false] {
+            let attempts = AtomicUsize::new(0);
+            let attempt = |_: Channel| {
+                let is_first = attempts.fetch_add(1, Ordering::Relaxed) == 0;
+                async move {
+                    if is_first && is_silent {
+                        std::future::pending::<()>().await;
+                    }
+                    let refusal = refused(Code::FailedPrecondition, 7, "no");
+                    let status = if is_first { Status::unknown("broken") } else { refusal };
+                    Err::<Response<u8>, Status>(status)
+                }
+            };
+            let result = endpoints().call(TIMEOUT, attempt).await;
+            let expected =
+                CallError::Refused { number: 7, text: "no".to_owned(), may_have_happened: true };
+            assert_eq!(
+                (result, attempts.load(Ordering::Relaxed)),
+                (Err(expected), 2),
+                "{is_silent}"
+            );
+        }
+    }
 }
