@@ -310,4 +310,15 @@ Two of the six servers were killed and restarted: the queue was unavailable for 
             assert_eq!(json[field], expected, "{field}");
         }
     }
+
+    #[tokio::test]
+    async fn only_a_temporary_directory_is_deleted() {
+        let parent = tempfile::tempdir().expect("a temporary directory can be made");
+        for is_temporary in [true, false] {
+            let directory =
+                ClusterDir::create(parent.path().join("cluster")).expect("it is created");
+            clean_up(&directory, is_temporary).await;
+            assert_eq!(directory.path().exists(), !is_temporary);
+        }
+    }
 }
