@@ -11,13 +11,14 @@ use queue_core::limits::{
 };
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, DeadLetterPolicy,
-    DueWork, NewMessage, QueueAddress, QueueId, RedriveFilter, RedriveOptions, RedriveState, Reply,
-    SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, TopicAttributes,
-    TopicCommand, TopicId,
+    DueWork, NewMessage, QueueAddress, QueueId, RedriveFilter, RedriveOptions, RedriveState,
+    Refusal, Reply, SettleAction, SubscriptionAttributes, SubscriptionChanges,
+    SubscriptionEndpoint, TopicAttributes, TopicCommand, TopicId,
 };
 
 use crate::golden::hex;
 use crate::migrations::{self, REMOTE};
+use crate::settlements::settle;
 use crate::test_group::{GROUP, START, TestGroup, message, settled_ok};
 use crate::topics::{address, create_topic, publish, pushed, subscribe, to_queue};
 
@@ -121,6 +122,24 @@ fn dead_letter_moves_to_another_group_with_body_and_origin() {
     assert_eq!(row.enqueued, remote.now, "its retention starts again");
     assert_eq!(remote.ack(dead, &[delivery.receipt]), [None]);
     assert_eq!(remote.leftover_rows(), 0);
+}
+
+#[test]
+fn late_ack_is_refused_for_a_message_in_transit_and_for_a_dead_letter() {
+    let (mut local, queue) = TestGroup::with_queue(remote_dead_letter_policy(1));
+    let mut remote = TestGroup::with_id(REMOTE);
+    let dead = remote.create("dead", Attributes::default());
+    local.send(queue, &[("poison", 0)]);
+    let delivery = local.receive(queue, 1, 1_000)[0];
+    assert_eq!(local.release_failed(queue, delivery.receipt, 0), settled_ok());
+    local.tick();
+    for expected_in_transit in [1, 0] {
+        assert_eq!(in_transit(&local), expected_in_transit);
+        let result = settle(&mut local, queue, delivery, SettleAction::AckLate);
+        assert_eq!(result, Some(Refusal::MessageMissing));
+        deliver_all_records(&mut local, &mut remote);
+    }
+    assert_eq!((local.status(queue).totals.acked, remote.counts(dead)), (0, (1, 0, 0)));
 }
 
 #[test]
