@@ -47,3 +47,19 @@ pub(crate) async fn restore(
         });
     replica.restore(&groups.collect::<Vec<_>>()).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_a_node_without_data_reads_the_backup() {
+        let (test_node, config) = TestNode::starting();
+        let (node, missing) = (test_node.service.node(), Path::new("no-such-backup"));
+        let blank = restore(node.replica(), missing, &config).await;
+        assert!(matches!(blank, Err(StartError::Backup(_))), "{blank:?}");
+        node.open_groups(&config).await.expect("the groups open");
+        restore(node.replica(), missing, &config).await.expect("the backup is ignored");
+    }
+}

@@ -393,4 +393,18 @@ mod tests {
             assert_eq!(after.to_string(), error.to_string());
         }
     }
+
+    #[test]
+    fn only_a_proposal_that_may_have_been_applied_is_unknown() {
+        for (error, is_unknown) in [
+            (ProposeError::Refused(SessionRefusal::TooManySessions), false),
+            (ProposeError::NotLeader { leader: None }, false),
+            (ProposeError::Overloaded { load_hint: 0 }, false),
+            (ProposeError::NotApplied("stopping".to_owned()), false),
+            (ProposeError::Unknown("no reply".to_owned()), true),
+        ] {
+            let outcome = ServiceError::from(error.clone()).outcome();
+            assert_eq!(matches!(outcome, Outcome::Unknown(_)), is_unknown, "{error}");
+        }
+    }
 }

@@ -572,4 +572,19 @@ mod tests {
             assert_eq!(reply.error(), Some(error));
         }
     }
+
+    #[test]
+    fn a_request_that_may_have_been_applied_is_not_sent_again() {
+        let request = Some(wire::RequestId { session: 1, ..wire::RequestId::default() });
+        // The error, and whether a call is sent again without and with a request id.
+        for (error, expected) in [
+            (ServiceError::unknown("no answer"), [false, false]),
+            (ServiceError::from(Refusal::QueueFull), [false, false]),
+            (ServiceError::from(Refusal::QueueMigrated), [true, false]),
+            (ServiceError::NotLeader { leader: None }, [true, true]),
+            (ServiceError::Migrated { group: None }, [true, true]),
+        ] {
+            assert_eq!([None, request].map(|id| is_misrouted(&error, id)), expected, "{error}");
+        }
+    }
 }

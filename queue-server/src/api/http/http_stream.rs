@@ -78,3 +78,33 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         self.write_timeout.check(outcome, context)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::FutureExt as _;
+    use http_body_util::BodyExt as _;
+    use hyper_util::rt::TokioIo;
+    use tls::Budget;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex};
+
+    use super::HttpStream;
+    use crate::api::http::{ResponseBody, ResponseSlot};
+
+    #[tokio::test]
+    async fn a_response_keeps_its_permit_until_the_socket_has_taken_it() {
+        let (budget, slot) = (Budget::new(10), ResponseSlot::default());
+        let mut body = ResponseBody::new(Bytes::from_static(b"ab"), budget.hold(2), slot.clone());
+        assert!(body.frame().await.is_some());
+        // The socket takes one byte at a time. `BufWriter` holds the rest, as a TLS stream does.
+        let (socket, mut client) = duplex(1);
+        let mut stream = TokioIo::new(HttpStream::new(BufWriter::new(socket), slot));
+        stream.write_all(b"ab").await.expect("the bytes are buffered");
+        assert!(stream.flush().now_or_never().is_none(), "the client has not read yet");
+        assert_eq!(budget.used_bytes(), 2);
+        let mut received = [0_u8; 2];
+        tokio::try_join!(stream.flush(), client.read_exact(&mut received))
+            .expect("the client reads");
+        assert_eq!(budget.used_bytes(), 0);
+    }
+}
