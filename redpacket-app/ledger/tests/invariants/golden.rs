@@ -6,7 +6,7 @@ use ledger::{
     BatchItem, Command, DueHold, Effect, JournalNumber, LedgerRecord, Operation, PaymentId,
     Refusal, Reply, ReplyBody, TransferId,
 };
-use machine::{Layout, TimestampMs};
+use machine::{DenseKeyRange, Layout, Machine as _, TimestampMs};
 
 use crate::golden_bytes::{COMMANDS, RECORDS, REPLIES, ROWS};
 use crate::shard::{
@@ -160,4 +160,50 @@ fn unhex(text: &str) -> Vec<u8> {
         u8::from_str_radix(&text[at..at + 2], 16).expect("the golden bytes are hexadecimal")
     };
     (0..text.len()).step_by(2).map(byte).collect()
+}
+
+#[test]
+fn refusal_numbers_never_change() {
+    // The names from number 1 on. A new refusal is appended.
+    let golden = "\
+        BatchTooLarge LinkedFailed ChainUnterminated IdReused AlreadyRefunded OrderCancelled \
+        AmountNotPositive AmountTooLarge DetailsTooLarge DurationInvalid LimitInvalid \
+        GroupInvalid SameAccount PacketUnknown HoldUnknown HoldEnded HoldDiffers \
+        AmountExceedsHold SuspenseItemUnknown AccountUnknown DebitUnknown CreditUnknown \
+        AccountClosed DebitClosed CreditClosed DebitFrozen AccountDiffers TooManyCurrencies \
+        CurrencyMismatch PacketExists PayerDiffers TooManyPendingCredits InsufficientEscrow \
+        InsufficientFunds MaxBalanceExceeded BalanceLimit HasHolds HasPendingCredits \
+        HasLivePackets BalanceNotZero PaymentLimit DayLimit NotMerchant OrderUnknown \
+        MerchantDiffers OrderDiffers OrderPaid OrderClosed OrderUnpaid RefundTooLarge \
+        PasswordChanged CodeReserved InsufficientUntilCredited PasswordLocked";
+    for (number, name) in (1..).zip(golden.split(' ')) {
+        let actual = Refusal::from_number(number).map(|refusal| format!("{refusal:?}"));
+        assert_eq!(actual.as_deref(), Some(name), "{number}");
+    }
+    assert_eq!(golden.split(' ').count(), Refusal::ALL.len());
+}
+
+#[test]
+fn entry_kind_numbers_never_change() {
+    use ledger::EntryKind as K;
+    let golden = [
+        K::Funded,
+        K::Withdrawn,
+        K::Transfer,
+        K::Packet,
+        K::Credit,
+        K::Refund,
+        K::Reversal,
+        K::Payment,
+    ];
+    assert_eq!(golden.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7]);
+    assert_eq!(K::ALL, golden, "a stored number is decoded by its position");
+}
+
+#[test]
+fn dense_key_range_never_changes() {
+    assert_eq!(
+        ledger::LedgerMachine::DENSE_KEYS,
+        Some(DenseKeyRange { first_byte: 0x14, key_bytes: 9, is_append_only: true })
+    );
 }

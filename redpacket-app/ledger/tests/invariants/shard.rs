@@ -48,6 +48,7 @@ pub(crate) mod tags {
     pub(crate) const STATEMENT: u8 = 0x16;
     pub(crate) const PENDING_CREDIT: u8 = 0x17;
     pub(crate) const SUSPENSE_ITEM: u8 = 0x18;
+    pub(crate) const STATE: u8 = 0x1f;
 }
 
 pub(crate) struct Shard {

@@ -1,6 +1,6 @@
 //! Account statements and reads of the journal.
 
-use ledger::limits::{MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_TAIL_LINES};
+use ledger::limits::{MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES};
 use ledger::{
     AccountId, Command, EntryKind, Fen, JournalNumber, ReplyBody, StatementOrder, StatementQuery,
 };
@@ -8,7 +8,8 @@ use machine::TimestampMs;
 use proptest::prelude::*;
 
 use crate::shard::{
-    ANN, BEN, HERE, SHOP, Shard, UNLINKED, credit, fund, pay, refund, share, transfer, withdraw,
+    ANN, BEN, HERE, SHOP, Shard, UNLINKED, credit, fund, open, pay, refund, share, tags, transfer,
+    withdraw,
 };
 
 /// The journal number, the change and the new balance of a statement line.
@@ -157,6 +158,25 @@ fn a_statement_is_filtered_by_time_and_kind() {
             assert_eq!(lines.len(), rounds * 6 + usize::from(from == 0), "{from} to {before}");
         }
     }
+}
+
+#[test]
+fn account_rows_and_memory_do_not_grow_with_transfers_or_accounts() {
+    let largest_row = |shard: &Shard, tag: u8| {
+        let rows = shard.store.rows().filter(|(key, _)| key.first() == Some(&tag));
+        rows.map(|(_, value)| value.len()).max().expect("there is such a row")
+    };
+    let mut shard = Shard::with_accounts(HERE);
+    let max_account_bytes = largest_row(&shard, tags::ACCOUNT) + STATEMENT_TAIL_BYTES;
+    let state_bytes = largest_row(&shard, tags::STATE);
+    for id in 1_000..1_200 {
+        shard.apply(open(id, ledger::Currency::CNY)).expect("the account is new");
+        shard.apply(transfer(id, ANN, id, 1)).expect("the balance is sufficient");
+    }
+    assert!(largest_row(&shard, tags::ACCOUNT) <= max_account_bytes);
+    assert_eq!(largest_row(&shard, tags::STATE), state_bytes);
+    // This also checks that the state row is all that the shard has in memory.
+    shard.check();
 }
 
 #[test]

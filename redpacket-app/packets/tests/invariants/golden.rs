@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Machine as _, TimestampMs};
 use packets::{
     AccountId, ChatId, Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, Refund, Refusal,
     Reply, UserId,
@@ -172,3 +172,23 @@ const ROWS: [&str; 35] = [
     "44[15]0107ea[14]0100 = ",
     "50 = 01[7]02[7]01[7]03[7]01[7]02[7]01[7]01[7]0e[7]05[7]02[7]01[7]07[8]",
 ];
+
+#[test]
+fn refusal_numbers_never_change() {
+    // The names from number 1 on. A new refusal is appended.
+    let golden = "\
+        PacketUnknown ClaimUnknown AlreadyExists BadName GreetingTooLong CoverTooLong BadShares \
+        TooManyShares ShareBelowOneFen ShareAboveLimit BadTotal BadLifetime SenderIsRecipient \
+        UserUnknown ChatUnknown NotMember ChatFull NotRecipient WrongPassword SoldOut Expired \
+        NotDue NothingToRefund LoginChanged UsernameTaken";
+    for (number, name) in (1..).zip(golden.split(' ')) {
+        let actual = Refusal::from_number(number).map(|refusal| format!("{refusal:?}"));
+        assert_eq!(actual.as_deref(), Some(name), "{number}");
+    }
+    assert_eq!(golden.split(' ').count(), Refusal::ALL.len());
+}
+
+#[test]
+fn dense_key_range_never_changes() {
+    assert_eq!(packets::PacketsMachine::DENSE_KEYS, None);
+}
