@@ -403,4 +403,15 @@ mod tests {
             assert_eq!(config.group_mismatch(&groups).is_none(), is_valid, "{flags} {existing:?}");
         }
     }
+
+    #[test]
+    fn there_is_at_least_one_shard_of_each_kind() {
+        for flag in ["--ledger-groups", "--packet-groups"] {
+            for count in [0, 1] {
+                let line = format!("{LOCAL_COMMAND_LINE} {flag} {count}");
+                let parsed = Config::try_parse_from(line.split_whitespace());
+                assert_eq!(parsed.is_ok(), count > 0, "{flag} {count}");
+            }
+        }
+    }
 }

@@ -334,6 +334,7 @@ async fn void_ends_only_its_own_hold() {
         ("a used id, and a hold that was posted", 10, 3, HOLD_ENDED),
         ("a hold that was voided", 12, 1, HOLD_ENDED),
         ("an unknown hold", 10, 99, HOLD_UNKNOWN),
+        ("an unknown hold, with an id that remains usable", 12, 99, HOLD_UNKNOWN),
     ];
     for (what, number, hold, refusal) in table {
         let status = ledger_client.void(void(number, hold)).await.expect_err(what);

@@ -209,9 +209,11 @@ fn violation_is_reported_with_its_invariant() {
         );
     }
     let key = ledger::IdempotencyKey::Client(ledger::TransferId(1));
+    let account = ledger::AccountKey::Customer(AccountId(PAYER));
     for (discrepancy, invariant) in [
         (Discrepancy::SumNotZero { currency: Currency::CNY, sum: 1 }, 1),
         (Discrepancy::ChecksumDiffers { what: "balances" }, 2),
+        (Discrepancy::BelowZero { account, available: LedgerFen(-1) }, 3),
         (Discrepancy::ChecksumDiffers { what: "statements" }, 10),
         (Discrepancy::ChecksumDiffers { what: "transfers" }, 12),
         (Discrepancy::TransferEntryDiffers { key }, 12),
