@@ -93,3 +93,17 @@ pub(crate) fn load_all<V: Layout>(
     })?;
     result
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::DecodeError;
+
+    #[test]
+    fn no_key_begins_with_a_byte_of_the_state_machine() {
+        for first_byte in 0x10..=u8::MAX {
+            let key = HostKey::from_bytes(&Bytes::from(vec![first_byte]));
+            assert!(matches!(key, Err(DecodeError::Unknown { .. })), "{first_byte:#x}: {key:?}");
+        }
+    }
+}

@@ -170,6 +170,13 @@ fn skip_halts_a_replica_that_has_applied_the_entry() {
 }
 
 #[test]
+fn count_of_a_list_does_not_decide_its_allocation() {
+    // That many elements exceed the address space, so an allocation for them aborts the test.
+    let count = Bytes::copy_from_slice(&u32::MAX.to_be_bytes());
+    assert_eq!(Vec::<[u8; 1 << 16]>::from_bytes(&count).err(), Some(DecodeError::Short));
+}
+
+#[test]
 fn time_never_goes_back() {
     let mut host = TestHost::new();
     let timestamps = [100, 90, 0, 101].map(|now| {
