@@ -372,3 +372,51 @@ impl Drop for Memtables {
         self.clear();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::tests::id;
+
+    fn position(index: u8) -> Position {
+        Position { applied: Some(id(u64::from(index))), ..Position::default() }
+    }
+
+    /// Commits two rows and a body, all named by `index`.
+    fn commit(memtables: &Memtables, index: u8) {
+        let rows = [0, 1].map(|row| RowChange {
+            key: Key::copy_from_slice(&[index, row]).into(),
+            value: Some(Bytes::new()),
+            is_new: true,
+        });
+        let body = (BodyRef(u64::from(index)), BodyState::Stored(Bytes::new()));
+        memtables.commit(rows.into_iter(), std::iter::once(body), position(index));
+    }
+
+    #[test]
+    fn frozen_memtable_has_whole_commits_and_is_read_until_it_is_dropped() {
+        // The first row already fills the memtable.
+        let memtables = Memtables::new(MemtableBudget::new(1));
+        let has_first_commit =
+            || (memtables.row(&[1, 1]).is_some(), memtables.body(BodyRef(1)).is_some());
+        commit(&memtables, 1);
+        let frozen = memtables.freeze().expect("there is a commit");
+        assert_eq!(memtables.position(), Some(position(1)));
+        commit(&memtables, 2);
+        assert_eq!((frozen.rows().count(), frozen.bodies().count()), (2, 1));
+        assert_eq!(frozen.position(), Some(&position(1)));
+        assert_eq!(has_first_commit(), (true, true));
+        memtables.drop_frozen();
+        assert_eq!(has_first_commit(), (false, false));
+    }
+
+    #[test]
+    #[should_panic(expected = "one after the other")]
+    fn memtable_is_not_frozen_before_the_previous_one_is_flushed() {
+        let memtables = Memtables::new(MemtableBudget::new(1));
+        for index in [1, 2] {
+            commit(&memtables, index);
+            assert!(memtables.freeze().is_some());
+        }
+    }
+}

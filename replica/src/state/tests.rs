@@ -13,6 +13,7 @@ use openraft::impls::leader_id_adv::LeaderId;
 use tempfile::TempDir;
 
 use super::bodies::BODIES_FILE;
+use super::body_relocation::store_bodies;
 use super::rocks::read_position_of;
 use super::snapshot::SnapshotData;
 use super::tables::{BODIES, BODY_INDEX, family, no_wal};
@@ -316,6 +317,19 @@ fn old_bodies_do_not_keep_segments() {
     store.drop_bodies(old);
     assert_eq!(store.counts(), (10, 0), "relocated bodies are dropped too");
     assert_eq!(store.rows.damage(), None);
+}
+
+#[test]
+fn body_that_is_dropped_while_it_is_copied_is_not_stored() {
+    let store = TestStore::new();
+    store.add(1..=2);
+    assert_eq!(store.counts(), (2, 0));
+    let copies = vec![(BodyRef(1), body_bytes(1)), (BodyRef(2), body_bytes(2))];
+    store.drop_bodies([1]);
+    assert_eq!(store.counts(), (1, 0));
+    store_bodies(&store.rows.db(), copies, &store.rows.store.write_lock).expect("stored");
+    assert_eq!(store.counts(), (0, 1));
+    assert_eq!((store.body(1), store.body(2)), (Ok(None), Ok(Some(body_bytes(2)))));
 }
 
 #[test]

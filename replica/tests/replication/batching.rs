@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
+use machine::limits::ENTRY_SOFT_LIMIT_BYTES;
 use machine::{GroupId, RequestId};
 use replica::AdmissionController;
 use replica::limits::BACKGROUND_LINGER;
@@ -45,6 +47,22 @@ async fn proposer_survives_a_leader_change_while_a_background_command_lingers() 
     for node in cluster.running() {
         cluster.kill(node).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_enter_the_log_in_the_order_of_their_arrival() {
+    let cluster = SimulatedCluster::<Register>::start(1, 1).await.expect("the node starts");
+    let group = cluster.group(1).expect("the node is running");
+    group.propose(RequestId::NONE, &write(0, 0)).await.expect("the node is the leader");
+    // Two large commands do not fit into one entry, but a later small one would.
+    let commands = [ENTRY_SOFT_LIMIT_BYTES / 2, ENTRY_SOFT_LIMIT_BYTES / 2, 1, 1]
+        .map(|bytes| Command::Write { client: 1, number: 1, body: Bytes::from(vec![0; bytes]) });
+    let proposals = commands.iter().map(|command| group.propose(RequestId::NONE, command));
+    let results = join_all(proposals).await.into_iter();
+    let totals: Vec<u64> =
+        results.map(|result| result.expect("the proposal is applied").reply.total).collect();
+    assert_eq!(totals, [2, 3, 4, 5]);
+    cluster.kill(1).await;
 }
 
 // With one thread, as on a busy machine, the proposer cannot run while the clients propose.

@@ -259,3 +259,27 @@ async fn slow_disks_cause_no_election_and_no_rejection() {
     cluster.network().set_fsync_latency(100..3_000);
     stop_all(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_command_is_not_sent_again_if_its_reply_is_lost() {
+    let (cluster, leader, follower) = start_simulated().await;
+    let before = cluster
+        .propose(follower, RequestId::NONE, &write(1, 1), CALL_TIMEOUT)
+        .await
+        .expect("the proposal is applied")
+        .reply
+        .total;
+    cluster.network().block(leader, follower);
+    // Without a request id, the leader applies every copy of the command that it receives.
+    let command = write(1, 2);
+    let heal = async {
+        sleep(Duration::from_millis(100)).await;
+        cluster.network().heal();
+    };
+    let (result, ()) =
+        tokio::join!(cluster.propose(follower, RequestId::NONE, &command, CALL_TIMEOUT), heal);
+    assert!(matches!(result, Err(ProposeError::Unknown(_))), "{result:?}");
+    let group = cluster.group(leader).expect("the node is running");
+    assert_eq!(group.read_stale(|view| view.machine.total()), Ok(before + 1));
+    stop_all(cluster).await;
+}
