@@ -276,10 +276,13 @@ impl App {
         Ok((report, groups))
     }
 
-    /// The latest time among this node's replicas of the packet groups.
+    /// The time by which sessions end: the latest of the wall clock and this node's replicas of the
+    /// packet groups. The time of a follower alone stands still while its group is idle.
     pub(crate) fn now(&self) -> Result<TimestampMs, Failure> {
-        let times = self.shards.packet_shards().map(|shard| shard.read_local(|state| state.now));
-        times.reduce(|latest, time| Ok(latest?.max(time?))).unwrap_or(Ok(TimestampMs(0)))
+        let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
+        self.shards.packet_shards().try_fold(wall_time, |latest, shard| {
+            Ok(latest.max(shard.read_local(|state| state.now)?))
+        })
     }
 
     /// As [`Self::now`], at most a second old. The time is cached because every request of a phone
