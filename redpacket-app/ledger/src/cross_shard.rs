@@ -17,8 +17,8 @@
 //! to its escrow, so it stays in the target's suspense account until an operator resolves it. So do
 //! the refund of an order and a reversal.
 //!
-//! Invariant: a target refuses a record only for temporary reasons, because a refused record blocks
-//! all records after it.
+//! Invariant: a target refuses a well-formed payment only for temporary reasons, because a refused
+//! record blocks all records after it.
 
 use bytes::Bytes;
 use machine::{Destination, GroupId, Key, Layout, OutboxStream, TimestampMs};
