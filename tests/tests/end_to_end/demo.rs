@@ -50,7 +50,13 @@ fn demo_credits_queued_payments_exactly_once() {
         shop_address.unwrap_or_else(|| panic!("the shop's address is missing: {text}{stderr}"));
     let shop_address = shop_address.trim_end_matches('/');
     assert!(is_up(shop_address), "the shop is down despite --keep");
+    let nodes = cluster.cluster_file();
     cluster.run_ok(&["dev", "down"]);
+    for node in ["queue", "app"].iter().flat_map(|kind| nodes[*kind].as_array().expect("nodes")) {
+        // The command line of a zombie is empty.
+        let command = std::fs::read(format!("/proc/{}/cmdline", node["pid"])).unwrap_or_default();
+        assert!(command.is_empty(), "a node runs after the cluster has stopped: {node}");
+    }
     assert!(
         TcpStream::connect(shop_address).is_err(),
         "the shop runs after the cluster has stopped"
