@@ -32,6 +32,7 @@ use super::peer_queries::membership_at;
 use super::status::GroupControl;
 use crate::log::GroupLog;
 use crate::net::MembershipInfo;
+use crate::raft_types::LogId;
 use crate::state::RowEngine;
 
 /// How often a node without a leader polls.
@@ -141,6 +142,11 @@ async fn confirm_with_leader<F: Future<Output = MembershipInfo>>(
     (answer.leader == Some(leader)).then_some(answer)
 }
 
+/// Whether a membership was reported, and is at least as new as this node's own.
+fn is_up_to_date(reported: Option<LogId>, own: Option<LogId>) -> bool {
+    reported.is_some() && reported >= own
+}
+
 fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
     let own_log_id = {
         let metrics = group.0.raft.metrics();
@@ -148,7 +154,7 @@ fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
         *metrics.membership_config.log_id()
     };
     // No member answered, or the answers are older than this node's state. The last result is kept.
-    if reported.membership.log_id().is_none() || *reported.membership.log_id() < own_log_id {
+    if !is_up_to_date(*reported.membership.log_id(), own_log_id) {
         return;
     }
     let is_non_member = !reported.has_member(group.0.node);
@@ -222,8 +228,9 @@ mod tests {
     use std::future::ready;
 
     use openraft::Membership;
+    use openraft::impls::leader_id_adv::LeaderId;
 
-    use super::{MembershipInfo, confirm_with_leader};
+    use super::{LogId, MembershipInfo, confirm_with_leader, is_up_to_date};
     use crate::raft_types::StoredMembership;
 
     fn report(learners: &[u64], leader: Option<u64>) -> MembershipInfo {
@@ -231,6 +238,24 @@ mod tests {
         let membership = Membership::new_with_defaults(voters, learners.iter().copied());
         let membership = StoredMembership::new(None, membership);
         MembershipInfo { membership, leader, ..MembershipInfo::default() }
+    }
+
+    #[test]
+    fn older_membership_is_ignored() {
+        let id = |term: u64, index: u64| Some(LogId::new(LeaderId { term, node_id: 1 }, index));
+        let table = [
+            (None, None, false),
+            (None, id(2, 5), false),
+            (id(2, 4), id(2, 5), false),
+            (id(1, 6), id(2, 5), false),
+            (id(2, 5), id(2, 5), true),
+            (id(2, 6), id(2, 5), true),
+            (id(3, 4), id(2, 5), true),
+            (id(2, 5), None, true),
+        ];
+        for (reported, own, expected) in table {
+            assert_eq!(is_up_to_date(reported, own), expected, "{reported:?}, {own:?}");
+        }
     }
 
     #[tokio::test]
