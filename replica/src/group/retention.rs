@@ -91,8 +91,8 @@ impl Retention {
             group.0.state.max_unrelocated.fetch_min(applied - damaged, Ordering::Relaxed);
             flush(group).await;
         }
-        let purge_index = group.0.state.retention_index(&group.0.log).max(damaged.unwrap_or(0));
-        let purge_index = purge_index.min(applied).min(flushed).min(relocated);
+        let retention_index = group.0.state.retention_index(&group.0.log);
+        let purge_index = last_purgeable(retention_index, damaged, applied, flushed, relocated);
         if purge_index <= purged || group.0.log.has_purge_hold() {
             return;
         }
@@ -112,6 +112,17 @@ impl Retention {
         // ends the append stream of any follower behind it, so that Raft can purge those entries.
         group.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
     }
+}
+
+/// The last entry that may be purged; 0 if there is none. All arguments are log indexes.
+fn last_purgeable(
+    retention_index: u64,
+    damaged: Option<u64>,
+    applied: u64,
+    flushed: u64,
+    relocated: u64,
+) -> u64 {
+    retention_index.max(damaged.unwrap_or(0)).min(applied).min(flushed).min(relocated)
 }
 
 /// Counts, in the background, the bytes of the bodies in the log that are still needed.
@@ -145,5 +156,29 @@ pub(super) async fn flush<M: Machine>(group: &Group<M>) {
     group.0.state.unflushed_bytes.store(0, Ordering::Relaxed);
     if let Err(error) = group.0.raft.trigger().snapshot().await {
         tracing::warn!(group = group.0.id.0, %error, "cannot flush the rows");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::last_purgeable;
+
+    #[test]
+    fn purge_never_passes_what_is_flushed_and_relocated() {
+        // The damaged, applied, flushed and relocated entry, and the result at retention index 50.
+        let table = [
+            (None, 90, 90, 90, 50),
+            (None, 40, 90, 90, 40),
+            (None, 90, 30, 90, 30),
+            (None, 90, 90, 20, 20),
+            (Some(10), 90, 90, 90, 50),
+            (Some(70), 90, 90, 90, 70),
+            (Some(70), 90, 60, 90, 60),
+            (Some(70), 90, 90, 0, 0),
+        ];
+        for row @ (damaged, applied, flushed, relocated, expected) in table {
+            let index = last_purgeable(50, damaged, applied, flushed, relocated);
+            assert_eq!(index, expected, "{row:?}");
+        }
     }
 }
