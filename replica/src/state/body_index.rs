@@ -5,13 +5,15 @@
 //! ```
 //! Each replica purges its log at its own pace, so the index differs between replicas and is not
 //! part of the hash by which replicas compare their state. The index in a received snapshot points
-//! into the sender's log, so the receiver deletes it. Changes need the write lock of the store.
+//! into the sender's log, so the receiver deletes it.
 
 use bytes::Bytes;
 use machine::{BodyRef, StoreFailure};
+use parking_lot::MutexGuard;
 use rocksdb::{DB, WriteBatch};
 
 use super::bodies::{BodyIndexEntry, decode_body_ref, decode_index_entry};
+use super::flush::WriteState;
 use super::packed_rows::{PackedRows, StoredChange};
 
 /// The index entry of a body, or `None` if the body is not in the log.
@@ -35,6 +37,7 @@ pub(super) fn find_many(
 /// body, its new index entry (`None` deletes it), and whether RocksDB may have an older entry.
 pub(super) fn change(
     db: &DB,
+    write_lock: &MutexGuard<'_, WriteState>,
     batch: &mut WriteBatch,
     changes: impl Iterator<Item = (BodyRef, Option<BodyIndexEntry>, bool)>,
 ) -> Result<(), StoreFailure> {
@@ -43,7 +46,7 @@ pub(super) fn change(
         value: entry.map(BodyIndexEntry::to_bytes),
         has_older,
     });
-    PackedRows::of_body_index(db)?.change(batch, changes)
+    PackedRows::of_body_index(db)?.change(write_lock, batch, changes)
 }
 
 /// Visits all entries in the order of the bodies, until `visit` fails.

@@ -166,7 +166,7 @@ pub(super) fn store_bodies(
             index_deletions.push((body, None, true));
         }
     }
-    body_index::change(db, &mut batch, index_deletions.into_iter())?;
+    body_index::change(db, &state, &mut batch, index_deletions.into_iter())?;
     db.write_opt(batch, &no_wal()).map_err(failed)
 }
 

@@ -77,7 +77,7 @@ impl RowStore {
             other_rows.push((key, value));
             None
         });
-        PackedRows::of_rows(&db, self.dense)?.change(&mut batch, dense_rows)?;
+        PackedRows::of_rows(&db, self.dense)?.change(&state, &mut batch, dense_rows)?;
         for (key, value) in other_rows {
             match value {
                 Some(value) => batch.put_cf(rows, key, value),
@@ -91,7 +91,7 @@ impl RowStore {
             bodies_outside_log.push((body, state));
             has_older.then_some((body, None, true))
         });
-        body_index::change(&db, &mut batch, index_changes)?;
+        body_index::change(&db, &state, &mut batch, index_changes)?;
         for (body, body_state) in bodies_outside_log {
             let key = body.0.to_be_bytes();
             match body_state {

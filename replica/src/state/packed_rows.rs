@@ -10,14 +10,13 @@
 //! ```
 //! Only rows in the state machine's [`DenseKeyRange`] are packed. Large values that can change get
 //! a record of their own. Otherwise they would be written again with each change of a neighbour.
-//!
-//! Invariant: the caller of `change` holds the write lock, because a change is a read-modify-write
-//! of a whole record.
 
 use bytes::Bytes;
 use machine::{DenseKeyRange, StoreFailure, Writer};
+use parking_lot::MutexGuard;
 use rocksdb::{ColumnFamily, DB, IteratorMode, ReadOptions, Snapshot, WriteBatch};
 
+use super::flush::WriteState;
 use super::tables::{BODY_INDEX, PACKED_ROWS, ROWS, failed, family};
 
 /// Rows that can share a record.
@@ -144,9 +143,11 @@ impl<'db> PackedRows<'db> {
         Ok(results)
     }
 
-    /// Adds changes to a batch. They are sorted by key, and all keys have the same length.
+    /// Adds changes to a batch. They are sorted by key, and all keys have the same length. The
+    /// write lock is needed, because a change is a read-modify-write of a whole record.
     pub(super) fn change<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
+        _write_lock: &MutexGuard<'_, WriteState>,
         batch: &mut WriteBatch,
         changes: impl Iterator<Item = StoredChange<K, V>>,
     ) -> Result<(), StoreFailure> {
@@ -333,6 +334,7 @@ fn unpack(
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
     use tempfile::TempDir;
 
     use super::*;
@@ -356,7 +358,12 @@ mod tests {
             has_older: value.is_none(),
         };
         let rows = PackedRows::of_rows(db, Some(DENSE)).expect("families");
-        rows.change(&mut batch, changes.into_iter().map(change)).expect("read");
+        rows.change(
+            &Mutex::new(WriteState::default()).lock(),
+            &mut batch,
+            changes.into_iter().map(change),
+        )
+        .expect("read");
         db.write_opt(batch, &no_wal()).expect("written");
     }
 
@@ -413,7 +420,8 @@ mod tests {
                 value: Some(&large),
                 has_older: false,
             });
-            rows.change(&mut batch, changes.into_iter()).expect("read");
+            rows.change(&Mutex::new(WriteState::default()).lock(), &mut batch, changes.into_iter())
+                .expect("read");
             db.write_opt(batch, &no_wal()).expect("written");
             assert_eq!(records(&db, PACKED_ROWS).len(), packed, "{is_append_only}");
             assert_eq!(rows.get(&[0x3f]).expect("read"), Some(Bytes::from(large)));
