@@ -10,10 +10,11 @@ use proto::admin::v1::{
 };
 use proto::outcome::{Hint, not_applied, refused, unknown};
 use replica::{MemberChange, MemberError, RaftNode};
+use tls::PeerInfo;
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
-use super::convert::Reply;
+use super::convert::{Reply, log_audit};
 use super::service::ApiService;
 use crate::failure::RequestError;
 
@@ -84,12 +85,14 @@ impl Members for ApiService {
     }
 
     async fn skip_entry(&self, request: Request<SkipEntryRequest>) -> Reply<SkipEntryReply> {
+        let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
         let request = request.into_inner();
         let (group, replica) = (GroupId(request.group), &self.app()?.replica);
         let skipped = replica.skip_entry(group, request.index).await;
-        let error = skipped.as_ref().err().map(ToString::to_string);
-        tracing::info!(target: "audit", operation = "SkipEntry", group = group.0, index = request.index, error);
-        skipped.map_err(|error| to_status(replica, group, &error))?;
+        let skipped = skipped.map_err(|error| to_status(replica, group, &error));
+        let subject = format!("group {} entry {}", group.0, request.index);
+        log_audit(&peer.caller_name(), "SkipEntry", &subject, skipped.as_ref().err());
+        skipped?;
         Ok(Response::new(SkipEntryReply {}))
     }
 
