@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::channel;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use super::{FsyncHistogram, GroupLog, MemoryDisk, MemoryLog, RemoteLog, SegmentL
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::raft_types::{Config, Entry, LogId, Payload};
+use crate::simulation::failing_storage::FailingRows;
 use crate::state::{
     AppliedState, Applier, ApplyLoop, MemoryRows, RocksBudget, RocksRows, RowEngine,
 };
@@ -146,6 +147,22 @@ async fn snapshot_ends_the_halt_of_a_group() {
     let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log);
     apply_loop.install_snapshot(&position.meta(), rows).await.expect("installed");
     assert_eq!(*state.halted.lock(), None);
+}
+
+#[test]
+fn host_cannot_be_read_while_rows_are_committed() {
+    let state = Arc::new_cyclic(|state: &Weak<AppliedState<EmptyMachine>>| {
+        let state = Weak::clone(state);
+        let is_readable =
+            move || state.upgrade().is_none_or(|state| !state.host.is_locked_exclusive());
+        let rows = FailingRows { inner: MemoryRows::default(), is_failing: Box::new(is_readable) };
+        AppliedState::load(GROUP, Arc::new(rows), NodeMetadata::latest()).expect("empty rows load")
+    });
+    let log_id = |index: u64| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+    let entry = Entry { log_id: log_id(1), payload: openraft::EntryPayload::Blank };
+    state.apply(vec![entry]).expect("the host is locked while an entry is applied");
+    state.skip(log_id(2)).expect("the host is locked while an entry is skipped");
+    assert_eq!(state.rows.position().expect("a position").applied, Some(log_id(2)));
 }
 
 fn append(index: u64) -> LogOp {

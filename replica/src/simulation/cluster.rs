@@ -261,7 +261,10 @@ impl<M: Machine> SimulatedCluster<M> {
             log,
             rows: Arc::new(FailingRows {
                 inner: rows,
-                is_failing: Arc::clone(&state.are_rows_failing),
+                is_failing: {
+                    let is_failing = Arc::clone(&state.are_rows_failing);
+                    Box::new(move || is_failing.load(Ordering::Relaxed))
+                },
             }),
             transport: Arc::new(SimulatedTransport { node, network: Arc::clone(&self.network) }),
             catch_up: Arc::default(),

@@ -52,10 +52,10 @@ impl LogEngine for FailingLog {
     }
 }
 
-/// A row store that fails all commits while `is_failing` is set.
-pub(super) struct FailingRows {
+/// A row store that fails each commit for which `is_failing` returns true.
+pub(crate) struct FailingRows {
     pub inner: MemoryRows,
-    pub is_failing: Arc<AtomicBool>,
+    pub is_failing: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl RowSource for FailingRows {
@@ -79,7 +79,7 @@ impl RowEngine for FailingRows {
         entries: &[(LogIndex, Bytes)],
         position: &Position,
     ) -> Result<(), StoreFailure> {
-        if self.is_failing.load(Ordering::Relaxed) {
+        if (self.is_failing)() {
             return Err(StoreFailure("the simulated write failed".to_owned()));
         }
         self.inner.commit(rows, entries, position)

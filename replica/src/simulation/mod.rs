@@ -14,7 +14,7 @@
 //! `rng_seed`). Then the same seed always gives the same run.
 
 mod cluster;
-mod failing_storage;
+pub(crate) mod failing_storage;
 mod network;
 mod outbox_network;
 
