@@ -84,7 +84,7 @@ pub(crate) struct App {
     /// Memory for the reconciliation files that are being sent, with a quota for each merchant.
     pub(crate) reconciliation_files: SharedBudget,
     pub(crate) started: Instant,
-    /// The result of [`Self::now`] for checking sessions, and when it was read.
+    /// The result of [`ShardMap::now`] for checking sessions, and when it was read.
     cached_time: Mutex<Option<(TimestampMs, Instant)>>,
     /// The value of `--resend-after-ms`: how long a claimed share may stay unpaid before it is sent
     /// to the queue "credits".
@@ -276,17 +276,8 @@ impl App {
         Ok((report, groups))
     }
 
-    /// The time by which sessions end: the latest of the wall clock and this node's replicas of the
-    /// packet groups. The time of a follower alone stands still while its group is idle.
-    pub(crate) fn now(&self) -> Result<TimestampMs, Failure> {
-        let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
-        self.shards.packet_shards().try_fold(wall_time, |latest, shard| {
-            Ok(latest.max(shard.read_local(|state| state.now)?))
-        })
-    }
-
-    /// As [`Self::now`], at most a second old. The time is cached because every request of a phone
-    /// needs it, and [`Self::now`] blocks while any packet group is applying entries.
+    /// As [`ShardMap::now`], at most a second old. The time is cached because every request of a
+    /// phone needs it, and [`ShardMap::now`] blocks while any packet group is applying entries.
     pub(crate) fn recent_time(&self) -> Result<TimestampMs, Failure> {
         let cached = *self.cached_time.lock();
         if let Some((time, read_at)) = cached
@@ -294,7 +285,7 @@ impl App {
         {
             return Ok(time);
         }
-        let time = self.now()?;
+        let time = self.shards.now()?;
         *self.cached_time.lock() = Some((time, Instant::now()));
         Ok(time)
     }

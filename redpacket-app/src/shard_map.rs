@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ledger::LedgerMachine;
-use machine::GroupId;
+use machine::{GroupId, TimestampMs};
 use packets::PacketsMachine;
 
+use crate::failure::Failure;
 use crate::shard::Shard;
 
 /// A shard of the ledger.
@@ -75,5 +76,14 @@ impl ShardMap {
     /// All packet groups, by number.
     pub(crate) fn packet_shards(&self) -> impl Iterator<Item = &Arc<PacketShard>> {
         self.packets.values()
+    }
+
+    /// The time by which sessions end: the latest of the wall clock and this node's replicas of the
+    /// packet groups. The time of a follower alone stands still while its group is idle.
+    pub(crate) fn now(&self) -> Result<TimestampMs, Failure> {
+        let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
+        self.packet_shards().try_fold(wall_time, |latest, shard| {
+            Ok(latest.max(shard.read_local(|state| state.now)?))
+        })
     }
 }

@@ -211,3 +211,15 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
     }
     hot.propose_with_level(low_priority, &tick(), DEADLINE).await.expect("it is accepted");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn time_of_sessions_advances_on_followers_of_idle_groups() {
+    let nodes = start_cluster().await;
+    // The wall clock passes the time of any entry from the start.
+    sleep(Duration::from_millis(5)).await;
+    let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
+    for node in &nodes {
+        let now = node.directory.shards.now().expect("the local replica is readable");
+        assert!(now >= wall_time, "{now:?} is before {wall_time:?}");
+    }
+}
