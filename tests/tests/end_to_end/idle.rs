@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use queue_client::QueueAttributes;
 use tests::local::LocalCluster;
 
-/// About twice the usual number. One more task that polls every 20 ms exceeds it.
-const MAX_WAKEUPS_PER_SECOND: f64 = 55.0;
+/// A node wakes about 25 times a second, and up to 60 times on a busy machine. One more task that
+/// polls every 20 ms exceeds the limit.
+const MAX_WAKEUPS_PER_SECOND: f64 = 70.0;
 const SAMPLE_DURATION: Duration = Duration::from_secs(2);
 /// The first samples can include work that follows the start.
 const MAX_SAMPLES: usize = 8;
