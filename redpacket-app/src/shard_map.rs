@@ -78,12 +78,9 @@ impl ShardMap {
         self.packets.values()
     }
 
-    /// The time by which sessions end: the latest of the wall clock and this node's replicas of the
-    /// packet groups. The time of a follower alone stands still while its group is idle.
+    /// The time by which sessions end: the latest current time of the packet groups on this node.
     pub(crate) fn now(&self) -> Result<TimestampMs, Failure> {
-        let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
-        self.packet_shards().try_fold(wall_time, |latest, shard| {
-            Ok(latest.max(shard.read_local(|state| state.now)?))
-        })
+        self.packet_shards()
+            .try_fold(TimestampMs(0), |latest, shard| Ok(latest.max(shard.group.current_time()?)))
     }
 }

@@ -74,16 +74,13 @@ impl KeyRing {
         id: &str,
         inspect: impl FnOnce(&KeyPair, TimestampMs) -> T,
     ) -> Option<T> {
-        // A follower's time is that of its last applied entry, so it stands still while the
-        // directory is idle. The wall clock ends the validity of a previous secret there too.
-        let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
-            return Some(inspect(pair, wall_time));
+            return Some(inspect(pair, TimestampMs(replica::system_wall_nanos() / 1_000_000)));
         }
         let directory = self.node.as_ref()?.directory()?;
-        let read = directory.read_stale(|view| {
-            view.machine.key_pair(id).map(|pair| inspect(pair, view.now.max(wall_time)))
-        });
+        let now = directory.current_time().ok()?;
+        let read =
+            directory.with_machine(|machine| machine.key_pair(id).map(|pair| inspect(pair, now)));
         read.ok().flatten()
     }
 

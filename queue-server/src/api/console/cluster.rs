@@ -42,12 +42,11 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     Json(snapshot)
 }
 
-/// The time of the directory group, or the wall clock if that is later. A follower's time is that
-/// of its last applied command: it is 0 in a new group, and stands still in an idle one.
+/// The current time of the directory group, or the wall clock if the directory cannot be read.
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
-    let group_ms = directory.and_then(|directory| directory.read_stale(|view| view.now.0).ok());
-    group_ms.unwrap_or_default().max(replica::system_wall_nanos() / 1_000_000)
+    let now = directory.and_then(|directory| directory.current_time().ok());
+    now.map_or_else(|| replica::system_wall_nanos() / 1_000_000, |now| now.0)
 }
 
 /// The status of every node.
