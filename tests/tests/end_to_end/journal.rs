@@ -133,21 +133,33 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
         code == Some(1) && refused["refused"].is_string(),
         "an account with money was closed: {refused}"
     );
+    check_audit_log(cluster, account);
+}
+
+/// Makes the operator's other audited calls. Then checks their lines in the audit log, and those of
+/// the commands on `account`.
+fn check_audit_log(cluster: &LocalCluster, account: &str) {
+    cluster.run_ok(&["degrade", "set", "lists=on", "grabs=all", "--node", "a2"]);
+    let invalid = cluster.run(&["degrade", "set", "grabs=some", "--node", "a2"]);
+    let not_halted = cluster.run(&["group", "skip-entry", "1", "77", "--app", "--yes"]);
+    assert!(!invalid.status.success(), "{invalid:?}");
+    assert!(!not_halted.status.success(), "{not_halted:?}");
     // Any node may have served the commands and logged them.
-    let nodes = file["app"]
-        .as_array()
-        .expect("list of nodes")
-        .iter()
-        .filter_map(|node| node["node"].as_str());
-    let read_log = |node| {
+    let read_log = |node: &str| {
         std::fs::read_to_string(cluster.path().join(format!("{node}.log"))).expect("read the log")
     };
-    let log: String = nodes.map(read_log).collect();
-    for (operation, outcome, count) in
-        [("RestrictAccount", "done", 2), ("CloseAccount", "refused", 1)]
-    {
-        let entry =
-            format!("operation=\"{operation}\" subject=\"{account}\" outcome=\"{outcome}\"");
+    let log = ["a1", "a2", "a3"].map(read_log).concat();
+    let loopback = "caller=\"loopback\" ";
+    for (caller, operation, subject, outcome, count) in [
+        ("", "RestrictAccount", account, "done", 2),
+        ("", "CloseAccount", account, "refused", 1),
+        (loopback, "Degrade", "lists=on grabs=all", "done", 1),
+        (loopback, "Degrade", "grabs=some", "refused", 1),
+        (loopback, "SkipEntry", "group 1 entry 77", "refused", 1),
+    ] {
+        let entry = format!(
+            "{caller}operation=\"{operation}\" subject=\"{subject}\" outcome=\"{outcome}\""
+        );
         assert_eq!(log.matches(&entry).count(), count, "{entry}: {log}");
     }
 }
