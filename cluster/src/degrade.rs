@@ -5,8 +5,10 @@
 
 use clap::Subcommand;
 use futures::future::join_all;
+use proto::Message as _;
 use proto::admin::v1::DegradeRequest;
 use proto::admin::v1::degradation_client::DegradationClient;
+use proto::limits::MAX_DEGRADE_REQUEST_BYTES;
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -43,6 +45,15 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
         DegradeCommand::Set { settings, node } => (settings, node),
         DegradeCommand::Status => (Vec::new(), None),
     };
+    let request = DegradeRequest { settings };
+    // A node rejects a larger request before it decodes it, with an error that has no outcome.
+    let bytes = request.encoded_len();
+    if bytes > MAX_DEGRADE_REQUEST_BYTES {
+        return Err(Error::InvalidArgument(format!(
+            "the settings take {bytes} bytes, but the limit is {MAX_DEGRADE_REQUEST_BYTES} bytes; \
+             see the valid settings with: tercet degrade set --help"
+        )));
+    }
     let cluster = options.cluster.nodes().await?;
     let mut nodes = cluster.of(NodeKind::App).to_vec();
     if nodes.is_empty() {
@@ -55,7 +66,7 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
             return Err(Error::NodeNotFound { node, known });
         }
     }
-    let replies = join_all(nodes.iter().map(|entry| degrade(&entry.grpc, settings.clone()))).await;
+    let replies = join_all(nodes.iter().map(|entry| degrade(&entry.grpc, request.clone()))).await;
     let (mut records, mut failed) = (Vec::new(), Vec::new());
     for (entry, reply) in nodes.iter().zip(replies) {
         // All nodes refuse an invalid setting, so it is reported only once.
@@ -77,10 +88,10 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
 }
 
 /// Changes settings of one node, and returns those that differ from their defaults.
-async fn degrade(address: &str, settings: Vec<String>) -> Result<Vec<String>, Error> {
+async fn degrade(address: &str, request: DegradeRequest) -> Result<Vec<String>, Error> {
     let call = async {
         let mut client = DegradationClient::new(connection::connected(address).await?);
-        let reply = client.degrade(DegradeRequest { settings }).await;
+        let reply = client.degrade(request).await;
         reply.map_err(|status| {
             let text = status.message().to_owned();
             match status.code() {

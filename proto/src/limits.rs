@@ -7,6 +7,9 @@ pub const MAX_MESSAGES_PER_CALL: usize = 128;
 pub const MAX_BODY_BYTES_PER_CALL: usize = 16 * 1024 * 1024;
 /// Maximum size of an encoded gRPC message. tonic's default is 4 MiB.
 pub const MAX_WIRE_BYTES: usize = 20 * 1024 * 1024;
+/// Maximum size of an encoded `Degrade` request. Its settings are written to the audit log, even
+/// invalid ones.
+pub const MAX_DEGRADE_REQUEST_BYTES: usize = 1024;
 /// Maximum size of an HTTP/2 frame. With the default of 16 KiB, a batch of 128 KiB would need eight
 /// writes.
 pub const MAX_FRAME_BYTES: u32 = 128 * 1024;

@@ -326,8 +326,6 @@ pub(crate) const MAX_GRPC_OPEN_ADDRESS_HELD_BYTES: usize = MAX_GRPC_OPEN_HELD_BY
 pub(crate) const GRPC_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Size of health and reflection requests.
 pub(crate) const MAX_GRPC_OPEN_BYTES: usize = 4 * 1024;
-/// Size of a `Degrade` request. Its settings are written to the audit log, even invalid ones.
-pub(crate) const MAX_DEGRADE_REQUEST_BYTES: usize = 1024;
 /// Size of the text of a QR code.
 pub(crate) const MAX_QR_TEXT_BYTES: usize = 512;
 /// Size of requests from phones and merchants.

@@ -17,10 +17,17 @@ fn degrade_changes_the_reachable_nodes_and_reports_the_others() {
     let changed = cluster.run_json(&["degrade", "set", "grabs=9", "--node", "a2"]);
     assert_eq!(changed, json!([row("a2", &["lists=off", "grabs=9"])]));
 
-    let invalid = cluster.run(&["degrade", "set", "grabs=some"]);
-    assert_eq!(invalid.status.code(), Some(EXIT_USAGE), "{invalid:?}");
-    let text = String::from_utf8_lossy(&invalid.stderr);
-    assert!(text.contains("invalid setting") && !text.contains("repeat"), "{text}");
+    // The encoding adds 3 bytes, so the second setting is the longest that reaches the nodes.
+    for (setting, error) in [
+        ("grabs=some".to_owned(), "invalid setting"),
+        ("x".repeat(1021), "invalid setting"),
+        ("x".repeat(1022), "the limit is 1024 bytes"),
+    ] {
+        let invalid = cluster.run(&["degrade", "set", &setting]);
+        assert_eq!(invalid.status.code(), Some(EXIT_USAGE), "{invalid:?}");
+        let text = String::from_utf8_lossy(&invalid.stderr);
+        assert!(text.contains(error) && !text.contains("repeat"), "{text}");
+    }
 
     cluster.run_ok(&["dev", "kill", "a3"]);
     let output = cluster.run(&["degrade", "set", "lists=on", "-o", "json"]);

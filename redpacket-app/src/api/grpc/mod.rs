@@ -47,7 +47,7 @@ use proto::admin::v1::degradation_server::DegradationServer;
 use proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
 use proto::admin::v1::{members_server::MembersServer, recovery_server::RecoveryServer};
 use proto::ledger::v1::ledger_server::LedgerServer;
-use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
+use proto::limits::{MAX_DEGRADE_REQUEST_BYTES, MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use proto::outcome::{Hint, unknown};
 use proto::packet::v1::red_packet_server::RedPacketServer;
 use proto::pay::v1::{merchants_server::MerchantsServer, wallet_server::WalletServer};
@@ -64,8 +64,8 @@ use crate::app::AppCell;
 use crate::limits::{
     GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS,
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT,
-    GRPC_STREAM_WINDOW_BYTES, MAX_DEGRADE_REQUEST_BYTES, MAX_GRPC_HEADER_BYTES,
-    MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
+    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS,
+    MAX_REQUEST_BYTES,
 };
 
 /// Runs the gRPC server. Returns only if it fails.
