@@ -8,6 +8,7 @@ mod dependencies;
 mod docs;
 mod language;
 mod layers;
+mod limits;
 mod pure_crates;
 mod repository;
 mod rust_source;
