@@ -231,6 +231,29 @@ async fn a_waiting_receive_shares_the_log_entry_of_a_send_to_an_idle_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_receive_that_is_not_polled_does_not_block_the_next_one() {
+    const PAUSE: Duration = Duration::from_millis(200);
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default(), 1).await;
+    let (queue, wait_ms) = (|| "q".to_owned(), Some(30_000));
+    let receive = ReceiveRequest { queue: queue(), max_messages: 1, wait_ms, ..Default::default() };
+    let mut first = Box::pin(node.run(receive.clone()));
+    assert!(tokio::time::timeout(PAUSE, &mut first).await.is_err(), "the first receive waits");
+
+    // A blocked receive would still find the message when its wait ends, so the timeout is shorter.
+    let second = tokio::time::timeout(Duration::from_secs(15), node.run(receive));
+    let send = async {
+        sleep(PAUSE).await;
+        // The first receive may lease one of the messages.
+        let messages = vec![NewMessage { body: "x".into(), ..Default::default() }; 2];
+        node.run(SendRequest { queue: queue(), messages, ..Default::default() }).await;
+    };
+    let (received, ()) = tokio::join!(second, send);
+    assert_eq!(received.expect("the second receive is not blocked").messages.len(), 1);
+    drop(first);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_retry_of_an_interrupted_rewind_completes_it() {
     // Each message has its own message group, so the rewind needs three log entries.
     const MESSAGES: u64 = 2_100;
