@@ -165,6 +165,27 @@ fn host_cannot_be_read_while_rows_are_committed() {
     assert_eq!(state.rows.position().expect("a position").applied, Some(log_id(2)));
 }
 
+#[test]
+fn host_cannot_be_read_while_a_snapshot_is_installed() {
+    let dir = temp_dir();
+    let log = GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("a new log opens")));
+    let log = log.expect("an empty group opens");
+    let rows = |name: &str| {
+        let rows =
+            RocksRows::open(&dir.path().join(name), RocksBudget::default(), log.clone(), None);
+        Arc::new(rows.expect("new rows open"))
+    };
+    let (position, copy) = rows("source").checkpoint().expect("a checkpoint");
+    let state = AppliedState::<EmptyMachine>::load(GROUP, rows("target"), NodeMetadata::latest());
+    let state = Arc::new(state.expect("empty rows load"));
+    // The row store completes the snapshot as a step of replacing its rows.
+    let (reader, (sender, receiver)) = (Arc::clone(&state), channel());
+    let probe = move || sender.send(reader.host.is_locked_exclusive()).map_err(io::Error::other);
+    let copy = copy.complete().expect("nothing is missing").with_completion(probe);
+    state.install(&position.meta(), &copy).expect("installed");
+    assert_eq!(receiver.try_recv(), Ok(true), "the host is locked while the rows are replaced");
+}
+
 fn append(index: u64) -> LogOp {
     let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
     let payload = openraft::EntryPayload::Normal(Payload::new(Bytes::from_static(&PAYLOAD)));
