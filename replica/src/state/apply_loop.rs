@@ -12,10 +12,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use machine::{EntryView, Halted, LogIndex};
 use openraft::storage::{
-    ApplyResponder, EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
+    EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
 };
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
@@ -162,13 +162,13 @@ impl RaftStateMachine<Config> for ApplyLoop {
     where
         S: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(MAX_BATCH_ENTRIES);
-        while let Some(batch) = batches.next().await {
-            let mut entries = Vec::with_capacity(batch.len());
-            let mut responders: Vec<Option<ApplyResponder<Config>>> =
-                Vec::with_capacity(batch.len());
+        let mut committed = entries.fuse();
+        while let Some(first) = committed.next().await {
+            let (mut entries, mut responders) = (Vec::new(), Vec::new());
             let applied = self.state.position.lock().applied;
-            for item in batch {
+            // `ready_chunks` would allocate room for a full batch each time.
+            let ready = std::iter::from_fn(|| committed.next().now_or_never().flatten());
+            for item in std::iter::once(first).chain(ready).take(MAX_BATCH_ENTRIES) {
                 let (entry, responder) = item?;
                 self.next_index = entry.log_id.index + 1;
                 // After a halted replica was rebuilt from a snapshot, its rows can already include
