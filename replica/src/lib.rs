@@ -44,7 +44,8 @@ pub use data_dir::replace_file;
 pub use errors::StartError;
 pub use group::{
     AdmissionController, Applied, ExportPart, ExportStream, Group, GroupStatus, Leader,
-    MemberChange, MemberError, OutboxStreamStatus, ProposeError, ReadError, Receipt, Role, View,
+    MemberChange, MemberError, OutboxStreamStatus, PendingReply, ProposeError, ReadError, Receipt,
+    Role, View,
 };
 pub use log::{Fsync, FsyncDurations};
 pub use net::{

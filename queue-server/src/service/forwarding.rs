@@ -367,7 +367,11 @@ pub(super) async fn propose(
     request: RequestId,
     command: &Command,
 ) -> ServiceResult<Applied<Reply>> {
-    let applied = group.propose(request, command).await?;
+    check_refusal(group.propose(request, command).await?)
+}
+
+/// Turns a refusal by the state machine into an error.
+pub(super) fn check_refusal(applied: Applied<Reply>) -> ServiceResult<Applied<Reply>> {
     match applied.reply {
         Reply::Refused(refusal) => Err(refusal.into()),
         _ => Ok(applied),

@@ -14,7 +14,7 @@ use replica::{Group, Receipt};
 use super::QueueService;
 use super::convert::{new_message, receipt_result, settlement};
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::{NamedCall, propose};
+use super::forwarding::{NamedCall, check_refusal, propose};
 use super::message_spans::SendSpans;
 use super::request_counters::CountedRequest;
 
@@ -115,10 +115,11 @@ impl QueueService {
     ) -> ServiceResult<SendReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         self.node().check_disk_space().map_err(ServiceError::not_applied)?;
+        let message_count = call.messages.len();
         self.node().request_counters().count(
             group.id(),
             queue.0,
-            CountedRequest::send(call.messages.len()),
+            CountedRequest::send(message_count),
         );
         let mut messages: Vec<_> = call.messages.into_iter().map(new_message).collect();
         let spans = SendSpans::start(&call.queue, &mut messages);
@@ -126,12 +127,12 @@ impl QueueService {
             key if key.is_empty() => Command::Send { queue, messages },
             key => Command::SendWithKey { queue, key, messages },
         };
-        // A waiting receive that is woken now can share the log entry of this send, which saves a
-        // commit. In a busy group, the additional receives would cost more than that saves.
-        if group.is_idle() {
-            self.waiters().announce_send(group.id(), queue);
-        }
-        let applied = propose(group, request, &command).await;
+        let applied = async {
+            let pending = group.start_proposal(request, &command)?;
+            self.waiters().piggyback_receive(group, queue, message_count);
+            check_refusal(group.wait_for_reply(pending).await?)
+        };
+        let applied = applied.await;
         spans.end(
             self.node().replica(),
             group.id(),

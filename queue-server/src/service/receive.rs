@@ -4,7 +4,7 @@
 //! first. A receive is a write, so one that would find nothing is not proposed to the log. A method
 //! with the suffix `_in` runs on the leader (see `forwarding.rs`).
 
-use std::pin::{Pin, pin};
+use std::future::poll_fn;
 use std::time::Duration;
 
 use machine::{GroupId, RequestId, StoreFailure};
@@ -16,7 +16,8 @@ use queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
     partition_address,
 };
-use replica::{Group, ReadError, View};
+use replica::limits::MAX_WRITE_PAUSE;
+use replica::{Applied, Group, ProposeError, ReadError, Receipt, View};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -28,13 +29,16 @@ use super::forwarding::{LEADER_TIMEOUT, propose, request_id};
 use super::message_spans::record_receives;
 use super::partitions::round_robin;
 use super::request_counters::CountedRequest;
-use super::waiters::{MessageSource, ReadyMessages};
+use super::waiters::{MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult};
 
 /// The number of messages that are read from the store at once. Adjacent messages share rows, and
 /// reading stops early when the reply is full.
 const READ_BATCH_SIZE: usize = 32;
 /// Pause before retrying a partition that turned out to be empty because the local replica lags.
 const REPLICA_LAG_PAUSE: Duration = Duration::from_millis(2);
+/// The shortest lease of a standing receive. Its first messages wait for its last command, which a
+/// write pause can delay. Their leases must not end meanwhile.
+const MIN_STANDING_LEASE: Duration = MAX_WRITE_PAUSE.saturating_mul(2);
 
 /// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
@@ -129,6 +133,8 @@ struct QueueSource<'a> {
     /// An invalid receive is proposed at once, so that the state machine refuses it.
     is_valid: bool,
     has_key: bool,
+    count: u32,
+    lease_ms: u64,
 }
 
 impl MessageSource for QueueSource<'_> {
@@ -147,8 +153,12 @@ impl MessageSource for QueueSource<'_> {
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
     }
 
-    fn can_retry(&self) -> bool {
-        self.request == RequestId::NONE && !self.has_key
+    fn standing_receive(&self) -> Option<StandingReceive> {
+        // A retry by request id or key gets the reply of one command, so such a receive cannot be
+        // split into several.
+        let can_split = self.request == RequestId::NONE && !self.has_key;
+        let is_lease_long = Duration::from_millis(self.lease_ms) >= MIN_STANDING_LEASE;
+        (can_split && is_lease_long).then(|| StandingReceive::new(self.count, self.lease_ms))
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -335,10 +345,8 @@ impl QueueService {
             let is_repeatable = call.request.is_some_and(|request| request.session != 0)
                 || !call.idempotency_key.is_empty();
             let return_to = (!is_repeatable).then(|| call.queue.clone());
-            let received = {
-                let cancelled = pin!(reply.closed());
-                service.take_messages(&group, call, cancelled).await
-            };
+            let cancelled = poll_fn(|context| reply.poll_closed(context));
+            let received = service.take_messages(&group, call, cancelled).await;
             // If the caller is gone, dropping the messages returns them to the queue.
             let _ = reply.send(received.map(|messages| Undelivered {
                 service,
@@ -352,12 +360,12 @@ impl QueueService {
     }
 
     /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
-    /// completes.
+    /// completes. That future may be polled again afterwards, and must then stay ready.
     async fn take_messages(
         &self,
         group: &Group<QueueMachine>,
         call: ReceiveRequest,
-        mut cancelled: Pin<&mut (impl Future<Output = ()> + Send)>,
+        mut cancelled: impl Future<Output = ()> + Send + Unpin,
     ) -> ServiceResult<Vec<Message>> {
         if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
             return Err(ServiceRefusal::WaitTooLong.into());
@@ -388,7 +396,15 @@ impl QueueService {
             call.max_messages
         };
         let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
-        let source = QueueSource { group, queue, request, is_valid, has_key: !key.is_empty() };
+        let source = QueueSource {
+            group,
+            queue,
+            request,
+            is_valid,
+            has_key: !key.is_empty(),
+            count,
+            lease_ms: lease_ms.unwrap_or(u64::from(attributes.visibility_timeout_s) * 1_000),
+        };
         let command = if key.is_empty() {
             Command::Receive { queue, count, lease_ms }
         } else {
@@ -398,32 +414,39 @@ impl QueueService {
         loop {
             // A repeated receive gets the messages of its first attempt again, so it does not wait
             // for ready messages.
-            let mut reservation = None;
-            if !std::mem::take(&mut is_repeat) {
-                reservation = tokio::select! {
-                    reservation = waiter.reserve(&source, count, until) => reservation?,
-                    () = &mut cancelled => None,
-                };
-                if reservation.is_none() {
-                    break;
+            let wait_result = if std::mem::take(&mut is_repeat) {
+                WaitResult::Propose(None)
+            } else {
+                waiter.wait(&source, count, until, &mut cancelled).await?
+            };
+            let (receives, reservation) = match wait_result {
+                WaitResult::NoMessages => break,
+                WaitResult::Piggybacked(receives, reservation) => (receives, Some(reservation)),
+                WaitResult::Propose(reservation) => {
+                    let began = std::time::Instant::now();
+                    let reply = group.start_proposal(request, &command)?;
+                    (vec![ProposedReceive { reply, began }], reservation)
                 }
-            }
-            let started = std::time::Instant::now();
-            let received = propose(group, request, &command).await;
+            };
+            let leases = collect_leases(group, receives).await;
             drop(reservation);
-            let received = received?;
-            match received.reply {
-                Reply::Received { deliveries } => {
+            match leases? {
+                Some(GrantedLeases { deliveries, log_receipt, began }) => {
                     let messages = read_messages(group, queue, &deliveries).await?;
-                    let replica = self.node().replica();
-                    record_receives(replica, &call.queue, &messages, received.receipt, started);
+                    record_receives(
+                        self.node().replica(),
+                        &call.queue,
+                        &messages,
+                        log_receipt,
+                        began,
+                    );
                     return Ok(messages);
                 }
-                // Another receive took the messages first. A call without a request id waits again.
-                // A call with one ends here, because any reply uses up the id.
-                Reply::Empty if request == RequestId::NONE => {}
-                Reply::Empty => break,
-                other => return Err(other.into()),
+                // Another receive took the messages first, or the sends added no ready message. A
+                // call without a request id waits again. A call with one ends here, because any
+                // reply uses up the id.
+                None if request == RequestId::NONE => {}
+                None => break,
             }
         }
         count_request(CountedRequest::empty_receive(max_count));
@@ -437,6 +460,41 @@ impl QueueService {
     ) -> ServiceResult<()> {
         let (queue, _) = self.resolve_ids(group, &queue, None).await?;
         return_messages(group, queue, receipts.into_iter().map(DeliveryNumber)).await
+    }
+}
+
+/// The messages that the commands of one receive have leased.
+struct GrantedLeases {
+    deliveries: Vec<LeasedMessage>,
+    /// The log entry of the first command that found messages.
+    log_receipt: Receipt,
+    /// When that command was proposed.
+    began: std::time::Instant,
+}
+
+/// Waits for the replies of receive commands. Returns `None` if none found a message. If any
+/// command has leased messages, they are returned, and the errors of the others are ignored.
+async fn collect_leases(
+    group: &Group<QueueMachine>,
+    receives: Vec<ProposedReceive>,
+) -> ServiceResult<Option<GrantedLeases>> {
+    let (mut leases, mut failure) = (None, None);
+    for ProposedReceive { reply, began } in receives {
+        match group.wait_for_reply(reply).await {
+            Ok(Applied { reply: Reply::Received { deliveries }, receipt, .. }) => {
+                let first = GrantedLeases { deliveries: Vec::new(), log_receipt: receipt, began };
+                leases.get_or_insert(first).deliveries.extend(deliveries);
+            }
+            Ok(Applied { reply: Reply::Empty, .. }) => {}
+            Ok(Applied { reply, .. }) => failure = failure.or(Some(reply.into())),
+            // An unknown outcome must not be hidden by a refusal.
+            Err(error @ ProposeError::Unknown(_)) => failure = Some(error.into()),
+            Err(error) => failure = failure.or(Some(error.into())),
+        }
+    }
+    match failure {
+        Some(error) if leases.is_none() => Err(error),
+        _ => Ok(leases),
     }
 }
 

@@ -1,10 +1,13 @@
 //! Tests of requests that combine several features of the service, on a single-node cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use proto::queue::v1::*;
 use queue_core::{NameKind, Refusal};
-use tokio::time::sleep;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 use super::test_node::TestNode;
 use super::{Caller, ServiceOperation, ServiceRefusal};
@@ -100,7 +103,7 @@ async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_mes
     let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };
     node.create("q", attributes, 1).await;
     let receive = ReceiveRequest { queue: "q".to_owned(), max_messages: 129, ..Default::default() };
-    let reply = tokio::time::timeout(Duration::from_secs(10), node.service.call(&caller, receive));
+    let reply = timeout(Duration::from_secs(10), node.service.call(&caller, receive));
     assert_eq!(reply.await.expect("the receive ends"), Err(Refusal::CountOutOfRange.into()));
 }
 
@@ -166,9 +169,7 @@ async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(std::time::Duration::from_secs(30), ended)
-            .await
-            .expect("the redrive ends");
+        timeout(std::time::Duration::from_secs(30), ended).await.expect("the redrive ends");
     }
     let last = node.run(GetRedriveRequest { queue: queue() }).await;
     let jobs = [&last].into_iter().chain(&last.earlier).map(|job| (job.id.as_str(), job.rate));
@@ -200,34 +201,86 @@ async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
     );
 }
 
+/// Starts a receive on the queue "q", and gives it time to wait. The task returns message ids.
+async fn start_receive(
+    node: &Arc<TestNode>,
+    max_messages: u32,
+    lease_ms: Option<u64>,
+) -> JoinHandle<Vec<u64>> {
+    let (node, queue, wait_ms) = (Arc::clone(node), "q".to_owned(), Some(20_000));
+    let receive = ReceiveRequest { queue, max_messages, wait_ms, lease_ms, ..Default::default() };
+    let task = tokio::spawn(async move {
+        node.run(receive).await.messages.iter().map(|message| message.id).collect()
+    });
+    sleep(Duration::from_millis(200)).await;
+    task
+}
+
+fn send_request(count: usize, delay_ms: Option<u64>) -> SendRequest {
+    let messages = vec![NewMessage { body: "x".into(), delay_ms, ..Default::default() }; count];
+    SendRequest { queue: "q".to_owned(), messages, ..Default::default() }
+}
+
+// The test runs on the only worker thread, so the proposer cannot run between the sends of a burst.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_waiting_receive_shares_the_log_entry_of_a_send_to_an_idle_group() {
-    const MESSAGES: u64 = 20;
-    let node = std::sync::Arc::new(TestNode::start().await);
+async fn a_waiting_receive_leases_a_burst_in_the_log_entry_of_its_sends() {
+    let node = Arc::new(TestNode::start().await);
     node.create("q", QueueAttributes::default(), 1).await;
-    let exchange = async move {
-        let mut indexes = Vec::new();
-        // The last message is delayed, so the receive behind its send finds nothing at first.
-        for delay_ms in (0..=MESSAGES).map(|number| (number == MESSAGES).then_some(50)) {
-            let (queue, wait_ms) = (|| "q".to_owned(), Some(20_000));
-            let receive =
-                ReceiveRequest { queue: queue(), max_messages: 1, wait_ms, ..Default::default() };
-            let messages = vec![NewMessage { body: "x".into(), delay_ms, ..Default::default() }];
-            let send = async {
-                sleep(Duration::from_millis(20)).await;
-                node.run(SendRequest { queue: queue(), messages, ..Default::default() }).await
-            };
-            let (received, sent) = tokio::join!(node.run(receive), send);
-            assert_eq!(received.messages.len(), 1);
-            indexes.extend(sent.durability.map(|durability| durability.index));
+    let test = async move {
+        let route = node.service.router().resolve(NameKind::Queue, "q").await.expect("it exists");
+        let ready = || route.group.with_machine(|machine| machine.ready(machine.queue_id("q")?));
+        for (max_messages, sends, left) in
+            [(1, &[1][..], 0), (10, &[2, 1, 4], 0), (5, &[2, 4, 1], 2)]
+        {
+            let receive = start_receive(&node, max_messages, None).await;
+            let sent =
+                join_all(sends.iter().map(|count| node.run(send_request(*count, None)))).await;
+            assert_eq!(ready().ok(), Some(Some(left)), "{sends:?}: the others are leased already");
+            let ids: Vec<u64> = sent.into_iter().flat_map(|reply| reply.ids).collect();
+            let expected: Vec<u64> = ids.into_iter().take(max_messages as usize).collect();
+            assert_eq!(receive.await.expect("the receive succeeds"), expected, "{sends:?}");
         }
-        indexes
+        node.run(PurgeQueueRequest { queue: "q".to_owned(), ..Default::default() }).await;
+
+        // The receive behind a delayed message finds nothing, and waits again.
+        let receive = start_receive(&node, 1, None).await;
+        let sent = node.run(send_request(1, Some(50))).await;
+        assert_eq!(receive.await.expect("the receive succeeds"), sent.ids);
+
+        // Leases that end at once do not put a message into the reply twice.
+        let receive = start_receive(&node, 10, Some(0)).await;
+        let sent = join_all([1, 1].map(|count| node.run(send_request(count, None)))).await;
+        let ids: Vec<u64> = sent.into_iter().flat_map(|reply| reply.ids).collect();
+        assert_eq!(receive.await.expect("the receive succeeds"), ids);
     };
-    let indexes = tokio::spawn(exchange).await.expect("every message is received");
-    // Two sends have adjacent indexes only if the receive between them needed no entry of its own.
-    // Background commands take entries too, so not all sends are adjacent.
-    let shared = indexes.windows(2).filter(|pair| pair[1] == pair[0] + 1).count();
-    assert!(shared > 0, "each receive had an entry of its own; the sends were at {indexes:?}");
+    tokio::spawn(test).await.expect("the test passes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_that_ends_during_a_send_leaves_no_message_leased() {
+    const MESSAGES: usize = 30;
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default(), 1).await;
+    let receive = |wait_ms| {
+        let (queue, lease_ms) = ("q".to_owned(), Some(3_600_000));
+        ReceiveRequest { queue, max_messages: 128, wait_ms, lease_ms, ..Default::default() }
+    };
+    for number in 0..MESSAGES {
+        // The receive is cancelled after 0 to 9 turns of the scheduler, so before or after the
+        // send has proposed a command for it.
+        let mut cancelled = Box::pin(node.run(receive(Some(20_000))));
+        assert!(timeout(Duration::from_millis(2), &mut cancelled).await.is_err(), "it waits");
+        let cancel = async move {
+            for _ in 0..number % 10 {
+                tokio::task::yield_now().await;
+            }
+            drop(cancelled);
+        };
+        // With a delay, that command finds nothing.
+        let delay_ms = (number % 3 == 0).then_some(20);
+        tokio::join!(node.run(send_request(1, delay_ms)), cancel);
+        assert_eq!(node.run(receive(Some(10_000))).await.messages.len(), 1, "message {number}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,10 +291,10 @@ async fn a_waiting_receive_that_is_not_polled_does_not_block_the_next_one() {
     let (queue, wait_ms) = (|| "q".to_owned(), Some(30_000));
     let receive = ReceiveRequest { queue: queue(), max_messages: 1, wait_ms, ..Default::default() };
     let mut first = Box::pin(node.run(receive.clone()));
-    assert!(tokio::time::timeout(PAUSE, &mut first).await.is_err(), "the first receive waits");
+    assert!(timeout(PAUSE, &mut first).await.is_err(), "the first receive waits");
 
     // A blocked receive would still find the message when its wait ends, so the timeout is shorter.
-    let second = tokio::time::timeout(Duration::from_secs(15), node.run(receive));
+    let second = timeout(Duration::from_secs(15), node.run(receive));
     let send = async {
         sleep(PAUSE).await;
         // The first receive may lease one of the messages.
@@ -360,7 +413,7 @@ async fn a_new_request_id_of_the_old_group_is_refused_after_the_first_partition_
             sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), migrated).await.expect("the migration ends");
+    timeout(Duration::from_secs(30), migrated).await.expect("the migration ends");
 
     // After this refusal a client retries with a request id of the new group.
     let purge = PurgeQueueRequest { request: Some(request), queue: queue() };

@@ -4,9 +4,18 @@
 //! messages, it reserves them and proposes its command, and the next waiter becomes the first. So a
 //! message costs one command, however many receives wait for it, and they are served in order.
 //!
-//! In a group with no write in flight, the first waiter does not wait until a send is applied. It
-//! proposes its command right behind the send, so that both share a log entry and the message
-//! arrives one commit earlier.
+//! While it waits, the first waiter can be a *standing receive*: each send to the queue proposes a
+//! receive for it, right behind its own command. This piggybacked receive usually shares the log
+//! entry of the send, so the messages arrive one commit earlier.
+//!
+//! ```text
+//!  entry 7: send 16, receive 16 ─┐
+//!  entry 8: send 1, receive 1,   ├─> one reply with 33 messages
+//!           send 16, receive 16 ─┘
+//! ```
+//! Sends add receives until their counts reach the waiter's maximum, or the next entry is applied.
+//! So a burst of sends becomes one reply, and later one acknowledgement. If the messages were
+//! delayed or refused, the receives find nothing, and the waiter returns to the end of the list.
 //!
 //! Invariant: the future of every waiter is polled promptly. A first waiter that is not polled
 //! would block all waiters behind it.
@@ -16,9 +25,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use machine::GroupId;
+use machine::{GroupId, RequestId};
 use parking_lot::Mutex;
-use queue_core::QueueId;
+use queue_core::{Command, QueueId, QueueMachine};
+use replica::{Group, PendingReply};
 use tokio::sync::{MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -41,8 +51,8 @@ pub(super) trait MessageSource {
     /// An error ends the wait, for example when this node is no longer the leader.
     fn ready(&self) -> ServiceResult<ReadyMessages>;
 
-    /// Whether the receive can be proposed again if it finds no message.
-    fn can_retry(&self) -> bool;
+    /// Returns `None` if sends must not propose commands for this receive.
+    fn standing_receive(&self) -> Option<StandingReceive>;
 
     /// The index of the last applied log entry. When it changes, there may be new messages.
     fn applied(&self) -> watch::Receiver<u64>;
@@ -66,10 +76,44 @@ struct QueueWaiters {
     first: tokio::sync::Mutex<()>,
     /// The number of messages that are reserved for proposed receives.
     reserved: AtomicU64,
-    /// Notified when a proposed receive has ended.
-    released: Notify,
-    /// Notified by [`Waiters::announce_send`].
-    send_announced: Notify,
+    /// Set by the first waiter while it waits.
+    standing: Mutex<Option<StandingReceive>>,
+    /// Wakes the first waiter when a reservation has ended, or its standing receive is full.
+    wake_first: Notify,
+}
+
+/// A waiting receive for which sends propose commands.
+pub(super) struct StandingReceive {
+    /// How many more messages it may lease.
+    remaining: u32,
+    lease_ms: u64,
+    proposals: Vec<ProposedReceive>,
+}
+
+impl StandingReceive {
+    pub(super) const fn new(count: u32, lease_ms: u64) -> Self {
+        Self { remaining: count, lease_ms, proposals: Vec::new() }
+    }
+
+    const fn has_proposals(&self) -> bool {
+        !self.proposals.is_empty()
+    }
+}
+
+/// A receive command whose reply has not been read yet.
+pub(super) struct ProposedReceive {
+    pub(super) reply: PendingReply,
+    pub(super) began: std::time::Instant,
+}
+
+/// How a wait has ended.
+pub(super) enum WaitResult<'a> {
+    /// The caller must propose its receive, and keep the reservation until it has the reply.
+    Propose(Option<Reservation<'a>>),
+    /// Sends have proposed these receives, in this order.
+    Piggybacked(Vec<ProposedReceive>, Reservation<'a>),
+    /// The wait has timed out or was cancelled.
+    NoMessages,
 }
 
 /// A receive among the waiters of its queue.
@@ -94,47 +138,101 @@ impl Waiters {
         Waiter { waiters: self, key, queue: Arc::clone(&entry.queue) }
     }
 
-    /// Wakes the first waiter of a queue because a send is being proposed. If the receive overtakes
-    /// the send, or the message is delayed or refused, the receive finds nothing and waits again.
-    pub(super) fn announce_send(&self, group: GroupId, queue: QueueId) {
-        if let Some(entry) = self.0.lock().get(&(group, queue)) {
-            entry.queue.send_announced.notify_waiters();
+    /// Proposes a receive of up to `message_count` messages for the standing receive of a queue, if
+    /// there is one. The caller has just proposed a send of that many messages.
+    pub(super) fn piggyback_receive(
+        &self,
+        group: &Group<QueueMachine>,
+        queue: QueueId,
+        message_count: usize,
+    ) {
+        let key = (group.id(), queue);
+        let Some(waiters) = self.0.lock().get(&key).map(|entry| Arc::clone(&entry.queue)) else {
+            return;
+        };
+        let mut standing = waiters.standing.lock();
+        let Some(standing) = standing.as_mut() else { return };
+        let count = standing.remaining.min(u32::try_from(message_count).unwrap_or(u32::MAX));
+        if count == 0 {
+            return;
+        }
+        let command = Command::Receive { queue, count, lease_ms: Some(standing.lease_ms) };
+        // If this fails, the waiter proposes its own receive after the send is applied.
+        let Ok(reply) = group.start_proposal(RequestId::NONE, &command) else { return };
+        standing.proposals.push(ProposedReceive { reply, began: std::time::Instant::now() });
+        standing.remaining -= count;
+        if standing.remaining == 0 {
+            waiters.wake_first.notify_one();
         }
     }
 }
 
 impl Waiter<'_> {
-    /// Waits until there are messages, and reserves up to `count` of them. Returns `None` if there
-    /// are none by `until`.
-    pub(super) async fn reserve(
+    /// Waits for up to `count` messages, at most until `until` or until `cancelled` completes.
+    ///
+    /// Not cancel-safe: the messages of piggybacked receives would stay leased.
+    pub(super) async fn wait(
+        &self,
+        source: &(impl MessageSource + Sync),
+        count: u32,
+        until: Instant,
+        cancelled: &mut (impl Future<Output = ()> + Send + Unpin),
+    ) -> ServiceResult<WaitResult<'_>> {
+        // A receive without a wait checks once and bypasses the waiters.
+        let is_waiting = Instant::now() < until;
+        let first_waiter_guard = tokio::select! {
+            guard = self.wait_until_first(source, until) => guard?,
+            () = &mut *cancelled => return Ok(WaitResult::NoMessages),
+        };
+        let reservation = if first_waiter_guard.is_some() {
+            let reservation = tokio::select! {
+                reservation = self.wait_for_messages(source, count, until) => reservation,
+                () = cancelled => Ok(None),
+            };
+            // Proposed receives may lease messages, so return them even after an error.
+            let standing = self.queue.standing.lock().take();
+            if let Some(standing) = standing.filter(StandingReceive::has_proposals) {
+                let reservation = self.reserve(count.saturating_sub(standing.remaining));
+                return Ok(WaitResult::Piggybacked(standing.proposals, reservation));
+            }
+            reservation?
+        } else {
+            self.try_reserve(source.ready()?, count, is_waiting)
+        };
+        Ok(if reservation.is_some() {
+            WaitResult::Propose(reservation)
+        } else {
+            WaitResult::NoMessages
+        })
+    }
+
+    /// Waits until there are unreserved messages. Returns `None` if the wait times out, or if
+    /// sends have proposed receives for this waiter.
+    async fn wait_for_messages(
         &self,
         source: &(impl MessageSource + Sync),
         count: u32,
         until: Instant,
     ) -> ServiceResult<Option<Reservation<'_>>> {
         let mut applied = source.applied();
-        // A receive without a wait checks once and bypasses the waiters.
-        let is_waiting = Instant::now() < until;
-        let first_waiter_guard = self.wait_until_first(source, until).await?;
         loop {
             // Any entry that is applied from now on ends the wait below.
             applied.mark_unchanged();
-            if let Some(reservation) = self.try_reserve(source.ready()?, count, is_waiting) {
+            if self.queue.standing.lock().as_ref().is_some_and(StandingReceive::has_proposals) {
+                return Ok(None);
+            }
+            if let Some(reservation) = self.try_reserve(source.ready()?, count, true) {
                 return Ok(Some(reservation));
             }
-            if first_waiter_guard.is_none() || Instant::now() >= until {
+            if Instant::now() >= until {
                 return Ok(None);
+            }
+            if let Some(new) = source.standing_receive() {
+                self.queue.standing.lock().get_or_insert(new);
             }
             tokio::select! {
                 Ok(()) = applied.changed() => {}
-                () = self.queue.released.notified() => {}
-                () = self.queue.send_announced.notified(), if source.can_retry() => {
-                    // The announced send is not applied yet, so assume that it adds one message.
-                    let announced = ReadyMessages::Count(1);
-                    if let Some(reservation) = self.try_reserve(announced, count, is_waiting) {
-                        return Ok(Some(reservation));
-                    }
-                }
+                () = self.queue.wake_first.notified() => {}
                 () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
             }
         }
@@ -176,8 +274,12 @@ impl Waiter<'_> {
             }
             ReadyMessages::Propose => 0,
         };
-        reserved.fetch_add(count.into(), Ordering::Relaxed);
-        Some(Reservation { queue: &self.queue, count: count.into() })
+        Some(self.reserve(count))
+    }
+
+    fn reserve(&self, count: u32) -> Reservation<'_> {
+        self.queue.reserved.fetch_add(count.into(), Ordering::Relaxed);
+        Reservation { queue: &self.queue, count: count.into() }
     }
 }
 
@@ -196,7 +298,7 @@ impl Drop for Waiter<'_> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         self.queue.reserved.fetch_sub(self.count, Ordering::Relaxed);
-        self.queue.released.notify_one();
+        self.queue.wake_first.notify_one();
     }
 }
 

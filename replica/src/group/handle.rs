@@ -24,10 +24,10 @@ use super::admission::{AdmissionController, GroupAdmission, NO_PRIORITY};
 use super::errors::{Leader, ProposeError, ReadError};
 use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
-use super::proposer::{Proposal, bytes_of};
+use super::proposer::{Proposal, ProposalResult, bytes_of};
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES, MAX_PROPOSALS_WAITING_BYTES};
+use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
 use crate::log::GroupLog;
 use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
@@ -49,6 +49,10 @@ pub struct Applied<R> {
     /// The load hint of the leader's admission controller; 0 without one.
     pub load_hint: u64,
 }
+
+/// The reply to a command from [`Group::start_proposal`]. If it is dropped before the command is in
+/// a log entry, the command is not applied.
+pub struct PendingReply(oneshot::Receiver<ProposalResult>);
 
 /// Where a committed command is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,23 +120,32 @@ impl<M: Machine> Group<M> {
         self.0.id
     }
 
-    /// Whether no command waits for a log entry on this node, and no entry is in flight.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        let is_queue_empty =
-            self.0.waiting_bytes.available_permits() == MAX_PROPOSALS_WAITING_BYTES;
-        is_queue_empty && self.0.in_flight.is_idle()
-    }
-
     /// Proposes a command on this node, which must lead.
     pub async fn propose(
         &self,
         request: RequestId,
         command: &M::Command,
     ) -> Result<Applied<M::Reply>, ProposeError> {
+        self.wait_for_reply(self.start_proposal(request, command)?).await
+    }
+
+    /// The first half of [`Self::propose`]: queues a command for the log, behind all earlier ones.
+    /// An error means that the command was not queued.
+    pub fn start_proposal(
+        &self,
+        request: RequestId,
+        command: &M::Command,
+    ) -> Result<PendingReply, ProposeError> {
         self.check_feature_level(command)?;
-        let command = Command::Machine(command.to_bytes());
-        let (answer, log_id) = self.submit(request, command).await?;
+        self.enqueue(NO_PRIORITY, self.0.linger, request, Command::Machine(command.to_bytes()))
+    }
+
+    /// The second half of [`Self::propose`]: waits until the command is applied.
+    pub async fn wait_for_reply(
+        &self,
+        pending: PendingReply,
+    ) -> Result<Applied<M::Reply>, ProposeError> {
+        let (answer, log_id) = self.wait_for_encoded_reply(pending).await?;
         self.decode_answer(answer, log_id, self.0.admission.load_hint())
     }
 
@@ -253,7 +266,8 @@ impl<M: Machine> Group<M> {
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.enqueue_and_wait(NO_PRIORITY, self.0.linger, request, command).await
+        self.wait_for_encoded_reply(self.enqueue(NO_PRIORITY, self.0.linger, request, command)?)
+            .await
     }
 
     pub(crate) async fn submit_with_priority(
@@ -264,7 +278,7 @@ impl<M: Machine> Group<M> {
     ) -> Result<(Answer, LogId), ProposeError> {
         let is_background = self.0.admission.is_background(priority);
         let linger = if is_background { BACKGROUND_LINGER } else { self.0.linger };
-        self.enqueue_and_wait(priority, linger, request, command).await
+        self.wait_for_encoded_reply(self.enqueue(priority, linger, request, command)?).await
     }
 
     /// Proposes a command that no caller waits for. It is delayed briefly, so that it can share the
@@ -273,18 +287,19 @@ impl<M: Machine> Group<M> {
         &self,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.enqueue_and_wait(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command).await
+        let pending = self.enqueue(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command)?;
+        self.wait_for_encoded_reply(pending).await
     }
 
-    /// Checks a command, queues it for the proposer, and waits for its answer. The command may wait
-    /// for up to `linger` to share a log entry with others.
-    async fn enqueue_and_wait(
+    /// Checks a command and queues it for the proposer. The command may wait for up to `linger` to
+    /// share a log entry with others.
+    fn enqueue(
         &self,
         priority: u64,
         linger: Duration,
         request: RequestId,
         command: Command,
-    ) -> Result<(Answer, LogId), ProposeError> {
+    ) -> Result<PendingReply, ProposeError> {
         let not_applied = |reason: &str| ProposeError::NotApplied(reason.to_owned());
         if let Command::Machine(bytes) = &command
             && bytes.len() > machine::limits::MAX_COMMAND_BYTES
@@ -315,9 +330,13 @@ impl<M: Machine> Group<M> {
             mpsc::error::TrySendError::Full(_) => not_applied("too many commands are waiting"),
             mpsc::error::TrySendError::Closed(_) => not_applied("the replica is stopping"),
         })?;
+        Ok(PendingReply(reply_receiver))
+    }
+
+    async fn wait_for_encoded_reply(&self, pending: PendingReply) -> ProposalResult {
         tokio::select! {
             biased;
-            reply = reply_receiver => {
+            reply = pending.0 => {
                 reply.unwrap_or_else(|_| unknown("the replica stopped, or the group is halted"))
             }
             () = self.0.leadership.wait_until_cut_off() => {

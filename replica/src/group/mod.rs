@@ -35,7 +35,7 @@ pub use admission::AdmissionController;
 pub use errors::{Leader, ProposeError, ReadError};
 pub(crate) use export::hash_rows;
 pub use export::{ExportPart, ExportStream};
-pub use handle::{Applied, Group, Receipt, View};
+pub use handle::{Applied, Group, PendingReply, Receipt, View};
 pub use membership::{MemberChange, MemberError};
 pub(crate) use open::GroupSetup;
 pub(crate) use outbox_relay::OutboxSink;

@@ -37,7 +37,7 @@ const RECORD_LENGTH_BYTES: usize = 4;
 /// An upper bound of the size of any other system command.
 const MAX_SYSTEM_COMMAND_BYTES: usize = 64;
 
-type ProposalResult = Result<(Answer, LogId), ProposeError>;
+pub(super) type ProposalResult = Result<(Answer, LogId), ProposeError>;
 
 /// A command that waits for its log entry.
 pub(super) struct Proposal {

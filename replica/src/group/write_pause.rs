@@ -51,11 +51,6 @@ impl InFlightSlots {
         Arc::clone(&self.free).acquire_owned().await.ok()
     }
 
-    /// Whether all slots are free.
-    pub(super) fn is_idle(&self) -> bool {
-        self.free.available_permits() == MAX_ENTRIES_IN_FLIGHT
-    }
-
     /// The time since `since`, or since the end of the last pause if that is later. Time in a pause
     /// is not counted as waiting, because it is no sign of load.
     pub(super) fn waited(&self, since: Instant) -> Duration {

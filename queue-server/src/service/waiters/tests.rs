@@ -1,6 +1,7 @@
 //! Tests that waiting receives are served in order, are proposed only when there is a message for
 //! them, and never wait while a message is ready.
 
+use std::future::pending;
 use std::sync::atomic::AtomicBool;
 
 use rand::rngs::StdRng;
@@ -51,8 +52,8 @@ impl MessageSource for FakeState {
         Ok(ReadyMessages::Count(self.ready.load(Ordering::SeqCst)))
     }
 
-    fn can_retry(&self) -> bool {
-        true
+    fn standing_receive(&self) -> Option<StandingReceive> {
+        None
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -101,9 +102,8 @@ impl FakeQueue {
     async fn receive(&self, count: u32, wait: Duration) -> Option<u64> {
         let (waiter, until) = (self.waiters.join(KEY.0, KEY.1), Instant::now() + wait);
         loop {
-            let Some(reservation) = waiter.reserve(&*self.state, count, until).await.ok()? else {
-                return Some(0);
-            };
+            let waited = waiter.wait(&*self.state, count, until, &mut pending()).await;
+            let WaitResult::Propose(reservation) = waited.ok()? else { return Some(0) };
             let (reply, replied) = oneshot::channel();
             self.state.receives.fetch_add(1, Ordering::SeqCst);
             // The log lives as long as the queue.
