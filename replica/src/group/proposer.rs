@@ -98,9 +98,8 @@ impl Proposer {
                 }
                 continue;
             }
-            // tokio runs the most recently woken task first. Without a yield a busy node would make
-            // one entry for each command. The second yield is for tasks that others wake meanwhile.
-            yield_now().await;
+            // tokio runs the most recently woken task first. Without this yield a busy node would
+            // make one entry for each command.
             yield_now().await;
             let (mut entry, mut replies, mut bytes) = (EntryWriter::default(), Vec::new(), 0);
             while let Some(proposal) =
