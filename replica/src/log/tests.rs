@@ -108,16 +108,21 @@ async fn memory_log_passes_the_suite_of_openraft() {
     Suite::test_all(InMemory).await.expect("all tests pass");
 }
 
+fn empty_log(dir: &std::path::Path) -> GroupLog {
+    let log = GroupLog::open(GROUP, Arc::new(open(dir).expect("a new log opens")));
+    log.expect("an empty group opens")
+}
+
+fn new_rows(dir: &std::path::Path, log: &GroupLog) -> Arc<RocksRows> {
+    let rows = RocksRows::open(dir, RocksBudget::default(), log.clone(), None);
+    Arc::new(rows.expect("new rows open"))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_while_a_snapshot_is_installed() {
     let dir = temp_dir();
-    let log = GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("a new log opens")));
-    let log = log.expect("an empty group opens");
-    let rows = |name: &str| {
-        let rows =
-            RocksRows::open(&dir.path().join(name), RocksBudget::default(), log.clone(), None);
-        Arc::new(rows.expect("new rows open"))
-    };
+    let log = empty_log(dir.path());
+    let rows = |name: &str| new_rows(&dir.path().join(name), &log);
     let (position, copy) = rows("source").checkpoint().expect("a checkpoint");
     let other_task = || {
         let (sender, receiver) = channel();
@@ -168,13 +173,8 @@ fn host_cannot_be_read_while_rows_are_committed() {
 #[test]
 fn host_cannot_be_read_while_a_snapshot_is_installed() {
     let dir = temp_dir();
-    let log = GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("a new log opens")));
-    let log = log.expect("an empty group opens");
-    let rows = |name: &str| {
-        let rows =
-            RocksRows::open(&dir.path().join(name), RocksBudget::default(), log.clone(), None);
-        Arc::new(rows.expect("new rows open"))
-    };
+    let log = empty_log(dir.path());
+    let rows = |name: &str| new_rows(&dir.path().join(name), &log);
     let (position, copy) = rows("source").checkpoint().expect("a checkpoint");
     let state = AppliedState::<EmptyMachine>::load(GROUP, rows("target"), NodeMetadata::latest());
     let state = Arc::new(state.expect("empty rows load"));
