@@ -1,6 +1,6 @@
 //! The client side: sends openraft's requests to one peer over a transport.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -152,6 +152,13 @@ fn check_purge_limit(
     }
 }
 
+/// Whether a request is empty although committed entries follow its position. openraft makes such
+/// requests without end if the entries for a stream were purged. It notices that the follower has
+/// received a snapshot only when that stream ends.
+fn lacks_purged_entries(append: &AppendEntriesRequest<Config>) -> bool {
+    append.entries.is_empty() && append.leader_commit > append.prev_log_id
+}
+
 fn append_info(append: &AppendEntriesRequest<Config>, last_index: u64) -> AppendInfo {
     let bytes = append.entries.iter().map(|entry| codec::payload_bytes(entry) as u64).sum();
     let committed = append.leader_commit.as_ref().map_or(0, |id| id.index);
@@ -212,7 +219,8 @@ impl RaftNetworkV2<Config> for Peer {
             // The purge limit applies only to streams that start with entries. A follower that is
             // receiving a snapshot still gets commit notifications, which must not fail.
             let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
-            let requests = coalesce_commits(futures::stream::iter(first).chain(input));
+            let later = input.take_while(|append| ready(!lacks_purged_entries(append)));
+            let requests = coalesce_commits(futures::stream::iter(first).chain(later));
             let throttled = requests.scan(throttle, move |throttle, append| {
                 let due = throttle
                     .due(append_info(&append, last_index.load(Ordering::Relaxed)), Instant::now());
@@ -310,14 +318,79 @@ fn bad_response(error: DecodeError) -> RPCError<Config> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use openraft::impls::leader_id_adv::LeaderId;
 
+    use super::super::message::{write_append_result, write_response};
+    use super::super::transport::ResponseStream;
+    use super::super::vectored::VectoredMessage;
     use super::*;
     use crate::raft_types::LogId;
 
+    const LEADER: LeaderId<u64, u64> = LeaderId { term: 1, node_id: 1 };
+
+    fn at(index: u64) -> LogId {
+        LogId::new(LEADER, index)
+    }
+
+    /// Accepts every append request on a stream.
+    struct AcceptingFollower;
+
+    impl Transport for AcceptingFollower {
+        fn call(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            _: Bytes,
+        ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+            std::future::pending().boxed()
+        }
+
+        fn stream(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            requests: BoxStream<'static, VectoredMessage>,
+        ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
+            let accept = |_| Ok(write_response(Ok(write_append_result(&Ok(None)))));
+            ready(Ok(requests.map(accept).boxed())).boxed()
+        }
+
+        fn wait_until_gone(&self, _: &str) -> BoxFuture<'static, ()> {
+            std::future::pending().boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn append_stream_ends_when_its_entries_are_purged() {
+        let peers = Peers {
+            group: GroupId(1),
+            transport: Arc::new(AcceptingFollower),
+            last_index: Arc::default(),
+            purge_limit: Arc::default(),
+            catch_up: Arc::default(),
+            heartbeat_acks: Arc::default(),
+        };
+        let mut peer = peers.peer(ConnectionClass::Log, 2, &BasicNode::default());
+        // Five empty requests after entry 7. They are commit notifications, unless later entries
+        // are committed.
+        for (committed, sent) in [(6, 5), (7, 5), (8, 1)] {
+            let requests = futures::stream::iter(0..5).then(move |_| async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                AppendEntriesRequest {
+                    vote: Vote { leader_id: LEADER, committed: true },
+                    prev_log_id: Some(at(7)),
+                    entries: Vec::new(),
+                    leader_commit: Some(at(committed)),
+                }
+            });
+            let responses = peer.stream_append(requests.boxed(), RPCOption::new(RETRY_PAUSE)).await;
+            assert_eq!(responses.expect("the stream opens").count().await, sent, "{committed}");
+        }
+    }
+
     #[test]
     fn log_is_not_kept_for_a_follower_behind_the_purge_limit() {
-        let at = |index| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         for (purge_limit, matched, is_kept) in
             [(0, 0, true), (100, 99, false), (100, 100, true), (100, 5000, true)]
         {
