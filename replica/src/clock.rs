@@ -79,6 +79,10 @@ impl MachineClock {
         self.running.subscribe()
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        *self.running.borrow()
+    }
+
     pub(crate) fn set_running(&self, is_running: bool) {
         self.running
             .send_if_modified(|current| std::mem::replace(current, is_running) != is_running);

@@ -230,10 +230,11 @@ pub(super) async fn skip_entry(
     group: u32,
     index: u64,
     is_app: bool,
+    is_forced: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let members = Members::of_kind(&cluster, if is_app { NodeKind::App } else { NodeKind::Queue });
-    members.change(group, GroupChange::Skip { index }).await?;
+    members.change(group, GroupChange::Skip { index, is_forced }).await?;
     let record = Record::default().with("group", group).with("skipped", index);
     options.output.result(&format!("group {group}: entry {index} skipped"), &record);
     Ok(true)

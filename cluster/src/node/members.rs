@@ -41,7 +41,7 @@ pub(super) enum GroupChange<'a> {
     /// Remove a node.
     Remove { node: &'a str },
     /// Skip the entry at which the group has halted.
-    Skip { index: u64 },
+    Skip { index: u64, is_forced: bool },
 }
 
 /// All nodes of one kind of server, the queue server or the payment server. The members of its
@@ -131,8 +131,9 @@ impl<'a> Members<'a> {
                     let request = RemoveMemberRequest { group, node: node.to_owned() };
                     client.remove_member(request).await.map(drop)
                 }
-                GroupChange::Skip { index } => {
-                    client.skip_entry(SkipEntryRequest { group, index }).await.map(drop)
+                GroupChange::Skip { index, is_forced } => {
+                    let request = SkipEntryRequest { group, index, force: is_forced };
+                    client.skip_entry(request).await.map(drop)
                 }
             }
         };

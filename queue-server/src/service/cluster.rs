@@ -265,7 +265,7 @@ impl QueueService {
 
     pub(super) async fn skip_entry(&self, call: SkipEntryRequest) -> ServiceResult<SkipEntryReply> {
         let group = GroupId(call.group);
-        let skipped = self.node().replica().skip_entry(group, call.index).await;
+        let skipped = self.node().replica().skip_entry(group, call.index, call.force).await;
         skipped.map_err(|error| self.member_error(group, &error))?;
         Ok(SkipEntryReply {})
     }

@@ -128,6 +128,13 @@ pub enum SystemCommand {
         /// The entry to skip.
         index: LogIndex,
     },
+    /// Records that the leader of this term is halted at an earlier entry, and has therefore
+    /// acknowledged nothing that depends on that entry. It changes no state.
+    #[layout(tag = 5)]
+    RecordHalt {
+        /// The entry at which the leader is halted.
+        index: LogIndex,
+    },
 }
 
 /// Collects commands for an entry.
@@ -197,13 +204,6 @@ pub struct EntryView {
 }
 
 impl EntryView {
-    /// Whether the entry has a command to skip entry `index`.
-    #[must_use]
-    pub fn skips(&self, index: LogIndex) -> bool {
-        let skip = Command::System(SystemCommand::Skip { index });
-        self.commands.iter().any(|(_, command)| *command == skip)
-    }
-
     /// Decodes an entry.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(entry);

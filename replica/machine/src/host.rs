@@ -395,6 +395,7 @@ impl<M: Machine> Host<M> {
             // Nothing is left to do: `decode_entry` has checked that `Host::skip` was already
             // called for the skipped entry.
             SystemCommand::Skip { .. } => Answer::Reply(Bytes::new()),
+            SystemCommand::RecordHalt { .. } => Answer::Reply(Bytes::new()),
             SystemCommand::SetFeatureLevel { level } => {
                 if level > self.feature_level {
                     self.feature_level = level;

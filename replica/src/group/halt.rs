@@ -8,21 +8,21 @@
 //!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
 //!  all are halted          a newer release applies the entry, or an operator skips it
 //! ```
-//! A skip is refused if any member has applied the entry. A member that applies it after this check
-//! halts at the skip and gets a snapshot, so that the replicas do not diverge.
+//! The skip is in [`super::skip`].
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use machine::{Command, HaltReason, LogIndex, Machine, RequestId, SystemCommand};
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::errors::ProposeError;
 use super::handle::Group;
-use super::membership::MemberError;
 use super::peer_queries::hello_members;
+use super::skip::{Term, current_term};
 use super::status::GroupControl;
 use crate::blocking::run_blocking;
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
@@ -35,8 +35,6 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long one chunk of the snapshot may take.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the group may take to continue after a skip is committed.
-const SKIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs on every replica.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
@@ -46,18 +44,29 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
 async fn handle_halts<M: Machine>(group: &Group<M>) {
     let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
+    let mut last_recorded = None;
+    let mut metrics = group.0.raft.server_metrics();
     loop {
         // A healthy replica sleeps until it halts or skips an entry.
         if !was_halted && !group.0.state.has_skipped.load(Ordering::Relaxed) {
             group.0.state.halted_or_skipped.notified().await;
         }
-        group.0.ticker.tick().await;
+        // A new leader records its halt at once, and does not wait for the tick.
+        let mut tick = pin!(group.0.ticker.tick());
+        loop {
+            record_halt(group, &mut last_recorded).await;
+            tokio::select! {
+                biased;
+                Ok(()) = metrics.changed() => {}
+                () = &mut tick => break,
+            }
+        }
         if group.0.proposals.is_closed() || group.0.leadership.has_failed(&group.0.raft) {
             return;
         }
         if group.0.state.has_skipped.swap(false, Ordering::Relaxed) {
-            // The skipped entry is purged from the log. Otherwise a newer release could replay and
-            // apply it, and the replicas would diverge.
+            // The skipped entry is purged from the log. Otherwise a new or lagging member could
+            // receive and apply it, and would halt at the skip.
             if let Err(reason) = GroupControl::flush(group, 0).await {
                 group.0.state.has_skipped.store(true, Ordering::Relaxed);
                 tracing::warn!(group = group.0.id.0, reason, "cannot purge the skipped entry");
@@ -79,6 +88,25 @@ async fn handle_halts<M: Machine>(group: &Group<M>) {
             let result = request_snapshot(group).await;
             tracing::debug!(group = group.0.id.0, ?result, "a halted replica requested a snapshot");
         }
+    }
+}
+
+/// If this replica leads and is halted, appends a [`SystemCommand::RecordHalt`] to the log.
+/// `last_recorded` prevents a second one for the same term and entry.
+async fn record_halt<M: Machine>(group: &Group<M>, last_recorded: &mut Option<(Term, LogIndex)>) {
+    let term = current_term(group);
+    let Some(index) = group.0.state.halted_at() else { return };
+    if !group.is_leader() || *last_recorded == Some((term, index)) {
+        return;
+    }
+    let command = Command::System(SystemCommand::RecordHalt { index });
+    match group.submit(RequestId::NONE, command).await {
+        // A halted replica sends no replies, so `Unknown` is the normal result. A leader without a
+        // majority reports it too, but may not have appended the command.
+        Ok(_) | Err(ProposeError::Unknown(_)) if !group.0.leadership.is_cut_off() => {
+            *last_recorded = Some((term, index));
+        }
+        _ => {}
     }
 }
 
@@ -172,53 +200,5 @@ impl<M: Machine> Group<M> {
             .raft
             .with_state_machine(move |apply_loop| Box::pin(apply_loop.rebuild(snapshot)));
         rebuilt.await.map_err(|fatal| fatal.to_string())?.map_err(|error| error.to_string())
-    }
-
-    /// Makes all members skip the entry at which the group is halted. Refuses if a member has
-    /// applied it, or does not answer.
-    pub(super) async fn skip_entry(&self, index: u64) -> Result<(), MemberError> {
-        let refused = |reason: String| Err(MemberError::NotSkipped { index, reason });
-        if !self.is_leader() {
-            return Err(MemberError::NotLeader);
-        }
-        if self.with_host(|host, _| host.has_skipped(LogIndex(index))) {
-            return Ok(());
-        }
-        match self.0.state.halted_at() {
-            Some(LogIndex(at)) if at == index => {}
-            Some(LogIndex(at)) => return refused(format!("the group is halted at entry {at}")),
-            None => return refused("the leader is not halted".to_owned()),
-        }
-        for (node, hello) in hello_members(self).await {
-            match hello {
-                Some(hello) if hello.applied < index => {}
-                Some(_) => {
-                    return refused(format!(
-                        "node {node} has applied it, and the halted replicas will get its snapshot"
-                    ));
-                }
-                None => {
-                    return refused(format!(
-                        "node {node} does not answer and may have applied it: start the node, or \
-                         remove it"
-                    ));
-                }
-            }
-        }
-        let mut applied = self.applied_index();
-        let skip = Command::System(SystemCommand::Skip { index: LogIndex(index) });
-        match self.submit(RequestId::NONE, skip).await {
-            Err(ProposeError::NotApplied(reason)) => return refused(reason),
-            Err(ProposeError::NotLeader { .. }) => return Err(MemberError::NotLeader),
-            // A halted replica sends no replies, so the result proves nothing. The replica resumes
-            // when it finds the `Skip` command in its log, and that is awaited below.
-            Ok(_) | Err(_) => {}
-        }
-        let is_past =
-            |applied: &u64| *applied >= index && self.0.state.halted_at() != Some(LogIndex(index));
-        match timeout(SKIP_TIMEOUT, applied.wait_for(is_past)).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(MemberError::Unknown("the group did not resume in time".to_owned())),
-        }
     }
 }

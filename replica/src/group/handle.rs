@@ -223,7 +223,10 @@ impl<M: Machine> Group<M> {
     /// Refuses commands that a halted or read-only group does not accept.
     fn check_accepts(&self, command: &Command) -> Result<(), ProposeError> {
         let refused = |reason: String| Err(ProposeError::NotApplied(reason));
-        if let Command::System(SystemCommand::Skip { index }) = command {
+        if let Command::System(
+            SystemCommand::Skip { index } | SystemCommand::RecordHalt { index },
+        ) = command
+        {
             return match self.0.state.halted_at() == Some(*index) {
                 true => Ok(()),
                 false => refused(format!("the group is not halted at entry {}", index.0)),
@@ -481,10 +484,15 @@ impl<M: Machine> Group<M> {
             .collect()
     }
 
-    /// Whether this node leads and the group accepts writes.
+    /// Whether this node leads, has applied all entries of earlier terms, and accepts writes. Only
+    /// then may it send outbox records: a replica that is halted or still replays its log may have
+    /// records from an entry that the group has skipped.
     #[must_use]
     pub fn is_active_leader(&self) -> bool {
-        self.is_leader() && !self.is_read_only()
+        self.is_leader()
+            && !self.is_read_only()
+            && self.0.clock.is_running()
+            && self.0.state.halted_at().is_none()
     }
 
     /// Whether the group refuses writes, because it was recovered and not checked yet.

@@ -69,8 +69,7 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
             group.0.clock.set_running(false);
             continue;
         }
-        let is_running = *group.0.clock.running().borrow();
-        if !is_running && !start_clock(&group).await {
+        if !group.0.clock.is_running() && !start_clock(&group).await {
             continue;
         }
         if group.0.clock.behind_ms() > STEP_THRESHOLD_MS && Instant::now() >= next_step_at {

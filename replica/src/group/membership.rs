@@ -323,6 +323,17 @@ pub(super) async fn change<M: Machine>(
             return Err(MemberError::StaleReplica { node: *node });
         }
     }
+    if let MemberChange::Demote { node } | MemberChange::Remove { node } = &change
+        && let Some(halted) = group.0.state.halted_at()
+        && let Some(address) = member_progress(group)?.addresses.get(node)
+        && hello_at(group, address).await.is_some_and(|hello| hello.applied >= halted.0)
+    {
+        return Err(MemberError::Invalid(format!(
+            "node {node} has applied entry {}, at which the leader is halted: wait until the \
+             halted replicas have its snapshot",
+            halted.0
+        )));
+    }
     tracing::info!(group = group.0.id.0, ?change, "changing the membership");
     propose_change(group, raft_change, matches!(change, MemberChange::Demote { .. })).await
 }

@@ -79,9 +79,10 @@ pub(super) async fn run<M: Machine>(group: Group<M>, sink: Arc<dyn OutboxSink>) 
     // The rounds in progress, and their target groups.
     let mut rounds: FuturesUnordered<BoxFuture<'_, GroupId>> = FuturesUnordered::new();
     let mut busy_targets: BTreeSet<GroupId> = BTreeSet::new();
+    let mut clock_running = group.0.clock.running();
     loop {
         // `outbox_ready` is notified after each applied batch if the outbox has records. A new
-        // leader starts with a blank entry, so it is notified too.
+        // leader becomes active when its clock starts.
         has_records = tokio::select! {
             () = group.wait_closed() => return,
             Some(target) = rounds.next() => {
@@ -89,6 +90,7 @@ pub(super) async fn run<M: Machine>(group: Group<M>, sink: Arc<dyn OutboxSink>) 
                 true
             }
             () = group.0.state.outbox_ready.notified() => true,
+            Ok(()) = clock_running.changed() => true,
             () = sleep(RETRY_PAUSE), if has_records => {
                 group.with_host(|host, _| host.has_outbox_records())
             }

@@ -333,9 +333,9 @@ impl<M: Machine> SimulatedCluster<M> {
     }
 
     /// Makes the group skip the entry that it cannot apply, and at which it is therefore halted.
-    pub async fn skip_entry(&self, index: u64) -> Result<(), MemberError> {
+    pub async fn skip_entry(&self, index: u64, is_forced: bool) -> Result<(), MemberError> {
         let leader = self.leader().and_then(|leader| self.group(leader));
-        leader.ok_or(MemberError::NotLeader)?.skip_entry(index).await
+        leader.ok_or(MemberError::NotLeader)?.skip_entry(index, is_forced).await
     }
 
     /// The address of a node, for [`Self::change_member`].

@@ -63,7 +63,7 @@ pub(crate) struct ApplyProgress {
     /// The entry that could not be applied and has halted the group. After an operator has skipped
     /// that entry, this stays set until the replica has applied the later entries too.
     pub halted: Mutex<Option<Halted>>,
-    /// Whether an entry was skipped since the rows were last flushed.
+    /// Whether an entry was skipped that is not yet purged from the log.
     pub has_skipped: AtomicBool,
     /// Notified when the group halts, and when an entry is skipped.
     pub halted_or_skipped: Notify,

@@ -13,17 +13,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{FutureExt as _, Stream, StreamExt as _};
-use machine::{EntryView, Halted, LogIndex};
+use machine::{Halted, LogIndex, SystemCommand};
+use openraft::OptionalSend;
 use openraft::storage::{
     EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
 };
-use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
 use super::applied_state::Applier;
 use super::snapshot::SnapshotData;
 use crate::blocking::{run_blocking, run_in_place};
-use crate::codec::payload_bytes;
+use crate::codec::{payload_bytes, system_commands};
 use crate::limits::MAX_APPLY_INLINE_BYTES;
 use crate::log::GroupLog;
 use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
@@ -80,6 +80,9 @@ impl ApplyLoop {
             }
             let entry = self.read_entries(halted.0).await?.first().map(|entry| entry.log_id);
             self.state.skip(entry.ok_or_else(|| missing_entry(halted.0))?)?;
+            // The skip must be durable before a later entry is acknowledged. Otherwise a restart
+            // would replay the entry, and might apply it.
+            self.snapshot_builder().build(0).await?;
             self.catch_up().await?;
         }
         Ok(())
@@ -92,7 +95,8 @@ impl ApplyLoop {
             let entries = self.read_entries(self.skip_search_index).await?;
             let last =
                 entries.last().ok_or_else(|| missing_entry(self.skip_search_index))?.log_id.index;
-            if entries.iter().any(|entry| has_skip_command(entry, index)) {
+            let skip = SystemCommand::Skip { index };
+            if entries.iter().flat_map(system_commands).any(|command| command == skip) {
                 return Ok(true);
             }
             self.skip_search_index = last + 1;
@@ -138,11 +142,6 @@ impl ApplyLoop {
             current: Arc::clone(&self.current),
         }
     }
-}
-
-fn has_skip_command(entry: &Entry, index: LogIndex) -> bool {
-    let EntryPayload::Normal(payload) = &entry.payload else { return false };
-    EntryView::decode(payload.bytes().clone()).is_ok_and(|entry| entry.skips(index))
 }
 
 fn missing_entry(index: u64) -> io::Error {

@@ -23,7 +23,7 @@ async fn start() -> LoopbackCluster {
 
 async fn skip(cluster: &LoopbackCluster, index: u64) -> Result<(), MemberError> {
     let leader = cluster.leader(GROUP).await;
-    cluster.nodes[&leader].replica.skip_entry(GROUP, index).await
+    cluster.nodes[&leader].replica.skip_entry(GROUP, index, false).await
 }
 
 fn is_refused(skipped: &Result<(), MemberError>, reason: &str) -> bool {
@@ -81,7 +81,7 @@ async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
         "a follower returns the leader's reason: {forwarded:?}"
     );
     cluster.stop(follower).await;
-    let unanswered = cluster.nodes[&leader].replica.skip_entry(GROUP, index).await;
+    let unanswered = cluster.nodes[&leader].replica.skip_entry(GROUP, index, false).await;
     assert!(is_refused(&unanswered, "does not answer"), "{unanswered:?}");
     cluster.restart_when_free(follower).await;
     assert_eq!(halted_at(&cluster).await, index, "a restart changes nothing");

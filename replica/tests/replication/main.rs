@@ -19,5 +19,6 @@ mod rejoin_check;
 mod replacement;
 mod scrub;
 mod simulation;
+mod skipped_entries;
 mod three_nodes;
 mod upgrades;

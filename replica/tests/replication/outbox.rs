@@ -8,7 +8,7 @@ use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::sleep;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for};
-use crate::register::{Command, Register, decode_number, delivery_count_key};
+use crate::register::{APPLIES_LEFT, Command, Register, decode_number, delivery_count_key};
 
 const SOURCE: GroupId = GroupId(1);
 const TARGET: GroupId = GroupId(2);
@@ -88,4 +88,33 @@ async fn target_without_a_leader_does_not_delay_other_targets() {
             cluster.kill(node).await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn halted_leader_delivers_no_records() {
+    let outbox_network = Arc::new(OutboxNetwork::new(7));
+    let start = async |group| {
+        let outbox_network = Arc::clone(&outbox_network);
+        let spec = ClusterSpec { group, seed: 7, members: 3, spares: 0, outbox_network };
+        SimulatedCluster::<Register>::start_with(spec).await.expect("the cluster starts")
+    };
+    let source = start(SOURCE).await;
+    let leader = source.leader().and_then(|node| source.group(node)).expect("a leader");
+    let post = Command::Post { target: TARGET, number: 1 };
+    leader.propose(RequestId::NONE, &post).await.expect("the record is posted");
+    APPLIES_LEFT.set(0);
+    leader.propose(RequestId::NONE, &Command::PanicsAfterLimit).await.expect_err("it halts");
+
+    let target = start(TARGET).await;
+    let deliveries = async || {
+        // Longer than the longest pause between two deliveries.
+        sleep(Duration::from_secs(20)).await;
+        let row = target.read(target.leader().expect("a leader"), |view| {
+            view.rows.get(&delivery_count_key(SOURCE, 1)).expect("memory does not fail")
+        });
+        decode_number(row.await.expect("the leader is readable").as_ref())
+    };
+    assert_eq!(deliveries().await, 0);
+    source.skip_entry(leader.status().applied + 1, false).await.expect("the entry is skipped");
+    assert_eq!(deliveries().await, 1);
 }

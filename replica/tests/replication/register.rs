@@ -9,6 +9,8 @@
 //!  0x14                        -> calls of fence_old_ids
 //! ```
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use machine::{
     BodyRef, Context, DecodeError, FeatureLevel, GroupId, Key, Layout, LoadError, Machine, Reader,
@@ -29,6 +31,14 @@ pub(crate) enum Command {
     Ungated,
     /// Changes a row and then panics, on the nodes in this bit set. Bit n selects node n.
     Panics { nodes: u32 },
+    /// Panics when [`APPLIES_LEFT`] is used up.
+    PanicsAfterLimit,
+}
+
+thread_local! {
+    /// How many more times [`Command::PanicsAfterLimit`] is applied without a panic. A simulated cluster
+    /// runs on one thread, so its replicas share this count.
+    pub(crate) static APPLIES_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
 /// The name of a node's threads. [`Command::Panics`] identifies the node by it.
@@ -142,6 +152,9 @@ impl Machine for Register {
                 };
                 assert!(!(1..8).any(|node| is_selected(&node)), "a planted assertion");
             }
+            Command::PanicsAfterLimit => {
+                APPLIES_LEFT.set(APPLIES_LEFT.get().checked_sub(1).expect("a planted assertion"));
+            }
         }
         RegisterReply { index: context.index.0, stamp: context.now, total: self.total }
     }
@@ -190,6 +203,7 @@ impl Layout for Command {
                 out.u32(target.0);
                 out.u64(*number);
             }
+            Self::PanicsAfterLimit => out.u8(4),
             Self::Newer | Self::Ungated => out.u8(9),
             Self::Panics { nodes } => {
                 out.u8(3);
@@ -205,6 +219,7 @@ impl Layout for Command {
             }
             2 => Ok(Self::Post { target: GroupId(input.u32()?), number: input.u64()? }),
             3 => Ok(Self::Panics { nodes: input.u32()? }),
+            4 => Ok(Self::PanicsAfterLimit),
             9 => Ok(Self::Newer),
             tag => Err(DecodeError::Unknown { what: "command of the register", tag }),
         }

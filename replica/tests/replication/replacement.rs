@@ -33,7 +33,7 @@ enum Victim {
     NewMember,
 }
 
-async fn change_members(cluster: &Cluster, change: MemberChange) {
+pub(crate) async fn change_members(cluster: &Cluster, change: MemberChange) {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     while let Err(error) = cluster.change_member(change.clone()).await {
         assert!(Instant::now() < deadline, "{change:?}: {error}");
@@ -42,7 +42,7 @@ async fn change_members(cluster: &Cluster, change: MemberChange) {
 }
 
 /// The steps of replacing `lost`.
-fn steps(lost: u64) -> [MemberChange; 3] {
+pub(crate) fn steps(lost: u64) -> [MemberChange; 3] {
     let address = Cluster::address(SPARE);
     [
         MemberChange::Add { node: SPARE, address },

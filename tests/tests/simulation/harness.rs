@@ -284,6 +284,11 @@ impl<M: Machine> ClusterHarness<M> {
                 return Ok(true);
             }
             if leader == leaving {
+                // Halted members may need a snapshot from this node.
+                let mut groups = NODES.filter_map(|node| self.cluster.group(node));
+                if groups.any(|group| group.status().halted.is_some()) {
+                    return Ok(false);
+                }
                 // The next step retries a failed transfer.
                 let _ = self.cluster.transfer_leader(leader).await;
                 return Ok(false);
@@ -322,7 +327,9 @@ impl<M: Machine> ClusterHarness<M> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(format!("the replicas differ: {hashes:?}"));
+                let groups = NODES.filter_map(|node| self.cluster.group(node));
+                let statuses: Vec<_> = groups.map(|group| group.status()).collect();
+                return Err(format!("the replicas differ: {hashes:?}\n{statuses:?}"));
             }
             sleep(POLL_INTERVAL).await;
         }

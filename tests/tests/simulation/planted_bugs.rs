@@ -9,6 +9,7 @@ use crate::harness::MEMBERS;
 use crate::nemesis;
 use crate::queue_machine::{QueueBug, last_panic_index, plant};
 use crate::run::{LIVENESS_TIMEOUT, QueueRun, in_simulated_time, run_seed};
+use crate::seeds::env_number;
 
 /// A planted bug can keep a queue from draining, so these runs give up early.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,18 +52,22 @@ detects! {
 }
 
 /// Checks that all invariants hold despite a bug that panics in `apply`. The group recovers because
-/// the simulated operator skips the entry, or because a snapshot replaces it.
+/// the simulated operator skips the entry or installs a fix, or because a snapshot replaces it.
+/// `TERCET_FROM` and `TERCET_SEEDS` set the first seed and the number of seeds.
 fn assert_survived(bug: QueueBug) {
-    plant(bug);
-    for seed in SEEDS {
+    let mut has_panicked = false;
+    let first = env_number("TERCET_FROM").unwrap_or(SEEDS.start);
+    for seed in first..first + env_number("TERCET_SEEDS").unwrap_or(SEEDS.end - SEEDS.start) {
+        plant(bug);
         let result =
             in_simulated_time(seed, run_seed(seed, LIVENESS_TIMEOUT, nemesis::random_faults));
         if let Err(violations) = result {
             panic!("seed {seed}: {violations}");
         }
+        has_panicked |= last_panic_index() != 0;
     }
     plant(QueueBug::None);
-    assert_ne!(last_panic_index(), 0, "the bug was never triggered");
+    assert!(has_panicked, "the bug was never triggered");
 }
 
 #[test]

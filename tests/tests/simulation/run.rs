@@ -17,6 +17,7 @@ use queue_core::{
 };
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use replica::MemberChange;
 use replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::client::SessionClient;
 use crate::harness::ClusterHarness;
 use crate::history::{History, MessageNumber, TestQueue};
 use crate::invariants;
-use crate::queue_machine::{QueueUnderTest, can_panic};
+use crate::queue_machine::{QueueUnderTest, can_panic, fix_panic};
 use crate::workload::{acknowledge, consume, produce, receive};
 
 const PRODUCERS: u64 = 2;
@@ -208,19 +209,35 @@ impl QueueRun {
 }
 
 /// Acts as the operator. A panic in `apply` halts the group before that entry, and this task skips
-/// the entry. The cluster refuses the skip while a replica is down, or if any replica has applied
-/// the entry.
+/// the entry. The cluster refuses the skip while a replica is down, or if any replica may have
+/// applied the entry. The operator never forces a skip, but restarts the leader with a fix.
 async fn skip_halted_entries(run: Arc<QueueRun>) {
     if !can_panic() {
         return;
     }
     loop {
         tokio::time::sleep(OPERATOR_INTERVAL).await;
-        let leader = run.harness.cluster.leader().and_then(|node| run.harness.cluster.group(node));
-        let Some(status) = leader.map(|leader| leader.status()) else { continue };
-        if status.halted.is_some() {
-            let skipped = run.harness.cluster.skip_entry(status.applied + 1).await;
-            run.harness.log(&format!("skip entry {}: {skipped:?}", status.applied + 1));
+        let cluster = &run.harness.cluster;
+        let Some(leader) = cluster.leader() else { continue };
+        let status = cluster.group(leader).map(|group| group.status());
+        let Some(status) = status.filter(|status| status.halted.is_some()) else { continue };
+        let index = status.applied + 1;
+        let skipped = cluster.skip_entry(index, false).await;
+        run.harness.log(&format!("skip entry {index}: {skipped:?}"));
+        // Until the faults are healed, only the nemesis changes members and restarts nodes.
+        let Some(refusal) = skipped.err().filter(|_| run.is_healed()) else { continue };
+        let refusal = refusal.to_string();
+        if refusal.contains("must be promoted") {
+            for (node, ..) in status.members {
+                // A failed promotion is repeated in the next round.
+                let _ = cluster.change_member(MemberChange::Promote { node }).await;
+            }
+        } else if refusal.contains("--force") {
+            fix_panic(index);
+            cluster.kill(leader).await;
+            if let Err(violation) = run.harness.restart(leader).await {
+                run.report(violation);
+            }
         }
     }
 }

@@ -28,7 +28,7 @@ const DEFAULT_SEED_COUNT: u64 = 300;
 const QUEUE_TIME_BUDGET: Duration = Duration::from_secs(20);
 const APP_TIME_BUDGET: Duration = Duration::from_secs(12);
 
-fn env_number(name: &str) -> Option<u64> {
+pub(crate) fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| {
         text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}"))
     })

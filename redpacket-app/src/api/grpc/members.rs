@@ -88,9 +88,9 @@ impl Members for ApiService {
         let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
         let request = request.into_inner();
         let (group, replica) = (GroupId(request.group), &self.app()?.replica);
-        let skipped = replica.skip_entry(group, request.index).await;
+        let skipped = replica.skip_entry(group, request.index, request.force).await;
         let skipped = skipped.map_err(|error| to_status(replica, group, &error));
-        let subject = format!("group {} entry {}", group.0, request.index);
+        let subject = format!("group {} entry {} force {}", group.0, request.index, request.force);
         log_audit(&peer.caller_name(), "SkipEntry", &subject, skipped.as_ref().err());
         skipped?;
         Ok(Response::new(SkipEntryReply {}))

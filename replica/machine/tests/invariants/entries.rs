@@ -151,8 +151,6 @@ fn skip_halts_a_replica_that_has_applied_the_entry() {
     let skip = SystemCommand::Skip { index: LogIndex(1) };
     assert_eq!(hex(&skip.to_bytes()), "040000000000000001");
     let skip = entry(1, &[(RequestId::NONE, Command::System(skip))]);
-    assert!(EntryView::decode(skip.clone()).expect("decodes").skips(LogIndex(1)));
-    assert!(!EntryView::decode(skip.clone()).expect("decodes").skips(LogIndex(2)));
 
     let mut applied = TestHost::new();
     applied.apply(1, RequestId::NONE, &command(CounterCommand::Add(4)));
@@ -167,6 +165,16 @@ fn skip_halts_a_replica_that_has_applied_the_entry() {
     assert_eq!(hex(&row), "000000010000000000000001");
     skipped.reload();
     assert_eq!(skipped.apply_batch(&[skip]).halted, None, "after a restart");
+}
+
+#[test]
+fn record_halt_is_a_no_op() {
+    let record = SystemCommand::RecordHalt { index: LogIndex(1) };
+    assert_eq!(hex(&record.to_bytes()), "050000000000000001");
+    let mut host = TestHost::new();
+    host.apply(1, RequestId::NONE, &command(CounterCommand::Add(4)));
+    let record = entry(1, &[(RequestId::NONE, Command::System(record))]);
+    assert_eq!(host.apply_batch(&[record]).halted, None);
 }
 
 #[test]
