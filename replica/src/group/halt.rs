@@ -10,19 +10,17 @@
 //! ```
 //! The skip is in [`super::skip`].
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use machine::{Command, HaltReason, LogIndex, Machine, RequestId, SystemCommand};
+use machine::{HaltReason, LogIndex, Machine};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::errors::ProposeError;
 use super::handle::Group;
 use super::peer_queries::hello_members;
-use super::skip::{Term, current_term};
+use super::skip::record_halts;
 use super::status::GroupControl;
 use crate::blocking::run_blocking;
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
@@ -38,29 +36,24 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs on every replica.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
-    group.until_closed(handle_halts(&group)).await;
+    let tasks = async {
+        tokio::select! {
+            () = handle_halts(&group) => {}
+            () = record_halts(&group) => {}
+        }
+    };
+    group.until_closed(tasks).await;
 }
 
 async fn handle_halts<M: Machine>(group: &Group<M>) {
     let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
-    let mut last_recorded = None;
-    let mut metrics = group.0.raft.server_metrics();
     loop {
         // A healthy replica sleeps until it halts or skips an entry.
         if !was_halted && !group.0.state.has_skipped.load(Ordering::Relaxed) {
             group.0.state.halted_or_skipped.notified().await;
         }
-        // A new leader records its halt at once, and does not wait for the tick.
-        let mut tick = pin!(group.0.ticker.tick());
-        loop {
-            record_halt(group, &mut last_recorded).await;
-            tokio::select! {
-                biased;
-                Ok(()) = metrics.changed() => {}
-                () = &mut tick => break,
-            }
-        }
+        group.0.ticker.tick().await;
         if group.0.proposals.is_closed() || group.0.leadership.has_failed(&group.0.raft) {
             return;
         }
@@ -88,25 +81,6 @@ async fn handle_halts<M: Machine>(group: &Group<M>) {
             let result = request_snapshot(group).await;
             tracing::debug!(group = group.0.id.0, ?result, "a halted replica requested a snapshot");
         }
-    }
-}
-
-/// If this replica leads and is halted, appends a [`SystemCommand::RecordHalt`] to the log.
-/// `last_recorded` prevents a second one for the same term and entry.
-async fn record_halt<M: Machine>(group: &Group<M>, last_recorded: &mut Option<(Term, LogIndex)>) {
-    let term = current_term(group);
-    let Some(index) = group.0.state.halted_at() else { return };
-    if !group.is_leader() || *last_recorded == Some((term, index)) {
-        return;
-    }
-    let command = Command::System(SystemCommand::RecordHalt { index });
-    match group.submit(RequestId::NONE, command).await {
-        // A halted replica sends no replies, so `Unknown` is the normal result. A leader without a
-        // majority reports it too, but may not have appended the command.
-        Ok(_) | Err(ProposeError::Unknown(_)) if !group.0.leadership.is_cut_off() => {
-            *last_recorded = Some((term, index));
-        }
-        _ => {}
     }
 }
 

@@ -484,9 +484,10 @@ impl<M: Machine> Group<M> {
             .collect()
     }
 
-    /// Whether this node leads, has applied all entries of earlier terms, and accepts writes. Only
-    /// then may it send outbox records: a replica that is halted or still replays its log may have
-    /// records from an entry that the group has skipped.
+    /// Whether this node leads, has applied all entries of earlier terms, and accepts writes.
+    ///
+    /// Only an active leader may send outbox records. A replica that is halted or still replays its
+    /// log may have records from an entry that the group has skipped.
     #[must_use]
     pub fn is_active_leader(&self) -> bool {
         self.is_leader()

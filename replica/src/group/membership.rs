@@ -329,9 +329,9 @@ pub(super) async fn change<M: Machine>(
         && hello_at(group, address).await.is_some_and(|hello| hello.applied >= halted.0)
     {
         return Err(MemberError::Invalid(format!(
-            "node {node} has applied entry {}, at which the leader is halted: wait until the \
-             halted replicas have its snapshot",
-            halted.0
+            "node {node} has applied entry {}, at which the leader is halted, and {}",
+            halted.0,
+            group.snapshot_advice(*node)
         )));
     }
     tracing::info!(group = group.0.id.0, ?change, "changing the membership");

@@ -28,16 +28,45 @@ use crate::codec::system_commands;
 const SKIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of a term, and its leader.
-pub(super) type Term = LeaderId<u64, u64>;
+type Term = LeaderId<u64, u64>;
 
-pub(super) fn current_term<M: Machine>(group: &Group<M>) -> Term {
+fn current_term<M: Machine>(group: &Group<M>) -> Term {
     group.0.raft.server_metrics().borrow_watched().vote.leader_id
+}
+
+/// Appends a [`SystemCommand::RecordHalt`] whenever this replica leads and is halted, once for each
+/// term and entry. Returns when Raft has stopped.
+pub(super) async fn record_halts<M: Machine>(group: &Group<M>) {
+    let mut metrics = group.0.raft.server_metrics();
+    let mut last_recorded = None;
+    loop {
+        let (term, halted_at) = (current_term(group), group.0.state.halted_at());
+        if let Some(index) = halted_at
+            && group.is_leader()
+            && last_recorded != Some((term, index))
+        {
+            let command = Command::System(SystemCommand::RecordHalt { index });
+            let result = group.submit(RequestId::NONE, command).await;
+            // A halted replica sends no replies, so `Unknown` is the normal result. A leader
+            // without a majority also returns `Unknown`, but may not have appended the command.
+            if matches!(result, Ok(_) | Err(ProposeError::Unknown(_)))
+                && !group.0.leadership.is_cut_off()
+            {
+                last_recorded = Some((term, index));
+            }
+        }
+        tokio::select! {
+            () = group.0.state.halt_to_record.notified() => {}
+            () = group.0.ticker.tick(), if halted_at.is_some() => {}
+            changed = metrics.changed() => if changed.is_err() { return },
+        }
+    }
 }
 
 /// What the log contains from the halted entry on.
 #[derive(Default)]
 struct LogSummary {
-    /// Each term, with the entry of its last `RecordHalt`.
+    /// For each term, the index at which its leader last recorded a halt.
     halts: BTreeMap<Term, Option<LogIndex>>,
     /// The term of the first `Skip` of each skipped entry.
     skips: BTreeMap<LogIndex, Term>,
@@ -85,8 +114,8 @@ impl LogSummary {
 }
 
 /// Searches the log for an earlier leader or a removed member that may have applied entry `index`.
-/// Returns a description of that node.
-async fn find_possible_applier<M: Machine>(
+/// Returns the reason to refuse the skip.
+async fn find_refusal_reason<M: Machine>(
     group: &Group<M>,
     own_term: Term,
     index: LogIndex,
@@ -103,6 +132,15 @@ async fn find_possible_applier<M: Machine>(
 }
 
 impl<M: Machine> Group<M> {
+    /// For error messages: how the halted replicas get the snapshot of `node`, which has applied
+    /// the entry. Only a leader sends snapshots, and only a voter can lead.
+    pub(super) fn snapshot_advice(&self, node: u64) -> &'static str {
+        match self.status().voters.contains(&node) {
+            true => "the halted replicas will get its snapshot",
+            false => "it must be promoted to a voter to send its snapshot",
+        }
+    }
+
     /// Makes all members skip the entry at which the group is halted. Refuses if a member has
     /// applied it. Unless `is_forced`, also refuses if a node may have applied it.
     pub(super) async fn skip_entry(&self, index: u64, is_forced: bool) -> Result<(), MemberError> {
@@ -124,11 +162,7 @@ impl<M: Machine> Group<M> {
         for (node, hello) in hello_members(self).await {
             match hello {
                 Some(hello) if hello.applied >= index => {
-                    // Only a leader sends snapshots.
-                    let next_step = match self.status().voters.contains(&node) {
-                        true => "the halted replicas will get its snapshot",
-                        false => "must be promoted to a voter to send its snapshot",
-                    };
+                    let next_step = self.snapshot_advice(node);
                     return Err(not_skipped(format!(
                         "node {node} has applied it, and {next_step}"
                     )));
@@ -136,19 +170,19 @@ impl<M: Machine> Group<M> {
                 None if !is_forced => {
                     return Err(not_skipped(format!(
                         "node {node} does not answer and may have applied it: start the node, or \
-                         risk acknowledged writes with --force"
+                         use --force, which can lose acknowledged writes"
                     )));
                 }
                 Some(_) | None => {}
             }
         }
         if !is_forced {
-            let found = find_possible_applier(self, term, LogIndex(index)).await;
+            let found = find_refusal_reason(self, term, LogIndex(index)).await;
             let found = found.map_err(|error| not_skipped(format!("cannot read the log: {error}")));
-            if let Some(node) = found? {
+            if let Some(reason) = found? {
                 return Err(not_skipped(format!(
-                    "{node} and may have applied it: start a release that can apply the entry, or \
-                     risk acknowledged writes with --force"
+                    "{reason} and may have applied it: start a release that can apply the entry, \
+                     or use --force, which can lose acknowledged writes"
                 )));
             }
         }

@@ -153,8 +153,8 @@ fn check_purge_limit(
 }
 
 /// Whether a request is empty although committed entries follow its position. openraft makes such
-/// requests without end if the entries for a stream were purged. It notices that the follower has
-/// received a snapshot only when that stream ends.
+/// requests without end if the entries for a stream were purged. openraft notices that the
+/// follower has received a snapshot only when that stream ends.
 fn lacks_purged_entries(append: &AppendEntriesRequest<Config>) -> bool {
     append.entries.is_empty() && append.leader_commit > append.prev_log_id
 }
@@ -219,6 +219,7 @@ impl RaftNetworkV2<Config> for Peer {
             // The purge limit applies only to streams that start with entries. A follower that is
             // receiving a snapshot still gets commit notifications, which must not fail.
             let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
+            // The first request is always sent, because it may be a probe.
             let later = input.take_while(|append| ready(!lacks_purged_entries(append)));
             let requests = coalesce_commits(futures::stream::iter(first).chain(later));
             let throttled = requests.scan(throttle, move |throttle, append| {

@@ -63,10 +63,12 @@ pub(crate) struct ApplyProgress {
     /// The entry that could not be applied and has halted the group. After an operator has skipped
     /// that entry, this stays set until the replica has applied the later entries too.
     pub halted: Mutex<Option<Halted>>,
-    /// Whether an entry was skipped that is not yet purged from the log.
+    /// Whether this process has skipped an entry and not yet purged it from the log.
     pub has_skipped: AtomicBool,
     /// Notified when the group halts, and when an entry is skipped.
     pub halted_or_skipped: Notify,
+    /// Notified when the group halts, for the task that records halts in the log.
+    pub halt_to_record: Notify,
     pub metadata: NodeMetadata,
     /// The group's feature level.
     pub feature_level: AtomicU32,
@@ -117,6 +119,7 @@ impl ApplyProgress {
             "the group is halted: a committed entry cannot be applied"
         );
         *self.halted.lock() = Some(halted);
+        self.halt_to_record.notify_one();
         self.halted_or_skipped.notify_one();
         self.notify_reset();
     }
@@ -149,6 +152,7 @@ impl<M: Machine> AppliedState<M> {
             halted: Mutex::new(None),
             has_skipped: AtomicBool::new(false),
             halted_or_skipped: Notify::new(),
+            halt_to_record: Notify::new(),
             unflushed_bytes: AtomicU64::new(0),
             relocated_index: AtomicU64::new(0),
             max_unrelocated: AtomicU64::new(u64::MAX),

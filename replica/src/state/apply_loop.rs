@@ -111,6 +111,7 @@ impl ApplyLoop {
             let applied = self.state.position.lock().applied;
             let from = applied.map_or(0, |applied| applied.index + 1);
             if from >= self.next_index {
+                *self.state.halted.lock() = None;
                 break;
             }
             let entries = self.read_entries(from).await?;
@@ -120,11 +121,11 @@ impl ApplyLoop {
                 return Err(missing_entry(from));
             }
             if run_in_place(|| self.state.apply(entries))?.len() < count {
+                // The group has halted again, at a later entry.
                 self.skip_search_index = 0;
-                return Ok(());
+                break;
             }
         }
-        *self.state.halted.lock() = None;
         // Wakes tasks that wait until the group continues.
         self.state.applied_index.send_modify(|_| {});
         Ok(())

@@ -36,8 +36,8 @@ pub(crate) enum Command {
 }
 
 thread_local! {
-    /// How many more times [`Command::PanicsAfterLimit`] is applied without a panic. A simulated cluster
-    /// runs on one thread, so its replicas share this count.
+    /// How many more times [`Command::PanicsAfterLimit`] is applied without a panic. A simulated
+    /// cluster runs on one thread, so its replicas share this count.
     pub(crate) static APPLIES_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
