@@ -157,7 +157,9 @@ async fn send_batches(
         // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
         let Ok(permit) = Arc::clone(&send_slots).acquire_owned().await else { return };
         // tokio runs the most recently woken task first. One reply wakes many senders. Without
-        // this yield, the first of them would be sent alone, before the others have submitted.
+        // a yield, the first of them would be sent alone, before the others have submitted. The
+        // second yield is for senders that other replies wake meanwhile.
+        tokio::task::yield_now().await;
         tokio::task::yield_now().await;
         // Only one call with message groups is in flight at a time. Otherwise a later call could
         // overtake one that is being retried, and reorder the messages of a group.
