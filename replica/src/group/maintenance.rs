@@ -12,11 +12,10 @@ use futures::stream::FuturesUnordered;
 use machine::{Layout as _, Machine, RequestId};
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::Group;
 use super::retention::Retention;
-use crate::clock::STEP_THRESHOLD_MS;
 use crate::net::{ConnectionClass, Hello, Request};
 use crate::raft_types::StoredMembership;
 
@@ -24,16 +23,16 @@ use crate::raft_types::StoredMembership;
 const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Commands for expired timers in one round, so that the other maintenance work is not starved.
 const MAX_TIMER_COMMANDS_PER_ROUND: u32 = 256;
-const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the leader waits for further clocks if those of the first majority disagree.
+const TIE_BREAK_TIMEOUT: Duration = Duration::from_millis(300);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two attempts to step the machine time forward. If only this node's wall clock
-/// is ahead, the difference remains after each attempt, and the leader would retry all the time.
-const STEP_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause between two comparisons of the clocks.
+const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs on every replica until Raft stops.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
-    let (mut next_step_at, mut retention) = (Instant::now(), Retention::default());
+    let (mut next_comparison_at, mut retention) = (Instant::now(), Retention::default());
     let (mut metrics, mut applied) = (group.0.raft.server_metrics(), group.applied_index());
     // A leader is idle if no entry was applied and no timer expires soon. It then polls less often.
     let (mut is_leader, mut is_idle) = (false, false);
@@ -72,9 +71,12 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         if !group.0.clock.is_running() && !start_clock(&group).await {
             continue;
         }
-        if group.0.clock.behind_ms() > STEP_THRESHOLD_MS && Instant::now() >= next_step_at {
-            step_clock(&group).await;
-            next_step_at = Instant::now() + STEP_INTERVAL;
+        if group.0.clock.is_running()
+            && group.0.clock.needs_readings()
+            && Instant::now() >= next_comparison_at
+        {
+            synchronize_clock(&group).await;
+            next_comparison_at = Instant::now() + SYNCHRONIZE_INTERVAL;
         }
         group.0.clock.set_running(true);
         let is_unchanged = !applied.borrow_and_update().has_changed();
@@ -88,19 +90,18 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
 /// Starts the machine time of a new leader. The time continues from the last entry of earlier
 /// terms, so all those entries must be applied first. No monotonic clock has measured the time
 /// since that entry, so the voters' wall clocks are compared too. Returns false if the leadership
-/// is not confirmed.
+/// is not confirmed, or no majority answers.
 async fn start_clock<M: Machine>(group: &Group<M>) -> bool {
     let barrier = group.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
     if !matches!(tokio::time::timeout(BARRIER_TIMEOUT, barrier).await, Ok(Ok(_))) {
         return false;
     }
     group.0.clock.restart(group.0.state.machine_time());
-    step_clock(group).await;
-    true
+    synchronize_clock(group).await
 }
 
-/// Whether a timer may expire before the next tick. Looks two ticks ahead, because the machine time
-/// can run a little fast.
+/// Whether a timer may expire before the next tick. Looks two ticks ahead, because a tick can be
+/// late.
 fn expires_soon<M: Machine>(group: &Group<M>) -> bool {
     let soon = group.0.clock.now().plus(2 * group.0.ticker.period_ms());
     !matches!(group.with_host(|host, rows| host.machine().due(rows, soon)), Ok(None))
@@ -138,36 +139,44 @@ async fn propose_while_leader<M: Machine>(group: &Group<M>, command: &M::Command
     }
 }
 
-/// Steps the machine time to the time that a majority of wall clocks has reached, if it is far
-/// behind, as in a new group or after a long stop. Waits only for a majority of the voters.
-async fn step_clock<M: Machine>(group: &Group<M>) {
+/// Corrects the machine time by the voters' wall clocks. Returns false if no majority answers.
+async fn synchronize_clock<M: Machine>(group: &Group<M>) -> bool {
     let voters = {
         let metrics = group.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        voter_addresses(&metrics.membership_config)
+        voter_addresses(&metrics.membership_config, group.0.node)
     };
     let requests =
         voters.iter().filter(|(node, _)| *node != group.0.node).map(|(_, address)| async move {
             let hello = Request::Hello { node: group.0.node };
-            let body = group.call_peer(ConnectionClass::Control, address, hello, HELLO_TIMEOUT);
+            let body = group.call_peer(ConnectionClass::Control, address, hello, BARRIER_TIMEOUT);
             Hello::from_bytes(&body.await.ok()?).ok().map(|hello| hello.wall_ms)
         });
     let mut requests: FuturesUnordered<_> = requests.collect();
-    let mut readings = vec![group.0.clock.wall_ms()];
-    while readings.len() <= voters.len() / 2
-        && let Some(reading) = requests.next().await
-    {
-        readings.extend(reading);
+    let mut readings = group.0.clock.start_readings(voters.len());
+    if requests.len() < voters.len() {
+        readings.add_own();
     }
-    group.0.clock.step(&readings, voters.len());
+    let tie_break_deadline = Instant::now() + TIE_BREAK_TIMEOUT;
+    while !readings.is_conclusive() {
+        let answer = match readings.has_majority() {
+            true => timeout_at(tie_break_deadline, requests.next()).await.ok().flatten(),
+            false => requests.next().await,
+        };
+        let Some(wall_ms) = answer else { break };
+        wall_ms.into_iter().for_each(|wall_ms| readings.add(wall_ms));
+    }
+    group.0.clock.synchronize(&readings)
 }
 
 /// The ids and addresses of the voters. A leader can be elected without the learners, so its clock
-/// must not depend on them.
-fn voter_addresses(stored: &StoredMembership) -> Vec<(u64, String)> {
+/// must not depend on them. During a change of members there are two sets of voters, and a leader
+/// has a majority of each. One that contains `leader` is preferred.
+fn voter_addresses(stored: &StoredMembership, leader: u64) -> Vec<(u64, String)> {
     let membership = stored.membership();
-    let with_address = |node: u64| Some((node, membership.get_node(&node)?.addr.clone()));
-    membership.voter_ids().filter_map(with_address).collect()
+    let voters = membership.get_joint_config().iter().max_by_key(|set| set.contains(&leader));
+    let with_address = |node: &u64| Some((*node, membership.get_node(node)?.addr.clone()));
+    voters.into_iter().flatten().filter_map(with_address).collect()
 }
 
 #[cfg(test)]
@@ -179,9 +188,12 @@ mod tests {
     use super::{StoredMembership, voter_addresses};
 
     #[test]
-    fn clocks_of_learners_are_not_counted() {
-        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3])], [4, 5]);
-        let voters = voter_addresses(&StoredMembership::new(None, membership));
-        assert_eq!(voters.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1, 2, 3]);
+    fn clocks_of_one_set_of_voters_are_counted() {
+        let sets = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])];
+        let membership = StoredMembership::new(None, Membership::new_with_defaults(sets, [5, 6]));
+        for (leader, expected) in [(3, [1, 2, 3]), (4, [1, 2, 4])] {
+            let voters = voter_addresses(&membership, leader);
+            assert_eq!(voters.iter().map(|(node, _)| *node).collect::<Vec<_>>(), expected);
+        }
     }
 }

@@ -4,6 +4,7 @@
 
 mod batching;
 mod catch_up;
+mod clock;
 mod disk_faults;
 mod export;
 mod failover;

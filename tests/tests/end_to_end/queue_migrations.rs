@@ -132,3 +132,28 @@ async fn queue_migration_under_load_survives_a_leader_failover() {
     );
     assert_eq!((counters.visible, counters.leased, counters.arriving), (0, 0, 0));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lease_does_not_end_early_after_a_restart_of_all_nodes_and_a_migration() {
+    const LEASE: Duration = Duration::from_secs(6);
+    let cluster = LocalCluster::start();
+    let client = cluster.client().await;
+    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
+    send(&client, &[1]).await;
+    for node in ["1", "2", "3"] {
+        cluster.run_ok(&["dev", "kill", node]);
+    }
+    cluster.run_ok(&["dev", "up"]);
+
+    let client = cluster.client().await;
+    let wait = Duration::from_secs(20);
+    let options = Receive { max_messages: 1, lease: Some(LEASE), wait, ..Receive::default() };
+    let before_lease = Instant::now();
+    assert_eq!(client.receive(QUEUE, options.clone()).await.expect("receive").len(), 1);
+    client.migrate_queue(QUEUE, 2).await.expect("start the migration");
+    wait_for_phase(&client, MigrationPhase::Done).await;
+    assert_eq!(client.receive(QUEUE, options).await.expect("receive").len(), 1);
+    // Timestamps are whole milliseconds.
+    let elapsed = before_lease.elapsed() + Duration::from_millis(5);
+    assert!(elapsed >= LEASE, "the message was delivered again after {elapsed:?}");
+}
