@@ -56,7 +56,7 @@ impl Retention {
         if self.has_stopped {
             return;
         }
-        if let Some(damage) = group.0.state.rows.damage() {
+        if let Some(damage) = group.damage() {
             self.has_stopped = true;
             stop(group, &damage).await;
             return;

@@ -159,6 +159,9 @@ impl<M: Machine> RpcHandler<M> {
         vote: Vote,
         meta: SnapshotMeta,
     ) -> Result<Bytes, String> {
+        if !self.group.0.log.agrees_with_leader(&vote, meta.last_log_id.into_iter()) {
+            return Err("the snapshot conflicts with committed entries".to_owned());
+        }
         let permit = Arc::clone(&self.install_permit).try_acquire_owned().map_err(error_text)?;
         let finished_transfer = self.incoming.lock().take_if(|transfer| transfer.key() == key);
         let IncomingSnapshot { files, writer, .. } =
@@ -221,7 +224,13 @@ impl<M: Machine> GroupRpc for RpcHandler<M> {
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Config>>,
     ) -> BoxStream<'static, Result<AppendResult, String>> {
-        append(&self.group.0.raft, Arc::clone(&self.group.0.leadership), requests)
+        let log = self.group.0.log.clone();
+        let requests = requests.take_while(move |request| {
+            let entries = request.entries.iter().map(|entry| entry.log_id);
+            let ids = request.prev_log_id.into_iter().chain(entries);
+            std::future::ready(log.agrees_with_leader(&request.vote, ids))
+        });
+        append(&self.group.0.raft, Arc::clone(&self.group.0.leadership), requests.boxed())
     }
 }
 

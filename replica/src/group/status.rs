@@ -127,6 +127,11 @@ fn halted_and_repairing(
 }
 
 impl<M: Machine> Group<M> {
+    /// Describes damage that cannot be repaired, if there is any. It stops the replica.
+    pub(super) fn damage(&self) -> Option<String> {
+        self.0.state.rows.damage().or_else(|| self.0.log.conflict())
+    }
+
     /// Describes the damaged bodies, if there are any.
     fn describe_damaged_bodies(&self) -> Option<String> {
         let damaged = self.0.state.rows.quarantine();
@@ -157,11 +162,8 @@ impl<M: Machine> Group<M> {
             .err()
             .map(|fatal| format!("the replica has stopped: {fatal}"));
         let damaged = self.describe_damaged_bodies().or_else(|| self.describe_damaged_entry());
-        let (halted, repairing) = halted_and_repairing(
-            self.halted().or_else(|| self.0.state.rows.damage()),
-            damaged,
-            stopped,
-        );
+        let (halted, repairing) =
+            halted_and_repairing(self.halted().or_else(|| self.damage()), damaged, stopped);
         let acknowledged = |node: &u64| {
             metrics.replication.as_ref().and_then(|replication| replication.get(node)).map(index)
         };

@@ -30,6 +30,8 @@ struct SharedState {
     purge_holds: usize,
     /// The index of the last entry that was found damaged on the disk.
     last_damaged: Option<u64>,
+    /// See [`GroupLog::conflict`].
+    conflict: Option<String>,
 }
 
 /// How far a group's log is durable.
@@ -91,6 +93,7 @@ impl GroupLog {
             tail: TailCache::new(tail_budget),
             purge_holds: 0,
             last_damaged: None,
+            conflict: None,
         };
         let sync = SyncState { synced: last, unsynced_bytes: 0, has_failed: false };
         Ok(Self {
@@ -207,6 +210,39 @@ impl GroupLog {
         self.shared.lock().last_damaged
     }
 
+    /// Whether the entries `ids` of the leader with `vote` can be in one log with the committed
+    /// entries of this replica. Raft assumes that they can. After the first conflict it is never true
+    /// again.
+    pub(crate) fn agrees_with_leader(
+        &self,
+        vote: &Vote,
+        mut ids: impl Iterator<Item = LogId>,
+    ) -> bool {
+        let mut shared = self.shared.lock();
+        let state = &shared.state;
+        // A deposed leader may have other entries, and Raft refuses them.
+        let is_current = state.vote.is_none_or(|own| own.leader_id <= vote.leader_id);
+        // Within one log, the order of the ids is the order of their indexes.
+        if let Some(committed) = state.committed.max(state.purged).filter(|_| is_current)
+            && let Some(id) = ids.find(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
+        {
+            shared.conflict.get_or_insert_with(|| {
+                format!(
+                    "acknowledged writes are missing on the leader, node {}: its entry {id} \
+                     conflicts with committed entry {committed}; copy this node's data directory, \
+                     which still has them",
+                    vote.leader_id.node_id
+                )
+            });
+        }
+        shared.conflict.is_none()
+    }
+
+    /// Describes the conflict that [`Self::agrees_with_leader`] has found. It stops the replica.
+    pub(crate) fn conflict(&self) -> Option<String> {
+        self.shared.lock().conflict.clone()
+    }
+
     /// Frees caches that were not used since the last call.
     pub(crate) fn release_idle_memory(&self) {
         self.shared.lock().tail.release_if_idle();
@@ -249,6 +285,7 @@ impl GroupLog {
             shared.tail.truncate_after(None);
             shared.state = GroupLogState { vote: shared.state.vote, ..GroupLogState::default() };
             shared.last_damaged = None;
+            shared.conflict = None;
         }
         let ops = vec![
             LogOp::TruncateFrom { index: 0 },

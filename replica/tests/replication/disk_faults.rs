@@ -101,3 +101,41 @@ async fn leader_with_a_slow_disk_replies_once_both_followers_have_synced() {
         cluster.kill(node).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn replica_stops_if_the_leader_lacks_its_committed_entries() {
+    const LOST_WRITES: u64 = 10;
+    // With few new writes the leader's log is shorter than the intact one, with many it is longer.
+    for new_writes in [1, 3 * LOST_WRITES] {
+        let cluster = Cluster::start(13, 3).await.expect("the cluster starts");
+        let intact = cluster.leader().expect("a leader is elected");
+        let (damaged, lagging) = (intact % 3 + 1, (intact + 1) % 3 + 1);
+        let write_through = async |node: u64, count: u64| {
+            for number in 0..count {
+                let command = write(1, number);
+                let proposed = cluster.propose(node, RequestId::NONE, &command, CALL_TIMEOUT);
+                proposed.await.expect("the proposal is applied");
+            }
+        };
+        write_through(intact, 3).await;
+        cluster.kill(lagging).await;
+        write_through(intact, LOST_WRITES).await;
+        cluster.kill(intact).await;
+        cluster.kill(damaged).await;
+        cluster.lose_synced_entries(damaged, usize::try_from(LOST_WRITES).expect("small"));
+        cluster.restart(damaged).await.expect("the loss goes unnoticed");
+        cluster.restart(lagging).await.expect("the node restarts");
+        write_through(damaged, new_writes).await;
+
+        cluster.restart(intact).await.expect("the node restarts");
+        tokio::time::sleep(CALL_TIMEOUT).await;
+        let status = cluster.group(intact).expect("the process runs").status();
+        let reason = status.halted.unwrap_or_default();
+        assert!(reason.contains("acknowledged writes are missing"), "{reason}");
+        assert_eq!(status.role, replica::Role::Stopped);
+        write_through(damaged, 1).await;
+        for node in 1..=3 {
+            cluster.kill(node).await;
+        }
+    }
+}
