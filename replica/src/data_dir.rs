@@ -1,5 +1,5 @@
 //! The files of a node's data directory. A marker is an empty file that records a fact by its
-//! existence.
+//! existence. Every other file has checksums.
 //!
 //! ```text
 //!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
@@ -12,7 +12,7 @@
 //!  RECOVERING.epoch  marker: that recovery has already stored its new cluster epoch
 //!  READONLY-1 …      marker: group 1 was recovered, and accepts no writes until it is checked
 //!  log/              the Raft log of all groups
-//!  log.synced        how far the log was synced
+//!  log.synced        where the log begins, and how far it was synced
 //!  group-0/ …        the rows (key-value pairs) of each group's state machine
 //! ```
 
@@ -25,7 +25,9 @@ use machine::GroupId;
 
 use crate::errors::StartError;
 
+pub(crate) const IDENTITY: &str = "IDENTITY";
 pub(crate) const LOCK: &str = "LOCK";
+pub(crate) const LOG: &str = "log";
 pub(crate) const RECOVERING: &str = "RECOVERING";
 pub(crate) const RESTORING: &str = "RESTORING";
 pub(crate) const DRAINED: &str = "DRAINED";
@@ -65,11 +67,49 @@ pub(crate) fn read_only_marker(id: GroupId) -> String {
     format!("{READ_ONLY_PREFIX}{}", id.0)
 }
 
-/// Replaces a file. After a crash it has either the old or the new content.
+/// Fails if a directory that has groups lacks a file that is created before the first group. Such
+/// a file was lost, and a new one would hide the loss.
+pub(crate) fn check_complete(data_dir: &Path) -> io::Result<()> {
+    let has_log = || fs::read_dir(data_dir.join(LOG)).is_ok_and(|mut files| files.next().is_some());
+    if groups_in(data_dir)?.is_empty() {
+        Ok(())
+    } else if !data_dir.join(IDENTITY).exists() {
+        Err(damaged_file(&data_dir.join(IDENTITY), "it is missing"))
+    } else if !has_log() {
+        Err(damaged_file(&data_dir.join(LOG), "it is missing or empty"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The error for a file that a start cannot trust.
+pub(crate) fn damaged_file(path: &Path, reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {reason}", path.display()))
+}
+
+fn checksum_line(text: &str) -> String {
+    format!("sum {:08x}", crc32fast::hash(text.as_bytes()))
+}
+
+/// Reads the text that [`replace_file`] has written. Returns `None` if the file does not exist.
+/// Fails with `InvalidData` if its checksum is wrong.
+pub fn read_file(path: &Path) -> io::Result<Option<String>> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes?,
+    };
+    match String::from_utf8_lossy(&bytes).trim_end().rsplit_once('\n') {
+        Some((text, last)) if last == checksum_line(text) => Ok(Some(text.to_owned())),
+        _ => Err(damaged_file(path, "its checksum is wrong")),
+    }
+}
+
+/// Replaces a file by `text` and a line with its checksum. After a crash the file has either the
+/// old or the new content.
 pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let temporary_path = path.with_extension("new");
     let mut file = File::create(&temporary_path)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(format!("{text}\n{}\n", checksum_line(text)).as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary_path, path)?;
     path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())

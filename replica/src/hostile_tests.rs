@@ -188,6 +188,7 @@ fn damaged_log_never_causes_a_panic() {
     for round in 0..DAMAGED_LOGS {
         let dir = work.path().join(format!("damaged-{round}"));
         fs::create_dir(&dir).expect("the directory is created");
+        fs::copy(work.path().join("log.synced"), dir.with_extension("synced")).expect("copied");
         let damaged_file = rng.random_range(0..files.len());
         for (file_number, (path, bytes)) in files.iter().enumerate() {
             let mut bytes = bytes.clone();

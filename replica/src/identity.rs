@@ -5,11 +5,11 @@
 //!  feature-level 1
 //!  node 3
 //!  epoch 1-00000000beef       only if the cluster was recovered
+//!  sum 1a2b3c4d               the checksum of the lines above
 //! ```
 //! The file has the highest feature level of anything in the directory. It is written before the
 //! first data of a new level, so that an older build refuses to start before it reads anything.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,11 +19,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
-use crate::data_dir::replace_file;
+use crate::data_dir::{IDENTITY, read_file, replace_file};
 use crate::errors::StartError;
 use crate::store_id::StoreIds;
-
-const IDENTITY: &str = "IDENTITY";
 
 /// Stores a feature level durably, before data of that level is written.
 pub(crate) type LevelRecorder = Arc<dyn Fn(FeatureLevel) -> io::Result<()> + Send + Sync>;
@@ -68,11 +66,8 @@ impl DataDirIdentity {
     /// Reads the identity of a data directory. Returns `None` if the directory has no identity file
     /// yet.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
-        match fs::read_to_string(data_dir.join(IDENTITY)) {
-            Ok(text) => Self::parse(&text).map(Some).ok_or(StartError::WrongFormat(text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let text = read_file(&data_dir.join(IDENTITY))?;
+        text.map(|text| Self::parse(&text).ok_or(StartError::WrongFormat(text))).transpose()
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -88,9 +83,9 @@ impl DataDirIdentity {
 
     fn write(self, path: &Path) -> io::Result<()> {
         let Self { node, feature_level, cluster_epoch } = self;
-        let mut text = format!("feature-level {}\nnode {node}\n", feature_level.0);
+        let mut text = format!("feature-level {}\nnode {node}", feature_level.0);
         if cluster_epoch != ClusterEpoch::NONE {
-            text.push_str(&format!("epoch {cluster_epoch}\n"));
+            text.push_str(&format!("\nepoch {cluster_epoch}"));
         }
         replace_file(path, &text)
     }
@@ -177,7 +172,7 @@ mod tests {
 
     fn open(text: &str, supported: u32) -> Result<Arc<IdentityFile>, StartError> {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        fs::write(dir.path().join(IDENTITY), text).expect("written");
+        replace_file(&dir.path().join(IDENTITY), text).expect("written");
         IdentityFile::open(dir.path(), 3, FeatureLevel(supported))
     }
 
@@ -208,8 +203,8 @@ mod tests {
         let cluster_epoch = ClusterEpoch::NONE.next(0xbeef);
         identity.set_cluster_epoch(cluster_epoch).expect("written");
         identity.level_recorder()(FeatureLevel(2)).expect("written");
-        let text = fs::read_to_string(dir.path().join(IDENTITY)).expect("the file");
-        assert_eq!(text, "feature-level 2\nnode 3\nepoch 1-00000000beef\n");
+        let text = std::fs::read_to_string(dir.path().join(IDENTITY)).expect("the file");
+        assert_eq!(text, "feature-level 2\nnode 3\nepoch 1-00000000beef\nsum a63211cc\n");
         let content = DataDirIdentity::read(dir.path()).expect("read").expect("it exists");
         let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_epoch };
         assert_eq!(content, expected);

@@ -40,7 +40,7 @@ mod ticker;
 mod timers;
 
 pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
-pub use data_dir::replace_file;
+pub use data_dir::{read_file, replace_file};
 pub use errors::StartError;
 pub use group::{
     AdmissionController, Applied, ExportPart, ExportStream, Group, GroupStatus, Leader,

@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clock::WallClock;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::data_dir::{
-    DRAINED, LOCK, RECOVERING, RESTORING, create_marker, group_dir, lock_data_dir,
-    read_only_marker, remove_marker,
+    DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, group_dir,
+    lock_data_dir, read_only_marker, remove_marker,
 };
 use crate::errors::StartError;
 use crate::group::{
@@ -162,10 +162,11 @@ impl RaftNode {
         if config.data_dir.join(RESTORING).exists() {
             return Err(StartError::RestoreInterrupted);
         }
+        check_complete(&config.data_dir)?;
         let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
         let fsync_histogram = Arc::new(FsyncHistogram::default());
-        let log = SegmentLog::open(&config.data_dir.join("log"), Arc::clone(&fsync_histogram))
+        let log = SegmentLog::open(&config.data_dir.join(LOG), Arc::clone(&fsync_histogram))
             .map_err(StartError::log)?;
         let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
         let transport = GrpcTransport::with_identity(

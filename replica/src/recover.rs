@@ -34,7 +34,7 @@ use rand::TryRngCore as _;
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::data_dir::{
-    DRAINED, LOCK, RECOVERING, create_marker, group_dir, groups_in, lock_data_dir,
+    DRAINED, LOCK, LOG, RECOVERING, create_marker, group_dir, groups_in, lock_data_dir,
     read_only_marker, remove_marker,
 };
 use crate::errors::StartError;
@@ -95,7 +95,7 @@ impl Inspection {
         })?;
         identity.check_supported(supported)?;
         let log: Arc<dyn LogEngine> =
-            Arc::new(SegmentLog::open_read_only(&data_dir.join("log")).map_err(StartError::log)?);
+            Arc::new(SegmentLog::open_read_only(&data_dir.join(LOG)).map_err(StartError::log)?);
         let mut groups = Vec::new();
         for group in groups_in(data_dir)? {
             let inspection =
@@ -258,8 +258,8 @@ impl Recovery {
             identity.set_cluster_epoch(cluster_epoch)?;
             create_marker(data_dir, EPOCH_STORED)?;
         }
-        let log =
-            SegmentLog::open(&data_dir.join("log"), Arc::default()).map_err(StartError::log)?;
+        SegmentLog::replace_lost_sync_marker(&data_dir.join(LOG))?;
+        let log = SegmentLog::open(&data_dir.join(LOG), Arc::default()).map_err(StartError::log)?;
         let epoch_guard = Arc::new(EpochGuard::new(Some(cluster_epoch), |_| Ok(())));
         Ok(Self {
             data_dir: data_dir.to_owned(),

@@ -27,7 +27,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -36,7 +35,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::blocking::run_in_place;
-use crate::data_dir::replace_file;
+use crate::data_dir::{damaged_file, read_file, replace_file};
 use crate::errors::StartError;
 use crate::limits::MAX_STORE_IDS;
 use crate::rng;
@@ -88,22 +87,14 @@ enum IdentitySource {
     Response,
 }
 
-/// The last line of the file. Without it, a flipped bit could lock out a healthy peer.
-fn checksum_line(lines: &str) -> String {
-    format!("sum {:08x}", crc32fast::hash(lines.as_bytes()))
-}
-
 fn format_file(own: StoreIdentity, peers: &PeerStores) -> String {
     let lines: Vec<_> = [&own].into_iter().chain(peers.values()).map(ToString::to_string).collect();
-    let lines = lines.join("\n");
-    format!("{lines}\n{}\n", checksum_line(&lines))
+    lines.join("\n")
 }
 
 /// Returns this node's identity and those of its peers, or `None` if the file is damaged.
 fn parse_file(text: &str) -> Option<(StoreIdentity, PeerStores)> {
-    let (lines, _) =
-        text.trim_end().rsplit_once('\n').filter(|(lines, last)| *last == checksum_line(lines))?;
-    let mut stores = lines.lines().map(StoreIdentity::parse);
+    let mut stores = text.lines().map(StoreIdentity::parse);
     let own = stores.next()??;
     let peers = stores.map(|peer| peer.map(|peer| (peer.node, peer))).collect::<Option<_>>()?;
     Some((own, peers))
@@ -137,17 +128,13 @@ impl StoreIds {
     /// Reads the file, or creates it with a new store id.
     pub(crate) fn open(data_dir: &Path, node: u64) -> Result<Self, StartError> {
         let path = data_dir.join(STORE_IDS);
-        let (own, peers) = match fs::read_to_string(&path) {
-            Ok(text) => parse_file(&text).ok_or_else(|| {
-                let reason = format!("the file {STORE_IDS} is damaged: replace this node");
-                io::Error::new(io::ErrorKind::InvalidData, reason)
-            })?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        let (own, peers) = match read_file(&path)? {
+            Some(text) => parse_file(&text).ok_or_else(|| damaged_file(&path, "invalid lines"))?,
+            None => {
                 let own = StoreIdentity { node, store_id: rng::random_u64(), starts: 0 };
                 replace_file(&path, &format_file(own, &PeerStores::new()))?;
                 (own, PeerStores::new())
             }
-            Err(error) => return Err(error.into()),
         };
         let state = Mutex::new(StoreIdState { own: Some(own), peers, ..StoreIdState::default() });
         Ok(Self { state, remembered: watch::Sender::new(None), path: Mutex::new(Some(path)) })
@@ -313,6 +300,8 @@ impl StoreIdState {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use futures::FutureExt as _;
 
     use super::*;

@@ -13,9 +13,9 @@
 //! A *grab* checks whether a packet has a share left, an *open* claims the share, and a *credit*
 //! pays it into the wallet.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use parking_lot::Mutex;
 
@@ -68,10 +68,8 @@ impl DegradationSettings {
     }
 
     fn read(file: &Path) -> Result<Self, DegradationError> {
-        match fs::read_to_string(file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            text => text?.lines().try_fold(Self::default(), Self::with_setting),
-        }
+        let text = replica::read_file(file)?.unwrap_or_default();
+        text.lines().try_fold(Self::default(), Self::with_setting)
     }
 }
 

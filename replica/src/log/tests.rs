@@ -232,12 +232,12 @@ fn closed_log_opens_with_all_entries() {
 }
 
 #[test]
-fn sync_marker_of_zeros_is_ignored() {
-    for bytes in [0, 5, 12] {
-        let dir = closed_log(20);
-        fs::write(dir.path().join("log.synced"), vec![0_u8; bytes]).expect("the sync marker");
-        let start = reopen(dir.path()).expect("the log is intact");
-        assert_eq!(start.last.map(|id| id.index), Some(19), "a marker of {bytes} zeros");
+fn sync_marker_of_zeros_is_accepted_only_before_the_first_segment() {
+    for bytes in [0, 5, 20] {
+        for (dir, opens) in [(temp_dir(), true), (closed_log(20), false)] {
+            fs::write(dir.path().join("log.synced"), vec![0_u8; bytes]).expect("the sync marker");
+            assert_eq!(reopen(dir.path()).is_ok(), opens, "a marker of {bytes} zeros");
+        }
     }
 }
 

@@ -11,17 +11,31 @@ use super::engine::Position;
 use super::packed_rows::PackedRows;
 use super::rocks::{CURRENT, read_position_of};
 use super::tables::{PACKED_ROWS, POSITION, ROWS, failed};
+use crate::data_dir::{damaged_file, read_file};
 
 /// The last applied entry and the membership of the flushed rows in `dir`. Returns `None` if `dir`
 /// has no row store.
 pub(crate) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> {
-    let current = match fs::read_to_string(dir.join(CURRENT)) {
-        Ok(current) => current,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
+    let Some(current) = read_file(&dir.join(CURRENT))? else {
+        return match dir.exists() && has_tables(dir)? {
+            true => Err(damaged_file(&dir.join(CURRENT), "it is missing")),
+            false => Ok(None),
+        };
     };
     let db = open_read_only(&dir.join(current), &[POSITION]).map_err(io::Error::other)?;
     read_position_of(&db).map(Some).map_err(io::Error::other)
+}
+
+/// Whether `dir` or a directory below it has a table file of RocksDB.
+fn has_tables(dir: &Path) -> io::Result<bool> {
+    for item in fs::read_dir(dir)? {
+        let path = item?.path();
+        if path.extension().is_some_and(|end| end == "sst") || (path.is_dir() && has_tables(&path)?)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Visits all rows of the checkpoint in `dir` in key order.

@@ -38,13 +38,14 @@ use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::live_bytes::{BodyTotals, GroupLiveBytes};
 use super::memtable::{BodyState, Memtables};
+use super::offline_reader::read_position_offline;
 use super::packed_rows::PackedRows;
 use super::quarantine::Quarantine;
 use super::row_snapshot::RowSnapshot;
 use super::scrub::{scrub_log_entries, scrub_stored};
 use super::snapshot::{SnapshotData, SnapshotWriter};
 use super::tables::{BODIES, BODY_INDEX, POSITION, ROWS, RocksBudget, failed, family, open_db};
-use crate::data_dir::replace_file;
+use crate::data_dir::{damaged_file, read_file, replace_file};
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_SMALL_BODY_BYTES};
 use crate::log::GroupLog;
 
@@ -71,7 +72,7 @@ pub(crate) struct RocksRows {
 impl RocksRows {
     /// Opens or creates the rows in `dir`, and deletes the remains of interrupted snapshots. `log`
     /// has the bodies. `dense` is the state machine's range of keys that are packed into shared
-    /// records.
+    /// records. If the rows are damaged, it fails and deletes nothing.
     pub(crate) fn open(
         dir: &Path,
         budget: RocksBudget,
@@ -79,31 +80,20 @@ impl RocksRows {
         dense: Option<DenseKeyRange>,
     ) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
-        let current = match fs::read_to_string(dir.join(CURRENT)) {
-            Ok(name) => name,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                replace_file(&dir.join(CURRENT), "rows-0")?;
-                "rows-0".to_owned()
-            }
-            Err(error) => return Err(error),
-        };
-        let mut highest_number: u64 = 0;
-        for item in fs::read_dir(dir)? {
-            let item = item?;
-            let name = item.file_name().to_string_lossy().into_owned();
-            let number = name.rsplit('-').next().and_then(|number| number.parse().ok());
-            highest_number = highest_number.max(number.unwrap_or(0));
-            let is_incoming =
-                name.starts_with("incoming-") && !item.path().join(INSTALLED).exists();
-            if name != CURRENT && name != current && !is_incoming {
-                match item.file_type()?.is_dir() {
-                    true => fs::remove_dir_all(item.path())?,
-                    // A new CURRENT that was not renamed.
-                    false => fs::remove_file(item.path())?,
-                }
-            }
+        // RocksDB deletes the tables that its manifest does not list, and takes a truncated manifest
+        // for an older one. So the rows are checked before they are opened for writing.
+        let applied = read_position_offline(dir)?.and_then(|position| position.applied);
+        if let Some(purged) = log.state().purged.filter(|purged| Some(*purged) > applied) {
+            let reason = format!("its rows lack entry {}, which the log has purged", purged.index);
+            return Err(damaged_file(dir, reason));
         }
+        let stored_name = read_file(&dir.join(CURRENT))?;
+        let current = stored_name.as_deref().unwrap_or("rows-0");
         let db = open_db(&dir.join(current), &budget, dense).map_err(io::Error::other)?;
+        if stored_name.is_none() {
+            replace_file(&dir.join(CURRENT), current)?;
+        }
+        let highest_number = delete_remains(dir, current)?;
         let is_empty = |name| is_empty(&db, name).map_err(io::Error::other);
         let live_bytes = GroupLiveBytes::new(budget.live_bytes.clone(), is_empty(BODY_INDEX)?);
         let write_state = WriteState { has_bodies: !is_empty(BODIES)? };
@@ -451,6 +441,24 @@ impl RowEngine for RocksRows {
         on_snapshot_taken();
         read(&RowSnapshot { rows: self, frozen, db: &db, snapshot: &snapshot })
     }
+}
+
+/// Deletes replaced databases, checkpoints and installed snapshots. Files with other names stay.
+/// Returns the highest number in a name.
+fn delete_remains(dir: &Path, current: &str) -> io::Result<u64> {
+    let mut highest_number = 0;
+    for item in fs::read_dir(dir)? {
+        let item = item?;
+        let name = item.file_name().to_string_lossy().into_owned();
+        let Some((kind, number)) = name.rsplit_once('-') else { continue };
+        let Ok(number) = number.parse::<u64>() else { continue };
+        highest_number = highest_number.max(number);
+        let is_installed = kind.starts_with("incoming-") && item.path().join(INSTALLED).exists();
+        if name != current && (kind == "rows" || kind == "checkpoint" || is_installed) {
+            fs::remove_dir_all(item.path())?;
+        }
+    }
+    Ok(highest_number)
 }
 
 fn is_empty(db: &DB, name: &str) -> Result<bool, StoreFailure> {

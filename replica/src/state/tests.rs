@@ -459,7 +459,7 @@ fn lost_rows_are_applied_again_from_the_log() {
     // The last checkpoint has what was flushed before the crash.
     let image = store.dir.path().join("image");
     fs::create_dir_all(image.join("rows-0")).expect("made");
-    fs::write(image.join("CURRENT"), "rows-0").expect("written");
+    crate::replace_file(&image.join("CURRENT"), "rows-0").expect("written");
     let from = flushed.dir().expect("on disk");
     for item in fs::read_dir(from).expect("a checkpoint") {
         let item = item.expect("an item");

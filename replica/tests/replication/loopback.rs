@@ -301,7 +301,7 @@ impl LoopbackCluster {
     }
 
     /// Restarts a node, and retries while its data directory is still locked.
-    async fn try_restart_when_free(&mut self, node: u64) -> Result<(), StartError> {
+    pub(crate) async fn try_restart_when_free(&mut self, node: u64) -> Result<(), StartError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             match self.restart(node).await {

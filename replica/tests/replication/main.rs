@@ -5,6 +5,7 @@
 mod batching;
 mod catch_up;
 mod clock;
+mod damaged_files;
 mod disk_faults;
 mod export;
 mod failover;

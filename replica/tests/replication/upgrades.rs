@@ -149,13 +149,13 @@ async fn older_release_rejects_newer_data_with_the_reason() {
     );
     assert!(refused.to_string().contains("start the newer release again"), "{refused}");
     // The level is also stored in the rows, so editing the identity file does not help.
-    std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
+    replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3")
         .expect("the identity file is written");
     cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
     let flushed = cluster.nodes[&3].replica.flush(GROUP, 0).await;
     flushed.expect("the rows are flushed");
     cluster.stop(3).await;
-    std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
+    replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3")
         .expect("the identity file is written");
     let refused =
         cluster.restart_at_level(3, OLD).await.expect_err("the rows are of the newer release");

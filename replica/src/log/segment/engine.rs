@@ -5,7 +5,7 @@
 //! return frames: encoded entries with their checksums.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
@@ -18,7 +18,7 @@ use super::disk::{LogDir, SyncHook, damaged};
 use super::footer::GroupMetadata;
 use super::index::{EntryPosition, EntryRun, GroupEntries, SegmentIndex};
 use super::record::{RECORD_HEADER_BYTES, RecordKind};
-use super::scan::{BlockReader, ScannedLog, scan_log};
+use super::scan::{BlockReader, scan_log};
 use super::scrub::scrub_step;
 use super::writer::{LogWriter, log_position};
 use crate::codec;
@@ -67,7 +67,7 @@ impl SegmentLog {
         sync_hook: Option<SyncHook>,
     ) -> io::Result<Self> {
         let dir = LogDir::open(path, segment_bytes, sync_hook)?;
-        let writer = LogWriter::open(dir, &path.with_extension("synced"))?;
+        let writer = LogWriter::open(dir, &marker_path(path))?;
         let index = writer.index();
         let (jobs, queue) = channel();
         let thread = thread::Builder::new().name("log-writer".into());
@@ -75,13 +75,25 @@ impl SegmentLog {
         Ok(Self { index, jobs: Some(jobs), writer: Some(writer), tail_budget: Arc::default() })
     }
 
-    /// Opens a log without changing it. All submitted jobs fail.
+    /// Opens a log without changing it, for a recovery. All submitted jobs fail. The sync marker may
+    /// be missing.
     pub(crate) fn open_read_only(path: &Path) -> io::Result<Self> {
-        let ScannedLog { index, end, .. } = scan_log(&LogDir::open_read_only(path))?;
-        let position = index.segments.back().map_or(0, |newest| log_position(newest, end));
-        SyncMarker::check(&path.with_extension("synced"), position)?;
-        let index = Arc::new(RwLock::new(index));
+        let (scanned, marker) = (scan_log(&LogDir::open_read_only(path))?, marker_path(path));
+        if marker.exists() {
+            SyncMarker::check(&marker, scanned.extent())?;
+        }
+        let index = Arc::new(RwLock::new(scanned.index));
         Ok(Self { index, jobs: None, writer: None, tail_budget: Arc::default() })
+    }
+
+    /// If the sync marker is missing, accepts the log as it is. Only a recovery may do this, because
+    /// the log may have lost acknowledged entries.
+    pub(crate) fn replace_lost_sync_marker(path: &Path) -> io::Result<()> {
+        if !marker_path(path).exists() {
+            let scanned = scan_log(&LogDir::open_read_only(path))?;
+            SyncMarker::create(&marker_path(path), scanned.extent())?;
+        }
+        Ok(())
     }
 
     /// Opens a log with small segments.
@@ -124,6 +136,10 @@ impl SegmentLog {
             None => Ok(None),
         }
     }
+}
+
+fn marker_path(log_dir: &Path) -> PathBuf {
+    log_dir.with_extension("synced")
 }
 
 impl LogEngine for SegmentLog {

@@ -23,6 +23,8 @@ use super::record::{
     ALIGNMENT, LogChange, RECORD_HEADER_BYTES, RECORD_MAGIC, RECORD_PREFIX_BYTES, RecordHeader,
     SEGMENT_HEADER_BYTES,
 };
+use super::writer::log_position;
+use crate::log::sync_marker::LogExtent;
 
 /// The least number of bytes that a [`BlockReader`] reads at a time.
 const BLOCK_BYTES: usize = 1024 * 1024;
@@ -78,6 +80,18 @@ pub(super) struct ScannedLog {
     pub end: u64,
     /// Whether the newest segment has a footer. True if there is no segment.
     pub is_sealed: bool,
+}
+
+impl ScannedLog {
+    pub(super) fn extent(&self) -> LogExtent {
+        match (self.index.segments.front(), self.index.segments.back()) {
+            (Some(oldest), Some(newest)) => LogExtent {
+                oldest_segment: oldest.header.number,
+                end: log_position(newest, self.end),
+            },
+            _ => LogExtent::EMPTY,
+        }
+    }
 }
 
 /// Reads the log. An `InvalidData` error means damage.

@@ -161,8 +161,7 @@ fn copy_log_files(from: &Path, to: &Path) {
         let path = item.expect("an item").path();
         fs::copy(&path, to.join("log").join(path.file_name().expect("a name"))).expect("copied");
     }
-    // A new log has no sync marker.
-    let _ = fs::copy(from.join("log.synced"), to.join("log.synced"));
+    fs::copy(from.join("log.synced"), to.join("log.synced")).expect("copied");
 }
 
 fn read_log_files(image: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -623,9 +622,11 @@ fn missing_segment_prevents_the_start() {
     let newest = |work: &TempDir| {
         read_log_files(work.path()).into_keys().rfind(|name| name.starts_with("segment-"))
     };
-    for (name, what) in
-        [(Some("segment-00000000000000000002".to_owned()), "missing"), (None, "synced up to")]
-    {
+    for (name, what) in [
+        (Some("segment-00000000000000000001".to_owned()), "missing"),
+        (Some("segment-00000000000000000002".to_owned()), "missing"),
+        (None, "synced up to"),
+    ] {
         let work = sealed_log();
         let name = name.or_else(|| newest(&work)).expect("segments");
         fs::remove_file(work.path().join("log").join(name)).expect("removed");
@@ -635,14 +636,15 @@ fn missing_segment_prevents_the_start() {
 }
 
 #[test]
-fn damage_before_the_last_write_is_found_without_the_sync_marker() {
+fn damage_before_the_last_write_is_found_with_an_outdated_sync_marker() {
     let work = temp_dir();
     let log = SegmentLog::open(&work.path().join("log"), Arc::default()).expect("a new log opens");
+    let outdated = fs::read(work.path().join("log.synced")).expect("the sync marker");
     for index in 0..5 {
         submit(&log, GROUPS[1], vec![append(1, index, 300)]).expect("written");
     }
     drop(log);
-    fs::remove_file(work.path().join("log.synced")).expect("removed");
+    fs::write(work.path().join("log.synced"), outdated).expect("written");
     let path = work.path().join("log/segment-00000000000000000001");
     flip_bit(&path, 400);
     let refused = open(work.path(), None).err().expect("refused");

@@ -41,8 +41,6 @@ const PREZERO_AFTER_SMALL_WRITES: u32 = 8;
 pub(super) struct LogWriter {
     dir: LogDir,
     marker: SyncMarker,
-    /// The position that was last written to the sync marker.
-    marked_position: u64,
     index: Arc<RwLock<SegmentIndex>>,
     segment: Arc<Segment>,
     /// Where the next record is written.
@@ -60,10 +58,11 @@ pub(super) struct LogWriter {
 impl LogWriter {
     /// Reads and checks the log, and begins a new segment. An `InvalidData` error means damage.
     pub(super) fn open(dir: LogDir, marker: &Path) -> io::Result<Self> {
-        let ScannedLog { index, end, is_sealed } = scan_log(&dir)?;
+        let scanned = scan_log(&dir)?;
+        SyncMarker::check(marker, scanned.extent())?;
+        let marker = SyncMarker::create(marker, scanned.extent())?;
+        let ScannedLog { index, end, is_sealed } = scanned;
         let newest = index.segments.back().cloned();
-        let log_end = newest.as_ref().map_or(0, |newest| log_position(newest, end));
-        let marker = SyncMarker::open(marker, log_end)?;
         if let Some(newest) = newest.as_ref().filter(|_| !is_sealed) {
             dir.write_footer(newest, end, &index.footer())?;
         }
@@ -73,7 +72,6 @@ impl LogWriter {
         let mut writer = Self {
             dir,
             marker,
-            marked_position: 0,
             index: Arc::new(RwLock::new(index)),
             segment,
             end,
@@ -149,12 +147,7 @@ impl LogWriter {
     }
 
     fn update_marker(&mut self) -> io::Result<()> {
-        let synced = log_position(&self.segment, self.end);
-        if self.marked_position != synced {
-            self.marker.set(synced)?;
-            self.marked_position = synced;
-        }
-        Ok(())
+        self.marker.set_end(log_position(&self.segment, self.end))
     }
 
     /// Writes and syncs jobs.
@@ -300,11 +293,12 @@ impl LogWriter {
         self.delete_unneeded_segments()
     }
 
-    fn delete_unneeded_segments(&self) -> io::Result<()> {
-        loop {
-            let Some(segment) = self.index.write().pop_unneeded() else { return Ok(()) };
-            self.dir.delete_segment(segment)?;
+    fn delete_unneeded_segments(&mut self) -> io::Result<()> {
+        let unneeded: Vec<_> = std::iter::from_fn(|| self.index.write().pop_unneeded()).collect();
+        if let Some(last) = unneeded.last() {
+            self.marker.set_oldest_segment(last.header.number + 1)?;
         }
+        unneeded.into_iter().try_for_each(|segment| self.dir.delete_segment(segment))
     }
 }
 
