@@ -132,6 +132,11 @@ impl<M: Machine> ClusterHarness<M> {
         }
     }
 
+    pub(crate) fn is_any_halted(&self) -> bool {
+        let mut groups = NODES.filter_map(|node| self.cluster.group(node));
+        groups.any(|group| group.status().halted.is_some())
+    }
+
     /// Kills the nodes that have reported a fatal error, as a real process would exit.
     pub(crate) async fn kill_failed_nodes(&self) {
         for node in NODES {
@@ -142,6 +147,18 @@ impl<M: Machine> ClusterHarness<M> {
             }
             self.cluster.kill(node).await;
         }
+    }
+
+    /// Restarts the nodes that have failed, as a service manager does. A node can fail long after
+    /// the fault: it tries for some time to fetch a corrupt entry. Fails if a node does not restart
+    /// or has panicked during the run.
+    pub(crate) async fn restart_failed_nodes(&self) -> Result<(), String> {
+        let failed: Vec<u64> = NODES.filter(|node| self.cluster.failure(*node).is_some()).collect();
+        self.kill_failed_nodes().await;
+        for node in failed {
+            self.restart(node).await?;
+        }
+        self.first_panic.lock().take().map_or(Ok(()), Err)
     }
 
     /// Makes a node's log writes fail, even after restarts, until [`Self::free_disk`].
@@ -285,8 +302,7 @@ impl<M: Machine> ClusterHarness<M> {
             }
             if leader == leaving {
                 // Halted members may need a snapshot from this node.
-                let mut groups = NODES.filter_map(|node| self.cluster.group(node));
-                if groups.any(|group| group.status().halted.is_some()) {
+                if self.is_any_halted() {
                     return Ok(false);
                 }
                 // The next step retries a failed transfer.

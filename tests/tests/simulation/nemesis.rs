@@ -36,6 +36,29 @@ pub(crate) async fn random_faults(run: &QueueRun, rng: &mut StdRng) {
     }
 }
 
+/// Injects faults of all kinds, and in between restarts a node from a corrupt log whenever a
+/// replica is halted.
+pub(crate) async fn corruption_while_halted(run: &QueueRun, rng: &mut StdRng) {
+    let deadline = Instant::now() + FAULT_PHASE;
+    let (harness, skewed_node) = (&run.harness, rng.random_range(1..=MEMBERS));
+    while Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(rng.random_range(50..700))).await;
+        if harness.is_any_halted() && rng.random() {
+            // After a restart no cache hides the damage. The start or a later read finds it.
+            let (node, is_found_at_start) = (harness.random_node(rng), rng.random());
+            harness.cluster.kill(node).await;
+            if is_found_at_start {
+                harness.cluster.corrupt_entries(node, 1);
+            }
+            let result = harness.cluster.restart(node).await;
+            harness.cluster.corrupt_entries(node, 1);
+            harness.log(&format!("restart {node} with a corrupt log: {result:?}"));
+        } else if let Err(violation) = inject_fault(harness, rng, skewed_node).await {
+            run.report(violation);
+        }
+    }
+}
+
 /// Injects nothing, for bugs that show without faults.
 pub(crate) async fn no_faults(_: &QueueRun, _: &mut StdRng) {
     tokio::time::sleep(QUIET_PHASE).await;

@@ -54,13 +54,12 @@ detects! {
 /// Checks that all invariants hold despite a bug that panics in `apply`. The group recovers because
 /// the simulated operator skips the entry or installs a fix, or because a snapshot replaces it.
 /// `TERCET_FROM` and `TERCET_SEEDS` set the first seed and the number of seeds.
-fn assert_survived(bug: QueueBug) {
+fn assert_survived(bug: QueueBug, nemesis: impl AsyncFn(&QueueRun, &mut StdRng) + Copy) {
     let mut has_panicked = false;
     let first = env_number("TERCET_FROM").unwrap_or(SEEDS.start);
     for seed in first..first + env_number("TERCET_SEEDS").unwrap_or(SEEDS.end - SEEDS.start) {
         plant(bug);
-        let result =
-            in_simulated_time(seed, run_seed(seed, LIVENESS_TIMEOUT, nemesis::random_faults));
+        let result = in_simulated_time(seed, run_seed(seed, LIVENESS_TIMEOUT, nemesis));
         if let Err(violations) = result {
             panic!("seed {seed}: {violations}");
         }
@@ -72,12 +71,19 @@ fn assert_survived(bug: QueueBug) {
 
 #[test]
 fn invariants_hold_after_skipping_an_entry_that_panics_on_all_replicas() {
-    assert_survived(QueueBug::Panics);
+    assert_survived(QueueBug::Panics, nemesis::random_faults);
 }
 
 #[test]
 fn invariants_hold_after_a_panic_on_some_replicas() {
-    assert_survived(QueueBug::PanicsOnSomeReplicas);
+    assert_survived(QueueBug::PanicsOnSomeReplicas, nemesis::random_faults);
+}
+
+#[test]
+fn invariants_hold_if_nodes_stop_on_a_corrupt_log_while_the_group_is_halted() {
+    for bug in [QueueBug::Panics, QueueBug::PanicsOnSomeReplicas] {
+        assert_survived(bug, nemesis::corruption_while_halted);
+    }
 }
 
 #[test]

@@ -217,6 +217,11 @@ async fn skip_halted_entries(run: Arc<QueueRun>) {
     }
     loop {
         tokio::time::sleep(OPERATOR_INTERVAL).await;
+        if run.is_healed()
+            && let Err(violation) = run.harness.restart_failed_nodes().await
+        {
+            run.report(violation);
+        }
         let cluster = &run.harness.cluster;
         let Some(leader) = cluster.leader() else { continue };
         let status = cluster.group(leader).map(|group| group.status());
