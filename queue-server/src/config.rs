@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Parser;
 use machine::{FeatureLevel, GroupId};
 use proto::placement::{REPLICAS, initial_members};
+use replica::RowStoreMemory;
 use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
@@ -78,9 +79,12 @@ pub struct Config {
     #[arg(long = "member", value_parser = parse_member, required = true)]
     pub members: Vec<(u64, String)>,
     /// Refuse new messages when the disk has fewer free bytes. Receives and acknowledgements
-    /// continue.
-    #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES", default_value_t = 1 << 30)]
-    pub min_disk_free_bytes: u64,
+    /// continue. Default: a quarter of the disk, and at most 1 GiB.
+    #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES")]
+    pub min_disk_free_bytes: Option<u64>,
+    /// Memory for the cache and the write buffers of the stored rows of all groups.
+    #[arg(long, env = "TERCET_ROW_STORE_MIB", default_value = "40", value_name = "MIB")]
+    pub row_store_mib: RowStoreMemory,
     /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
     /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.

@@ -54,7 +54,7 @@ impl Node {
             replica,
             group_count: config.groups,
             request_counters: Arc::default(),
-            disk: DiskGuard::new(config.min_disk_free_bytes),
+            disk: DiskGuard::default(),
             tls_listeners,
             directory: OnceLock::new(),
             queue_groups: RwLock::default(),
@@ -109,7 +109,7 @@ impl Node {
 
     /// Fails if the disk is too full for new messages.
     pub(crate) fn check_disk_space(&self) -> Result<(), String> {
-        self.disk.check(|| self.replica.disk().0)
+        self.disk.check(|| self.replica.volume_space())
     }
 
     pub(crate) fn name(&self) -> &str {

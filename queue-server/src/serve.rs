@@ -8,7 +8,8 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use machine::GroupId;
 use replica::{
-    NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, system_wall_clock,
+    NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
+    system_wall_clock,
 };
 use telemetry::MetricsAccess;
 use tokio::net::TcpListener;
@@ -125,7 +126,9 @@ pub(crate) async fn serve(
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     tracing::debug!(descriptors = tls::raise_open_file_limit(), "limit of open files");
     let Listeners { grpc, http, tcp } = listeners;
-    let replica = Arc::new(RaftNode::open(replica_config(&config, &tls_listeners))?);
+    let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
+    let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
+    let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
     }

@@ -9,6 +9,7 @@ use ledger::Fen;
 use ledger::limits::MAX_BALANCE_FEN;
 use machine::{FeatureLevel, GroupId};
 use packets::limits::{MAX_SHARE_FEN, MAX_SHARES, MIN_SHARE_FEN};
+use replica::RowStoreMemory;
 use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
@@ -76,6 +77,11 @@ pub struct Config {
     /// the lowest latency.
     #[arg(long, env = "TERCET_LINGER_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
+    /// Memory for the cache and the write buffers of the stored rows of all groups.
+    // Accounts are accessed at random, and the write buffers merge all changes to an account
+    // between two flushes into one write. So the default is larger than the queue's.
+    #[arg(long, env = "TERCET_ROW_STORE_MIB", default_value = "320", value_name = "MIB")]
+    pub row_store_mib: RowStoreMemory,
     /// Let everybody register with a funded wallet, and accept calls without a session token. For
     /// local clusters.
     #[arg(long)]

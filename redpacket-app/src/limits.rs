@@ -9,7 +9,6 @@ use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use replica::RowStoreMemory;
 use tls::{ConnectionLimits, ConnectionTimeouts};
 
 // Commands and reads of a group.
@@ -35,13 +34,6 @@ pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for refreshing the group's time. A refresh fails if the group accepts no commands, and
 /// the read then uses the old time.
 pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
-/// Memory for the rows of all groups. Accounts are accessed at random, and the write buffers merge
-/// all changes to an account between two flushes into one write.
-pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
-    all_bytes: 320 * MIB,
-    write_buffers_bytes: 192 * MIB,
-    memtable_bytes: 16 * MIB,
-};
 const MIB: usize = 1024 * 1024;
 /// A node counts as ready while it has at most this many committed entries left to apply.
 pub(crate) const MAX_READY_LAG: u64 = 256;

@@ -20,7 +20,6 @@ use crate::access::keys;
 use crate::api;
 use crate::app::{App, AppCell};
 use crate::config::Config;
-use crate::limits::ROWS_MEMORY;
 use crate::restore::restore;
 use crate::shard::Shard;
 use crate::shard_map::ShardMap;
@@ -174,7 +173,7 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
     })?;
     match config.group_mismatch(&replica.stored_groups().map_err(StartError::from)?) {
         Some(problem) => Err(NodeError::Config(problem)),
-        None => Ok(replica.with_row_store_memory(ROWS_MEMORY)),
+        None => Ok(replica.with_row_store_memory(config.row_store_mib)),
     }
 }
 

@@ -22,6 +22,7 @@ use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::data_dir::{IDENTITY, read_file, replace_file};
 use crate::errors::StartError;
 use crate::store_id::StoreIds;
+use crate::volume::Volume;
 
 /// Stores a feature level durably, before data of that level is written.
 pub(crate) type LevelRecorder = Arc<dyn Fn(FeatureLevel) -> io::Result<()> + Send + Sync>;
@@ -38,6 +39,7 @@ pub(crate) struct NodeMetadata {
     pub store_ids: Arc<StoreIds>,
     /// When the node started.
     pub started: Instant,
+    pub volume: Volume,
 }
 
 impl NodeMetadata {
@@ -50,6 +52,7 @@ impl NodeMetadata {
             epoch_guard: Arc::default(),
             store_ids: Arc::default(),
             started: Instant::now(),
+            volume: Volume::unlimited(),
         }
     }
 }

@@ -38,6 +38,7 @@ mod state;
 mod store_id;
 mod ticker;
 mod timers;
+mod volume;
 
 pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
 pub use data_dir::{read_file, replace_file};
@@ -59,3 +60,4 @@ pub use restore::{GroupBackup, PutFiles, RestoreHooks};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use state::{ChangeListener, RowStoreMemory};
 pub use timers::RaftTimers;
+pub use volume::{Volume, VolumeSpace};

@@ -4,6 +4,7 @@
 //! stays in the Raft log until it is deleted or relocated (copied into the row store). A body is
 //! live while the state machine still needs it.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Members of one group, learners included.
@@ -31,8 +32,17 @@ pub const MAX_FSYNC_BYTES: usize = 8 * 1024 * 1024;
 pub const SMALL_WRITE_BYTES: u64 = 16 * 1024;
 /// Zeros that are written at a time.
 pub const PREZERO_BYTES: u64 = 128 * 1024;
-/// A segment of the log is full at this size. The last write can exceed it.
+/// A segment of the log is full at this size, or earlier on a small volume. The last write can
+/// exceed it.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
+/// On a small volume, a segment has the volume's size divided by this.
+pub const SEGMENTS_PER_VOLUME: u64 = 128;
+/// The size of a segment on a volume of 512 MiB, the smallest that is supported.
+pub const MIN_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
+/// A volume is nearly full if less than its size divided by this is free.
+pub const RESERVE_DIVISOR: u64 = 4;
+/// A volume with this much free space is never nearly full, unless an operator sets more.
+pub const MAX_RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
 /// How many files of deleted segments are kept for reuse. An fsync is faster in a reused file than
 /// in a new one. One purge deletes about this many segments.
 pub const MAX_SPARE_SEGMENTS: usize = 4;
@@ -99,20 +109,17 @@ pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 pub const MAX_STORE_IDS: usize = 1024;
 /// Rows are flushed, and the log is purged, after this many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
-/// Bytes of the log that are kept, for all groups together. Followers then need no snapshot after a
-/// short absence, and most bodies are deleted before they would have to be relocated. The log may
+/// Segments of the log that are kept if the volume has room. Followers then need no snapshot after
+/// a short absence, and most bodies are deleted before they would have to be relocated. The log may
 /// be larger while at least half of it consists of live bodies.
-pub const LOG_BYTES_KEPT: u64 = 1024 * 1024 * 1024;
-/// The log may exceed the kept size by this many bytes. Only then are the live bodies of old
-/// entries relocated (copied into the row store), and the entries purged. A relocation reads the
-/// whole body index, so it should be rare.
-pub const LOG_BYTES_SLACK: u64 = 256 * 1024 * 1024;
-/// The slack that is actually used is the larger of [`LOG_BYTES_SLACK`] and the kept bytes divided
-/// by this.
+pub const KEPT_SEGMENTS: u64 = 16;
+/// The log may exceed the kept size by a slack: the kept size divided by this. Only then are the
+/// live bodies of old entries relocated (copied into the row store), and the entries purged. A
+/// relocation reads the whole body index, so it should be rare.
 pub const LOG_SLACK_DIVISOR: u64 = 4;
 /// Log entries of one group that are kept. The log's index needs four bytes of memory for each.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
-/// As [`LOG_BYTES_SLACK`], in entries.
+/// The slack of the log (see [`LOG_SLACK_DIVISOR`]), in entries.
 pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
 /// For a slow member, or one that receives a snapshot, the log may grow to this multiple of its
 /// usual size.
@@ -154,29 +161,28 @@ pub const MAX_EXPORT_PARTS_WAITING: usize = 4;
 pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
 /// Outbox streams from one group to another that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
-/// A group's memtable is flushed at this size.
-pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
-/// The flush threshold while all memtables of the process together exceed twice [`MEMTABLE_BYTES`].
+/// A group's memtable is flushed at a tenth of the row stores' memory, and at most at this size.
+pub const MAX_MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
+/// The flush threshold while all memtables of the process together exceed twice the usual one.
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
 /// Rows in one multi-get. RocksDB needs a few hundred bytes of working memory for each row, and
 /// with this many rows that memory fits into the CPU cache.
 pub const MAX_MULTI_GET_ROWS: usize = 512;
 /// Memory of the row stores of all groups of a process: write buffers and block cache. The cache
-/// gets what the buffers do not use.
+/// gets what the buffers do not use. The servers have a flag for it.
 pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
+/// The values that an operator may set for it, in MiB.
+pub const ROW_STORE_MEMORY_MIB: RangeInclusive<usize> = 16..=1024 * 1024;
 /// The block cache has 2 to the power of this many shards. A small cache must have few shards, so
 /// that each shard has room for whole blocks and for the 256 KiB units in which write buffers are
 /// charged to the cache.
 pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
-/// Write buffers of the row stores of all groups of a process. When they are full, all are flushed.
-pub const TOTAL_WRITE_BUFFER_BYTES: usize = 24 * 1024 * 1024;
 /// Bytes of one RocksDB write buffer.
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// Table files that one group keeps open, because the process may have a low limit of open files.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
 
-const _: () = assert!(TOTAL_WRITE_BUFFER_BYTES < ROW_STORE_MEMORY_BYTES);
-const _: () = assert!(MIN_MEMTABLE_BYTES < MEMTABLE_BYTES);
+const _: () = assert!(MIN_MEMTABLE_BYTES < (*ROW_STORE_MEMORY_MIB.start() << 20) / 10);
 const _: () = assert!(TAIL_CACHE_BYTES >= MAX_ENTRIES_IN_FLIGHT_BYTES);
 const _: () = assert!(MAX_PROPOSALS_WAITING_BYTES > machine::limits::MAX_COMMAND_BYTES);
 const _: () = assert!(MAX_ENTRIES_IN_FLIGHT_BYTES >= machine::limits::ENTRY_SOFT_LIMIT_BYTES);
@@ -184,16 +190,16 @@ const _: () = assert!(MAX_LINGERING_COMMANDS < machine::limits::MAX_COMMANDS_PER
 const _: () = assert!(MAX_APPEND_BYTES + machine::limits::MAX_COMMAND_BYTES < MAX_MESSAGE_BYTES);
 const _: () =
     assert!(SEGMENT_BYTES + (MAX_FSYNC_BYTES + MAX_MESSAGE_BYTES) as u64 <= u32::MAX as u64);
-const _: () = assert!(MAX_SPARE_SEGMENTS as u64 * SEGMENT_BYTES == LOG_BYTES_SLACK);
+const _: () = assert!(MAX_SPARE_SEGMENTS as u64 == KEPT_SEGMENTS / LOG_SLACK_DIVISOR);
 // More zeros are written when half of the pre-zeroed range is left. A small write must fit into
 // that half.
 const _: () = assert!(SMALL_WRITE_BYTES <= PREZERO_BYTES / 2);
-const _: () = assert!(SEGMENT_BYTES <= LOG_BYTES_SLACK && FLUSH_AFTER_LOG_BYTES <= LOG_BYTES_KEPT);
+const _: () = assert!(FLUSH_AFTER_LOG_BYTES <= KEPT_SEGMENTS * SEGMENT_BYTES);
 // Retention purges the log of an idle group before garbage collection would copy its entries.
-const _: () = assert!(MIN_GC_SEGMENTS * SEGMENT_BYTES > LOG_BYTES_SLACK);
+const _: () = assert!(MIN_GC_SEGMENTS > KEPT_SEGMENTS / LOG_SLACK_DIVISOR);
 const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);
-const _: () = assert!(LOG_BYTES_KEPT / SCRUB_BYTES_PER_S < SCRUB_INTERVAL.as_secs());
+const _: () = assert!(KEPT_SEGMENTS * SEGMENT_BYTES / SCRUB_BYTES_PER_S < SCRUB_INTERVAL.as_secs());
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES < MAX_MESSAGE_BYTES);
 const _: () = assert!(machine::limits::ENTRY_SOFT_LIMIT_BYTES <= MAX_APPEND_BYTES);
 const _: () = assert!(

@@ -42,6 +42,7 @@ use crate::state::{RocksBudget, RocksRows, RowEngine, RowStoreMemory};
 use crate::store_id::StoreIds;
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
+use crate::volume::{Volume, VolumeSpace};
 
 /// How long a node waits for a leader transfer, which normally takes a few milliseconds.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -149,6 +150,11 @@ impl OutboxSink for Groups {
 impl RaftNode {
     /// Locks the data directory and opens the log. Must be called within a tokio runtime.
     pub fn open(config: RaftNodeConfig) -> Result<Self, StartError> {
+        Self::open_on(Volume::of(&config.data_dir), config)
+    }
+
+    /// As [`Self::open`]. `volume` reports the space for the data directory.
+    pub fn open_on(volume: Volume, config: RaftNodeConfig) -> Result<Self, StartError> {
         fs::create_dir_all(&config.data_dir)?;
         let lock = File::options()
             .create(true)
@@ -166,7 +172,8 @@ impl RaftNode {
         let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
         let fsync_histogram = Arc::new(FsyncHistogram::default());
-        let log = SegmentLog::open(&config.data_dir.join(LOG), Arc::clone(&fsync_histogram))
+        let log_dir = config.data_dir.join(LOG);
+        let log = SegmentLog::open_on(volume.clone(), &log_dir, Arc::clone(&fsync_histogram))
             .map_err(StartError::log)?;
         let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
         let transport = GrpcTransport::with_identity(
@@ -193,6 +200,7 @@ impl RaftNode {
                 epoch_guard,
                 store_ids,
                 started: Instant::now(),
+                volume,
             },
             config,
             transport: Arc::new(transport),
@@ -385,8 +393,13 @@ impl RaftNode {
     /// Free and total bytes of the disk with the data directory. Both are 0 if they are unknown.
     #[must_use]
     pub fn disk(&self) -> (u64, u64) {
-        let stat = rustix::fs::statvfs(&self.config.data_dir);
-        stat.map_or((0, 0), |stat| (stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
+        self.metadata.volume.read()
+    }
+
+    /// Reads the space of the volume with the data directory.
+    #[must_use]
+    pub fn volume_space(&self) -> VolumeSpace {
+        self.metadata.volume.space()
     }
 
     /// The applied index of a group, and the hash of all its rows at that index.

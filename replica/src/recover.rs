@@ -45,6 +45,7 @@ use crate::state::{
     AppliedState, Applier, ApplyLoop, Position, RocksBudget, RocksRows, RowEngine as _,
     read_position_offline, relocate_without_peers,
 };
+use crate::volume::Volume;
 
 /// The name of the marker file that exists once the current recovery has stored its cluster epoch.
 const EPOCH_STORED: &str = "RECOVERING.epoch";
@@ -259,7 +260,8 @@ impl Recovery {
             create_marker(data_dir, EPOCH_STORED)?;
         }
         SegmentLog::replace_lost_sync_marker(&data_dir.join(LOG))?;
-        let log = SegmentLog::open(&data_dir.join(LOG), Arc::default()).map_err(StartError::log)?;
+        let log = SegmentLog::open_on(Volume::of(data_dir), &data_dir.join(LOG), Arc::default())
+            .map_err(StartError::log)?;
         let epoch_guard = Arc::new(EpochGuard::new(Some(cluster_epoch), |_| Ok(())));
         Ok(Self {
             data_dir: data_dir.to_owned(),
@@ -271,6 +273,7 @@ impl Recovery {
                 epoch_guard,
                 store_ids: Arc::default(),
                 started: tokio::time::Instant::now(),
+                volume: Volume::of(data_dir),
             },
             log: Arc::new(log),
             budget: RocksBudget::default(),

@@ -74,11 +74,38 @@ impl SingleNode {
         Self::start(Keys::NotRequired, Some(grpc), extra_args)
     }
 
-    fn start(keys: Keys, grpc_address: Option<&str>, extra_args: &[&str]) -> Self {
+    /// Starts a node without key pairs on a tmpfs of `mib` MiB, which ends with the process.
+    /// Returns `None` if this machine allows no mount namespace.
+    #[must_use]
+    pub fn on_volume(mib: u32) -> Option<Self> {
         let dir = temp_dir();
+        let data = dir.path().join("1");
+        fs::create_dir(&data).expect("create the data directory");
+        let mounted = |program: &Path| {
+            let script = format!(r#"mount -t tmpfs -o size={mib}m tmpfs "$0" && exec "$@""#);
+            let mut command = Command::new("unshare");
+            command.args(["--mount", "--map-root-user", "sh", "-c", &script]);
+            command.arg(&data).arg(program);
+            command
+        };
+        mounted(Path::new("true")).output().ok().filter(|output| output.status.success())?;
+        Some(Self::spawn(mounted(&binary("queue-server")), dir, Keys::NotRequired, None, &[]))
+    }
+
+    fn start(keys: Keys, grpc_address: Option<&str>, extra_args: &[&str]) -> Self {
+        let command = Command::new(binary("queue-server"));
+        Self::spawn(command, temp_dir(), keys, grpc_address, extra_args)
+    }
+
+    fn spawn(
+        mut command: Command,
+        dir: TempDir,
+        keys: Keys,
+        grpc_address: Option<&str>,
+        extra_args: &[&str],
+    ) -> Self {
         let [grpc, http, tcp] = free_ports().map(|port| format!("127.0.0.1:{port}"));
         let grpc = grpc_address.map_or(grpc, str::to_owned);
-        let mut command = Command::new(binary("queue-server"));
         command.args([
             "--node",
             "1",

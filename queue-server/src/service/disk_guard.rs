@@ -6,44 +6,35 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use replica::VolumeSpace;
 
-/// Interval at which the free space is read.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which the free space is read. The sends of one interval must fit into the reserve of
+/// the smallest volume.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The required free space, and the cached last reading.
-#[derive(Debug)]
+/// The cached last reading of the disk's space.
+#[derive(Debug, Default)]
 pub(crate) struct DiskGuard {
-    min_free_bytes: u64,
-    last_reading: Mutex<Option<(Instant, u64)>>,
+    last_reading: Mutex<Option<(Instant, VolumeSpace)>>,
 }
 
 impl DiskGuard {
-    /// A `min_free_bytes` of 0 turns the check off.
-    pub(crate) const fn new(min_free_bytes: u64) -> Self {
-        Self { min_free_bytes, last_reading: Mutex::new(None) }
-    }
-
-    /// Fails if less than the minimum is free. Calls `read_free_bytes` only if the cached reading
-    /// is older than [`CHECK_INTERVAL`].
-    pub(crate) fn check(&self, read_free_bytes: impl FnOnce() -> u64) -> Result<(), String> {
-        let free_bytes = {
+    /// Fails if the disk is nearly full. Calls `read_space` only if the cached reading is older
+    /// than [`CHECK_INTERVAL`].
+    pub(crate) fn check(&self, read_space: impl FnOnce() -> VolumeSpace) -> Result<(), String> {
+        let space = {
             let mut last_reading = self.last_reading.lock();
             match *last_reading {
-                Some((read_at, free_bytes)) if read_at.elapsed() < CHECK_INTERVAL => free_bytes,
-                _ => {
-                    let free_bytes = read_free_bytes();
-                    *last_reading = Some((Instant::now(), free_bytes));
-                    free_bytes
-                }
+                Some((read_at, space)) if read_at.elapsed() < CHECK_INTERVAL => space,
+                _ => last_reading.insert((Instant::now(), read_space())).1,
             }
         };
-        if free_bytes >= self.min_free_bytes {
+        if !space.is_nearly_full() {
             return Ok(());
         }
         Err(format!(
-            "the disk is nearly full: {free_bytes} bytes are free, and below {} no message is \
-             accepted",
-            self.min_free_bytes
+            "the disk is nearly full: {} bytes are free, and below {} no message is accepted",
+            space.free_bytes, space.reserve_bytes
         ))
     }
 }
@@ -54,11 +45,10 @@ mod tests {
 
     #[test]
     fn a_nearly_full_disk_refuses_messages_and_free_space_is_cached() {
-        let guard = DiskGuard::new(100);
-        assert!(guard.check(|| 100).is_ok());
+        let guard = DiskGuard::default();
+        assert!(guard.check(|| VolumeSpace::new(100, 400, None)).is_ok());
         assert!(guard.check(|| unreachable!("the last reading is cached")).is_ok());
-        let full = DiskGuard::new(100).check(|| 99);
+        let full = DiskGuard::default().check(|| VolumeSpace::new(99, 400, None));
         assert!(full.is_err_and(|reason| reason.contains("99 bytes are free")));
-        assert!(DiskGuard::new(0).check(|| 0).is_ok());
     }
 }

@@ -6,12 +6,15 @@
 //! newest, the log has these parts:
 //!
 //! ```text
-//!  purged | waits for relocation (up to LOG_BYTES_SLACK) | kept (LOG_BYTES_KEPT)
+//!  purged | waits for relocation (the slack) | kept (KEPT_SEGMENTS)
 //! ```
-//! The kept part serves followers that were away briefly. It may exceed `LOG_BYTES_KEPT` as long as
-//! live bodies make up at least half of it, so that a backlog of messages is not copied. For a slow
-//! member, or one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR` times as much is kept.
-//! A member that needs more gets a snapshot.
+//! The kept part serves followers that were away briefly. It may be larger as long as live bodies
+//! make up at least half of it, so that a backlog of messages is not copied. For a slow member, or
+//! one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member
+//! that needs more gets a snapshot.
+//!
+//! All these sizes shrink with the volume and with its free space (see [`crate::volume`]). When
+//! space is short, the row store is compacted too. Neither needs new writes to go on.
 //!
 //! The byte limits apply to all groups together. An idle group is flushed and purged too, because
 //! segments are deleted oldest first: its few old entries would prevent the deletion of all later
@@ -29,7 +32,8 @@ use std::time::Duration;
 
 use machine::Machine;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::Instant;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 
 use super::handle::Group;
 use super::membership::is_sending_snapshot;
@@ -37,16 +41,29 @@ use crate::limits::FLUSH_AFTER_LOG_BYTES;
 
 /// How often a replica checks what it can purge.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// After it has freed space in the row store, a replica pauses this many times as long as that
+/// took, and at least for [`PURGE_INTERVAL`].
+const RECLAIM_PAUSE_FACTOR: u32 = 4;
+const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
 
 /// Flushes and purges one group.
 pub(super) struct Retention {
     next_purge_at: Instant,
     has_stopped: bool,
+    /// The task that frees space in the row store. It returns whether another may free more.
+    reclaim: Option<JoinHandle<bool>>,
+    /// The applied and the relocated index when that task began.
+    reclaimed_at: Option<(u64, u64)>,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { next_purge_at: Instant::now() + PURGE_INTERVAL, has_stopped: false }
+        Self {
+            next_purge_at: Instant::now() + PURGE_INTERVAL,
+            has_stopped: false,
+            reclaim: None,
+            reclaimed_at: None,
+        }
     }
 }
 
@@ -80,9 +97,10 @@ impl Retention {
             count_live_log_bytes(group);
         }
         let relocated = group.0.state.relocated_index.load(Ordering::Relaxed);
-        if group.0.state.needs_relocation(&group.0.log) {
+        if group.0.state.relocation_index(&group.0.log).is_some() {
             flush(group).await;
         }
+        self.reclaim_if_short(group, (applied, relocated)).await;
         // A damaged entry can be purged only after its bodies are relocated, so a flush is
         // requested that relocates at least up to that entry.
         let damaged =
@@ -93,7 +111,7 @@ impl Retention {
         }
         let retention_index = group.0.state.retention_index(&group.0.log);
         let purge_index = last_purgeable(retention_index, damaged, applied, flushed, relocated);
-        if purge_index <= purged || group.0.log.has_purge_hold() {
+        if purge_index <= purged || group.0.state.is_log_held(&group.0.log) {
             return;
         }
         // For a member that needs a snapshot, entries are kept as long as the hard limit allows.
@@ -111,6 +129,41 @@ impl Retention {
         // Raft itself would keep entries for a slow follower without limit. Raising `purge_limit`
         // ends the append stream of any follower behind it, so that Raft can purge those entries.
         group.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
+    }
+
+    /// If the volume is short of space, frees the space of deleted rows in the background.
+    /// `indexes` are the applied and the relocated index.
+    async fn reclaim_if_short<M: Machine>(&mut self, group: &Group<M>, indexes: (u64, u64)) {
+        if let Some(task) = self.reclaim.take_if(|task| task.is_finished())
+            && task.await.unwrap_or(false)
+        {
+            self.reclaimed_at = None;
+        }
+        let volume = &group.0.state.metadata.volume;
+        let is_unchanged = self.reclaimed_at == Some(indexes);
+        if self.reclaim.is_some() || is_unchanged || !volume.space().is_short() {
+            return;
+        }
+        self.reclaimed_at = Some(indexes);
+        // This drops the last snapshot, which has hard links to old files.
+        flush(group).await;
+        let (id, rows, volume) = (group.0.id.0, Arc::clone(&group.0.state.rows), volume.clone());
+        let reclaim = move || {
+            // A relocation may use its room at the same time.
+            rows.reclaim_space(&|| volume.space().copy_room() / 2).unwrap_or_else(|error| {
+                tracing::warn!(group = id, %error, "cannot free the space of deleted rows");
+                false
+            })
+        };
+        self.reclaim = Some(tokio::spawn(async move {
+            let began = Instant::now();
+            let may_free_more = tokio::task::spawn_blocking(reclaim).await.unwrap_or(false);
+            sleep(
+                (began.elapsed() * RECLAIM_PAUSE_FACTOR).clamp(PURGE_INTERVAL, MAX_RECLAIM_PAUSE),
+            )
+            .await;
+            may_free_more
+        }));
     }
 }
 

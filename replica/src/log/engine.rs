@@ -130,6 +130,11 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// there is one.
     fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64>;
 
+    /// The bytes that the log takes on the volume. A log in memory takes none.
+    fn bytes(&self) -> u64 {
+        0
+    }
+
     /// Verifies about `max_bytes` of the segment files that are no longer written to. A log in
     /// memory has nothing to verify.
     fn scrub(&self, _from: ScrubPosition, _max_bytes: u64) -> LogScrubStep {

@@ -249,6 +249,11 @@ impl GroupLog {
         self.read_buffer.release_if_idle();
     }
 
+    /// The bytes that the log of all groups takes on the volume.
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        self.engine.bytes()
+    }
+
     /// The last entry of this group that is older than the tail of the log. An entry belongs to the
     /// tail if it is within both the newest `tail_bytes` of the shared log and the newest
     /// `tail_entries` of this group. Returns `None` if all older entries are purged.

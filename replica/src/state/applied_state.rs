@@ -33,11 +33,12 @@ use crate::blocking::run_in_place;
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::limits::{
-    LOG_BYTES_KEPT, LOG_BYTES_SLACK, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, LOG_SLACK_DIVISOR,
-    MAX_APPLY_LOCK_WAIT, MAX_LOG_RETENTION_FACTOR,
+    KEPT_SEGMENTS, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, MAX_APPLY_LOCK_WAIT,
+    MAX_LOG_RETENTION_FACTOR,
 };
 use crate::log::GroupLog;
 use crate::raft_types::{Answers, Entry, LogId, SnapshotMeta, StoredMembership};
+use crate::volume::LogSizes;
 
 /// The state machine of a group with its rows.
 ///
@@ -367,39 +368,50 @@ impl ApplyProgress {
         Ok(())
     }
 
-    /// How many bytes of the log are kept, or `None` if the live bodies are not counted yet.
-    fn kept_bytes(&self) -> Option<u64> {
-        self.rows.live_log_bytes().map(bytes_to_keep)
+    /// The sizes that the log should have, or `None` if the live bodies are not counted yet.
+    fn log_sizes(&self, log: &GroupLog) -> Option<LogSizes> {
+        let live_bytes = self.rows.live_log_bytes()?;
+        Some(self.metadata.volume.space().log_sizes(log.shared_bytes(), live_bytes))
     }
 
     /// The last entry that need not be kept; 0 if there is none.
     pub(crate) fn retention_index(&self, log: &GroupLog) -> u64 {
-        log.last_index_before_tail(self.kept_bytes().unwrap_or(u64::MAX), LOG_ENTRIES_KEPT)
-            .unwrap_or(0)
+        let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.kept);
+        log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT).unwrap_or(0)
     }
 
     /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &GroupLog) -> u64 {
-        let bytes = self.kept_bytes().unwrap_or(u64::MAX).saturating_mul(MAX_LOG_RETENTION_FACTOR);
+        let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.limit);
         log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
     }
 
-    /// Whether the log is so long that bodies should be relocated and old entries purged.
-    pub(crate) fn needs_relocation(&self, log: &GroupLog) -> bool {
-        let Some(kept) = self.kept_bytes() else { return false };
-        let slack = LOG_BYTES_SLACK.max(kept / LOG_SLACK_DIVISOR);
-        let index = log.last_index_before_tail(
-            kept.saturating_add(slack),
-            LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK,
-        );
-        index.unwrap_or(0) > self.relocated_index.load(Ordering::Relaxed)
+    /// Whether the log is kept for a backup or a snapshot that reads it. On a nearly full volume
+    /// the space is needed more.
+    pub(crate) fn is_log_held(&self, log: &GroupLog) -> bool {
+        log.has_purge_hold() && !self.metadata.volume.space().is_nearly_full()
+    }
+
+    /// The entry up to which bodies should be relocated now, so that old entries can be purged.
+    /// Returns `None` unless the log is too long.
+    pub(crate) fn relocation_index(&self, log: &GroupLog) -> Option<u64> {
+        let sizes = self.log_sizes(log).filter(|_| !self.is_log_held(log))?;
+        let relocated = self.relocated_index.load(Ordering::Relaxed);
+        let max_entries = LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK;
+        log.last_index_before_tail(sizes.relocate_above, max_entries)
+            .filter(|excess| *excess > relocated)?;
+        let wanted = log.last_index_before_tail(sizes.kept, LOG_ENTRIES_KEPT)?;
+        let affordable = log.last_index_before_tail(sizes.min_unrelocated, u64::MAX)?;
+        Some(wanted.min(affordable)).filter(|index| *index > relocated)
     }
 
     /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
-    /// damaged, and also if the live bodies are not counted yet or exceed [`LOG_BYTES_KEPT`].
+    /// damaged, and also if the live bodies are not counted yet or are too many to copy at once.
     pub(crate) fn damaged_purge_index(&self, log: &GroupLog) -> Option<u64> {
-        log.damaged()
-            .filter(|_| self.rows.live_log_bytes().is_some_and(|live| live <= LOG_BYTES_KEPT))
+        let damaged = log.damaged()?;
+        let space = self.metadata.volume.space();
+        let max_bytes = space.copy_room().min(KEPT_SEGMENTS * space.segment_bytes());
+        self.rows.live_log_bytes().is_some_and(|live| live <= max_bytes).then_some(damaged)
     }
 
     /// Whether the bytes of live bodies must be counted before the log can be purged.
@@ -407,13 +419,3 @@ impl ApplyProgress {
         self.rows.live_log_bytes().is_none()
     }
 }
-
-/// The log may grow to twice the bytes of its live bodies, and at least to [`LOG_BYTES_KEPT`].
-const fn bytes_to_keep(live: u64) -> u64 {
-    let wanted = live.saturating_mul(2);
-    if wanted > LOG_BYTES_KEPT { wanted } else { LOG_BYTES_KEPT }
-}
-
-// If all bodies in the log are live, none is relocated, even with 10 % of overhead around them.
-const _: () = assert!(bytes_to_keep(100 * LOG_BYTES_KEPT) > 110 * LOG_BYTES_KEPT);
-const _: () = assert!(bytes_to_keep(LOG_BYTES_KEPT / 2) == LOG_BYTES_KEPT);

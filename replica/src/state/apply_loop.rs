@@ -221,7 +221,11 @@ impl RaftStateMachine<Config> for ApplyLoop {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<SnapshotData>>, io::Error> {
-        let current = self.current.lock().clone().filter(|current| !current.snapshot.has_failed());
+        // The log must continue after the snapshot.
+        let purged = self.log.state().purged.map(|id| id.index);
+        let current = self.current.lock().clone().filter(|current| {
+            !current.snapshot.has_failed() && current.meta.last_log_id.map(|id| id.index) >= purged
+        });
         let nothing_applied = self.state.position.lock().applied.is_none();
         if current.is_some() || nothing_applied {
             return Ok(current);
@@ -246,12 +250,14 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<SnapshotData>, io::Error> {
         let applied = self.state.position.lock().applied.as_ref().map_or(0, |id| id.index);
         let max_unrelocated = self.state.max_unrelocated.load(Ordering::Relaxed);
-        let relocate_upto = match self.state.needs_relocation(&self.log) {
-            true => self.state.retention_index(&self.log).min(applied),
-            false => 0,
-        };
+        let relocate_upto = self.state.relocation_index(&self.log).unwrap_or(0).min(applied);
         let snapshot =
             self.build(relocate_upto.max(applied.saturating_sub(max_unrelocated))).await?;
+        if self.state.metadata.volume.space().is_short() {
+            // Its hard links would keep the files that compactions delete.
+            let unlinked = self.current.lock().take();
+            run_in_place(|| drop(unlinked));
+        }
         // Resets the request for relocation, unless a different one has arrived meanwhile.
         let _ = self.state.max_unrelocated.compare_exchange(
             max_unrelocated,

@@ -18,7 +18,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use machine::{BodyRef, Rows, StoreFailure};
 use parking_lot::Mutex;
-use rocksdb::{DB, FlushOptions, Options, WriteBatch};
+use rocksdb::{DB, Options, WriteBatch};
 
 use super::bodies::{BodiesWriter, BodyIndexEntry, read_bodies};
 use super::body_index;
@@ -26,7 +26,7 @@ use super::engine::RowEngine;
 use super::flush::WriteState;
 use super::live_bytes::BodyTotals;
 use super::quarantine::Quarantine;
-use super::tables::{BODIES, BODY_INDEX, FAMILIES, failed, family, no_wal};
+use super::tables::{BODIES, BODY_INDEX, failed, family, flush_families, no_wal};
 use crate::limits::{
     COUNT_BATCH_BODIES, MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES,
 };
@@ -214,6 +214,5 @@ pub(super) fn load_snapshot_bodies(db: &DB, dir: &Path) -> Result<(), StoreFailu
     });
     read.map_err(failed)?;
     db.write_opt(batch, &no_wal()).map_err(failed)?;
-    let families = FAMILIES.iter().map(|name| family(db, name)).collect::<Result<Vec<_>, _>>()?;
-    db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(failed)
+    flush_families(db)
 }

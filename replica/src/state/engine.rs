@@ -82,6 +82,13 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// because it pauses to leave time for other work.
     fn count_live_log_bytes(&self) -> Result<(), StoreFailure>;
 
+    /// Frees the space of deleted rows and bodies, and counts the live bodies in the log again.
+    /// This is slow. `room` returns the bytes that it may write before it frees any. Returns
+    /// whether another call may free more. A store in memory does nothing.
+    fn reclaim_space(&self, _room: &dyn Fn() -> u64) -> Result<bool, StoreFailure> {
+        Ok(false)
+    }
+
     /// Describes damage that cannot be repaired from another replica, if there is any. This replica
     /// must stop then.
     fn damage(&self) -> Option<String>;

@@ -18,6 +18,7 @@ mod body_index;
 mod body_reader;
 mod body_relocation;
 mod change_listener;
+mod compaction;
 mod engine;
 mod flush;
 mod live_bytes;

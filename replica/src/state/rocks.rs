@@ -34,6 +34,7 @@ use super::body_relocation::{
     count_log_bodies, load_snapshot_bodies, read_log_body, relocate, store_bodies,
     write_snapshot_bodies,
 };
+use super::compaction::compact_dead;
 use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::live_bytes::{BodyTotals, GroupLiveBytes};
@@ -326,6 +327,13 @@ impl RowEngine for RocksRows {
         // The shared log is not purged until every group is counted, so a failed count is treated
         // as 0 live bytes.
         self.recount_bodies(count_log_bodies).inspect_err(|_| self.live_bytes.clear())
+    }
+
+    fn reclaim_space(&self, room: &dyn Fn() -> u64) -> Result<bool, StoreFailure> {
+        // The estimate is too high after bodies were deleted that are larger than the average.
+        self.recount_bodies(count_log_bodies)?;
+        let _turn = self.budget.compaction_turn.lock();
+        self.store.read(|db| compact_dead(db, room()))
     }
 
     fn damage(&self) -> Option<String> {

@@ -11,18 +11,21 @@
 //! families are flushed together, so they always agree.
 
 use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
 
 use machine::{DenseKeyRange, StoreFailure};
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, Env,
-    LruCacheOptions, Options, WriteBufferManager, WriteOptions,
+    FlushOptions, LruCacheOptions, Options, WriteBufferManager, WriteOptions,
 };
 
 use super::live_bytes::LiveBytes;
 use super::memtable::MemtableBudget;
 use crate::limits::{
-    BLOCK_CACHE_SHARD_BITS, MAX_SMALL_BODY_BYTES, MAX_TABLE_FILES_OPEN, MEMTABLE_BYTES,
-    ROW_STORE_MEMORY_BYTES, TOTAL_WRITE_BUFFER_BYTES, WRITE_BUFFER_BYTES,
+    BLOCK_CACHE_SHARD_BITS, MAX_MEMTABLE_BYTES, MAX_SMALL_BODY_BYTES, MAX_TABLE_FILES_OPEN,
+    ROW_STORE_MEMORY_BYTES, ROW_STORE_MEMORY_MIB, WRITE_BUFFER_BYTES,
 };
 
 pub(super) const ROWS: &str = "rows";
@@ -39,6 +42,11 @@ const SORTED_ACCESS: &str = "memtable_batch_lookup_optimization=true;memtable_in
 const WRITE_BUFFER_FILTER_RATIO: f64 = 0.01;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 const MIB: u64 = 1024 * 1024;
+/// A compaction copies the live bodies out of this fraction of the blob files, oldest first.
+pub(super) const BLOB_GC_FRACTION: f64 = 0.25;
+/// RocksDB's manifest and its text log begin a new file at this size. Otherwise they grow with
+/// every flush, and each checkpoint copies the manifest.
+const MAX_HISTORY_FILE_BYTES: usize = 256 * 1024;
 
 /// What the row stores of a process share.
 #[derive(Clone)]
@@ -47,27 +55,45 @@ pub(crate) struct RocksBudget {
     buffers: WriteBufferManager,
     pub(super) live_bytes: LiveBytes,
     pub(super) memtables: MemtableBudget,
+    /// Held by the group that compacts to free space, because each uses the same free space.
+    pub(super) compaction_turn: Arc<Mutex<()>>,
 }
 
-/// Memory for the rows of all groups of a process, in bytes.
+/// Memory for the rows of all groups of a process: RocksDB's write buffers, and its block cache
+/// with the indexes and filters. The cache gets what the buffers do not use. It is parsed from a
+/// number of MiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowStoreMemory {
-    /// Write buffers and block cache together. The cache gets what the buffers do not use.
-    pub all_bytes: usize,
+    bytes: usize,
+}
+
+impl RowStoreMemory {
     /// The limit of all of RocksDB's write buffers. When they are full, all are flushed.
-    pub write_buffers_bytes: usize,
+    const fn write_buffers_bytes(self) -> usize {
+        self.bytes / 5 * 3
+    }
+
     /// The size at which a group's memtable is flushed. This memtable is a buffer in front of
     /// RocksDB, not one of RocksDB's write buffers.
-    pub memtable_bytes: usize,
+    fn memtable_bytes(self) -> usize {
+        MAX_MEMTABLE_BYTES.min(self.bytes / 10)
+    }
 }
 
 impl Default for RowStoreMemory {
     fn default() -> Self {
-        Self {
-            all_bytes: ROW_STORE_MEMORY_BYTES,
-            write_buffers_bytes: TOTAL_WRITE_BUFFER_BYTES,
-            memtable_bytes: MEMTABLE_BYTES,
-        }
+        Self { bytes: ROW_STORE_MEMORY_BYTES }
+    }
+}
+
+impl FromStr for RowStoreMemory {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (min, max) = ROW_STORE_MEMORY_MIB.into_inner();
+        let mib = text.parse().ok().filter(|mib| ROW_STORE_MEMORY_MIB.contains(mib));
+        let mib: usize = mib.ok_or_else(|| format!("expected MiB from {min} to {max}"))?;
+        Ok(Self { bytes: mib << 20 })
     }
 }
 
@@ -79,19 +105,24 @@ impl Default for RocksBudget {
 
 impl RocksBudget {
     pub(crate) fn of(memory: RowStoreMemory) -> Self {
-        let RowStoreMemory { all_bytes, write_buffers_bytes, memtable_bytes } = memory;
         let mut cache = LruCacheOptions::default();
-        cache.set_capacity(all_bytes);
+        cache.set_capacity(memory.bytes);
         cache.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
         let cache = Cache::new_lru_cache_opts(&cache);
         let allow_stall = false;
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
-            write_buffers_bytes,
+            memory.write_buffers_bytes(),
             allow_stall,
             cache.clone(),
         );
-        let memtables = MemtableBudget::new(memtable_bytes);
-        Self { cache, buffers, live_bytes: LiveBytes::default(), memtables }
+        let memtables = MemtableBudget::new(memory.memtable_bytes());
+        Self {
+            cache,
+            buffers,
+            live_bytes: LiveBytes::default(),
+            memtables,
+            compaction_turn: Arc::default(),
+        }
     }
 }
 
@@ -103,21 +134,18 @@ struct CompactionProfile {
     level0_slowdown_files: i32,
     level1_bytes: u64,
     file_bytes: u64,
-    /// Whether indexes and filters are read in parts, and not as one block for each file.
-    has_partitioned_index: bool,
     /// Whether compactions use only processor time that nothing else needs.
     has_low_priority: bool,
 }
 
 /// For queues: most rows are added at the end and deleted soon, and few others change often. With
 /// small files and a small first level, files that overlap nothing move down without being merged
-/// again. An unpartitioned filter would not fit into a shard of the small cache.
+/// again.
 const MOSTLY_APPENDED: CompactionProfile = CompactionProfile {
     level0_files: 4,
     level0_slowdown_files: 20,
     level1_bytes: 16 * MIB,
     file_bytes: 4 * MIB,
-    has_partitioned_index: true,
     has_low_priority: true,
 };
 
@@ -130,7 +158,6 @@ const SCATTERED: CompactionProfile = CompactionProfile {
     level0_slowdown_files: 40,
     level1_bytes: 256 * MIB,
     file_bytes: 32 * MIB,
-    has_partitioned_index: false,
     has_low_priority: false,
 };
 
@@ -155,16 +182,19 @@ pub(super) fn open_db(
     }
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(4);
+    options.set_max_log_file_size(MAX_HISTORY_FILE_BYTES);
+    options.set_max_manifest_file_size(MAX_HISTORY_FILE_BYTES);
+    options.set_manifest_preallocation_size(MAX_HISTORY_FILE_BYTES);
     options.set_max_open_files(MAX_TABLE_FILES_OPEN);
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&budget.cache);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     table.set_cache_index_and_filter_blocks(true);
-    if profile.has_partitioned_index {
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        table.set_partition_filters(true);
-        table.set_pin_top_level_index_and_filter(true);
-    }
+    // A whole index or filter may not fit into a shard of the cache, and each look-up would then
+    // read all of it.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_pin_top_level_index_and_filter(true);
     let mut family = Options::default().get_options_from_string(SORTED_ACCESS)?;
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
@@ -180,6 +210,9 @@ pub(super) fn open_db(
     bodies.set_enable_blob_files(true);
     bodies.set_min_blob_size(MAX_SMALL_BODY_BYTES as u64);
     bodies.set_enable_blob_gc(true);
+    bodies.set_blob_gc_age_cutoff(BLOB_GC_FRACTION);
+    // Space is freed in whole files.
+    bodies.set_blob_file_size(WRITE_BUFFER_BYTES as u64);
     // Many rows are looked up before they are written for the first time.
     let mut rows = family.clone();
     rows.set_memtable_whole_key_filtering(true);
@@ -198,6 +231,12 @@ pub(super) fn family<'db>(db: &'db DB, name: &str) -> Result<&'db ColumnFamily, 
     db.cf_handle(name).ok_or_else(|| StoreFailure(format!("column family {name} is missing")))
 }
 
+/// Writes the write buffers of all column families to table files.
+pub(super) fn flush_families(db: &DB) -> Result<(), StoreFailure> {
+    let families = FAMILIES.iter().map(|name| family(db, name)).collect::<Result<Vec<_>, _>>()?;
+    db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(failed)
+}
+
 /// Options for writes without a write-ahead log.
 pub(super) fn no_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
@@ -207,4 +246,54 @@ pub(super) fn no_wal() -> WriteOptions {
 
 pub(super) fn failed(error: impl std::fmt::Display) -> StoreFailure {
     StoreFailure(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::tests::DENSE;
+
+    #[test]
+    fn memory_is_validated_and_divided() {
+        let parts = |text: &str| {
+            let memory: RowStoreMemory = text.parse().ok()?;
+            Some((memory.write_buffers_bytes() >> 20, memory.memtable_bytes() >> 20))
+        };
+        for (text, expected) in
+            [("40", Some((24, 4))), ("320", Some((192, 16))), ("15", None), ("1G", None)]
+        {
+            assert_eq!(parts(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn look_up_loads_a_small_part_of_the_filter_and_the_index_into_the_cache() {
+        const KEYS: u64 = 200_000;
+        for dense in [None, Some(DENSE)] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let db = open_db(dir.path(), &RocksBudget::default(), dense).expect("created");
+            let mut batch = rocksdb::WriteBatch::default();
+            let rows = family(&db, ROWS).expect("a family");
+            (0..KEYS).for_each(|key| batch.put_cf(rows, key.to_be_bytes(), []));
+            db.write_opt(batch, &no_wal()).expect("written");
+            flush_families(&db).expect("flushed");
+            drop(db);
+            let budget = RocksBudget::default();
+            let db = open_db(dir.path(), &budget, dense).expect("opened");
+            let rows = family(&db, ROWS).expect("a family");
+            let outside_cache =
+                db.property_int_value_cf(rows, "rocksdb.estimate-table-readers-mem");
+            // A filter has more than one byte for each key.
+            let filter_bytes = KEYS;
+            assert!(outside_cache.expect("read") < Some(filter_bytes / 8), "{dense:?}");
+            // Evicts all blocks that are not pinned.
+            let mut cache = budget.cache.clone();
+            cache.set_capacity(0);
+            cache.set_capacity(ROW_STORE_MEMORY_BYTES);
+            let before = cache.get_usage();
+            assert!(db.get_cf(rows, 7_u64.to_be_bytes()).expect("read").is_some());
+            let loaded = (cache.get_usage() - before) as u64;
+            assert!((1..filter_bytes / 8).contains(&loaded), "{loaded} bytes for {dense:?}");
+        }
+    }
 }

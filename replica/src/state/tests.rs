@@ -618,3 +618,38 @@ fn damaged_stored_body_stops_the_replica() {
     store.rows.scrub_store(0, u64::MAX).expect_err("a body is damaged");
     assert!(store.rows.damage().is_some(), "the scrub reports damage as a read does");
 }
+
+/// The bytes of all files under `dir`. Hard links to one file count once.
+fn disk_bytes(dir: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt as _;
+    let (mut dirs, mut files) = (vec![dir.to_owned()], BTreeMap::new());
+    while let Some(dir) = dirs.pop() {
+        for item in fs::read_dir(dir).expect("a directory").flatten() {
+            match item.metadata() {
+                Ok(data) if data.is_dir() => dirs.push(item.path()),
+                Ok(data) => drop(files.insert(data.ino(), data.len())),
+                // RocksDB has deleted the file meanwhile.
+                Err(_) => {}
+            }
+        }
+    }
+    files.values().sum()
+}
+
+#[test]
+fn space_of_deleted_bodies_is_freed_without_further_writes() {
+    const COUNT: u64 = 8000;
+    let store = TestStore::new();
+    store.add_many_bodies(usize::try_from(COUNT).expect("small"));
+    store.rows.relocate_bodies(2).expect("relocated");
+    store.rows.checkpoint().expect("flushed");
+    let bytes = || disk_bytes(&store.dir.path().join("rows"));
+    let full = bytes();
+    assert_eq!(store.rows.reclaim_space(&|| u64::MAX), Ok(false), "nothing is dead");
+    // Each blob file keeps some live bodies.
+    store.drop_bodies((1000..1000 + COUNT).filter(|number| number % 10 != 0));
+    let rounds = (0..5).take_while(|_| store.rows.reclaim_space(&|| u64::MAX).expect("compacted"));
+    assert!(rounds.count() < 5, "the work ends");
+    assert!(bytes() < full / 4, "{} of {full} bytes are left", bytes());
+    assert_eq!(store.body(1010), Ok(Some(body_bytes(2))));
+}

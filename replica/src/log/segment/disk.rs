@@ -20,11 +20,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use super::footer::{self, GroupFooter, TAIL_BYTES};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::limits::MAX_SPARE_SEGMENTS;
+use crate::volume::Volume;
 
 /// The most slices that one vectored write accepts (`IOV_MAX` on Linux).
 const MAX_SLICES: usize = 1024;
@@ -143,6 +144,7 @@ pub(super) struct LogDir {
     segment_bytes: u64,
     sync_hook: Option<SyncHook>,
     is_read_only: bool,
+    volume: Volume,
 }
 
 impl LogDir {
@@ -156,12 +158,18 @@ impl LogDir {
         if let Some(parent) = path.parent() {
             File::open(parent)?.sync_all()?;
         }
-        Ok(Self { path: path.to_owned(), segment_bytes, sync_hook, is_read_only: false })
+        Ok(Self { segment_bytes, sync_hook, is_read_only: false, ..Self::open_read_only(path) })
+    }
+
+    /// Sets the volume that has the directory.
+    pub(super) fn on(self, volume: Volume) -> Self {
+        Self { volume, ..self }
     }
 
     /// Opens a directory without changing it.
     pub(super) fn open_read_only(path: &Path) -> Self {
-        Self { path: path.to_owned(), segment_bytes: 0, sync_hook: None, is_read_only: true }
+        let (path, volume) = (path.to_owned(), Volume::unlimited());
+        Self { path, segment_bytes: 0, sync_hook: None, is_read_only: true, volume }
     }
 
     /// A segment is full at this size.
@@ -279,9 +287,16 @@ impl LogDir {
     }
 
     /// Free bytes on the disk.
-    pub(super) fn free_bytes(&self) -> io::Result<u64> {
-        let stat = statvfs(&self.path)?;
-        Ok(stat.f_bavail * stat.f_frsize)
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.volume.space().free_bytes
+    }
+
+    /// Deletes the spare files if the volume is short of space.
+    pub(super) fn release_spares_if_short(&self) -> io::Result<()> {
+        if !self.volume.space().is_short() {
+            return Ok(());
+        }
+        self.spare_paths().filter(|path| path.exists()).try_for_each(fs::remove_file)
     }
 
     /// Truncates a segment at `end` and writes its footer, synced.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use machine::GroupId;
 use parking_lot::RwLock;
 
-use super::disk::{LogDir, SyncHook, damaged};
+use super::disk::{LogDir, damaged};
 use super::footer::GroupMetadata;
 use super::index::{EntryPosition, EntryRun, GroupEntries, SegmentIndex};
 use super::record::{RECORD_HEADER_BYTES, RecordKind};
@@ -22,7 +22,6 @@ use super::scan::{BlockReader, scan_log};
 use super::scrub::scrub_step;
 use super::writer::{LogWriter, log_position};
 use crate::codec;
-use crate::limits::SEGMENT_BYTES;
 use crate::log::cache::TailBudget;
 use crate::log::engine::{
     BodyLocation, GroupLogState, LogEngine, LogJob, LogScrubStep, ScrubPosition,
@@ -30,6 +29,7 @@ use crate::log::engine::{
 use crate::log::fsync_stats::FsyncHistogram;
 use crate::log::read_buffer::{BodyRange, ReadBuffer};
 use crate::log::sync_marker::SyncMarker;
+use crate::volume::Volume;
 
 /// The log of a process.
 pub(crate) struct SegmentLog {
@@ -55,18 +55,33 @@ impl Drop for SegmentLog {
 impl SegmentLog {
     /// Opens or creates the log and starts its writer. An `InvalidData` error means damage, or that
     /// synced records are missing.
+    pub(crate) fn open_on(
+        volume: Volume,
+        path: &Path,
+        histogram: Arc<FsyncHistogram>,
+    ) -> io::Result<Self> {
+        let dir = LogDir::open(path, volume.space().segment_bytes(), None)?;
+        Self::start_writer(dir.on(volume), path, histogram)
+    }
+
+    /// Opens a log on a volume that never lacks space.
+    #[cfg(test)]
     pub(crate) fn open(path: &Path, histogram: Arc<FsyncHistogram>) -> io::Result<Self> {
-        Self::open_with(path, histogram, SEGMENT_BYTES, None)
+        Self::open_on(Volume::unlimited(), path, histogram)
     }
 
     /// Opens a log with segments of another size, and with a hook for fsyncs.
+    #[cfg(test)]
     pub(super) fn open_with(
         path: &Path,
         histogram: Arc<FsyncHistogram>,
         segment_bytes: u64,
-        sync_hook: Option<SyncHook>,
+        sync_hook: Option<super::disk::SyncHook>,
     ) -> io::Result<Self> {
-        let dir = LogDir::open(path, segment_bytes, sync_hook)?;
+        Self::start_writer(LogDir::open(path, segment_bytes, sync_hook)?, path, histogram)
+    }
+
+    fn start_writer(dir: LogDir, path: &Path, histogram: Arc<FsyncHistogram>) -> io::Result<Self> {
         let writer = LogWriter::open(dir, &marker_path(path))?;
         let index = writer.index();
         let (jobs, queue) = channel();
@@ -239,6 +254,11 @@ impl LogEngine for SegmentLog {
 
     fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
         self.index.read().first_within(group, bytes)
+    }
+
+    fn bytes(&self) -> u64 {
+        let index = self.index.read();
+        index.segments.front().map_or(0, |oldest| index.end - oldest.base)
     }
 
     fn scrub(&self, from: ScrubPosition, max_bytes: u64) -> LogScrubStep {

@@ -235,7 +235,7 @@ impl LogWriter {
         let PinningGroups { groups, needed_bytes, pinned_bytes } = pinning;
         // If this attempt fails, the next one waits until the log has grown by `pinned_bytes`.
         self.next_gc_at = index.end + pinned_bytes;
-        if self.dir.free_bytes()? < needed_bytes + min_pinned_bytes {
+        if self.dir.free_bytes() < needed_bytes + min_pinned_bytes {
             tracing::error!(
                 ?groups,
                 kept_bytes = pinned_bytes,
@@ -298,7 +298,8 @@ impl LogWriter {
         if let Some(last) = unneeded.last() {
             self.marker.set_oldest_segment(last.header.number + 1)?;
         }
-        unneeded.into_iter().try_for_each(|segment| self.dir.delete_segment(segment))
+        unneeded.into_iter().try_for_each(|segment| self.dir.delete_segment(segment))?;
+        self.dir.release_spares_if_short()
     }
 }
 

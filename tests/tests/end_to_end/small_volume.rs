@@ -1,0 +1,81 @@
+//! A node on a real volume of the smallest supported size, which messages fill again and again.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use queue_client::{Client, Error, NewMessage, QueueAttributes, Receive};
+use tests::single_node::SingleNode;
+
+const VOLUME_MIB: u32 = 512;
+const BODY_BYTES: usize = 60 * 1024;
+const MESSAGES_PER_CALL: usize = 16;
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Sends one batch. Returns false if the disk is nearly full.
+async fn send(client: &Client, queue: &str) -> bool {
+    let message = NewMessage { body: Bytes::from(vec![7; BODY_BYTES]), ..NewMessage::default() };
+    match client.send(queue, vec![message; MESSAGES_PER_CALL]).await {
+        Ok(_) => true,
+        Err(Error::NotApplied { reason }) if reason.contains("disk") => false,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Sends to the queues in turn until the disk is nearly full. Returns the messages of the first.
+async fn fill(client: &Client, queues: &[&str]) -> usize {
+    let mut calls: usize = 0;
+    while send(client, queues[calls % queues.len()]).await {
+        calls += 1;
+        assert!(calls < 2 * VOLUME_MIB as usize, "the volume never fills");
+    }
+    calls.div_ceil(queues.len()) * MESSAGES_PER_CALL
+}
+
+/// Waits, without a write, until this much of the volume is free.
+async fn wait_for_free_mib(node: &SingleNode, mib: u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let page = node.http_get("/metrics").unwrap_or_else(|| panic!("{}", node.log()));
+        let line = page.lines().find(|line| line.starts_with("tercet_disk_free_bytes"));
+        let free: Option<u64> = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+        if free >= Some(mib << 20) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{free:?} bytes are free: {}", node.log());
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_volume_frees_itself_when_messages_are_deleted() {
+    let Some(node) = SingleNode::on_volume(VOLUME_MIB) else {
+        tests::skipped::report_skip("this machine allows no mount namespace");
+        return;
+    };
+    let node = node.wait_until_ready();
+    let client = node.client().await;
+    for queue in ["kept", "purged"] {
+        client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
+    }
+    // The client repeats a refused send until its timeout.
+    let sender = client.with_timeout(Duration::from_secs(5));
+    let kept = fill(&sender, &["kept", "purged"]).await;
+    assert!(kept * BODY_BYTES > 160 << 20, "only {kept} messages fit");
+
+    // The remaining bodies are spread over the whole log, so they move into the row store.
+    client.purge_queue("purged").await.expect("purge");
+    wait_for_free_mib(&node, 180).await;
+    assert!(fill(&sender, &["purged"]).await * BODY_BYTES > 100 << 20);
+
+    let mut received = 0;
+    while received < kept {
+        let messages = client.receive("kept", Receive::default()).await.expect("receive");
+        assert!(!messages.is_empty(), "{received} of {kept} messages arrived");
+        assert!(messages.iter().all(|message| message.body == [7; BODY_BYTES][..]));
+        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        client.ack("kept", &receipts).await.expect("ack");
+        received += messages.len();
+    }
+    wait_for_free_mib(&node, 180).await;
+    assert!(send(&sender, "kept").await);
+}
