@@ -13,13 +13,11 @@ pub(crate) use snapshot::SnapshotFile;
 pub(crate) fn fuzz(bytes: Bytes) {
     let _ = engine::read_position(bytes.to_vec());
     let _ = bodies::decode_index_entry(&bytes);
-    let mut decoded_bytes = 0;
-    let result = bodies::decode_bodies(&bytes[..], bytes.len() as u64, &mut |_, body| {
-        decoded_bytes += body.len();
-        Ok(())
-    });
-    assert!(
-        result.is_err() || decoded_bytes <= bytes.len(),
-        "the decoded bodies are no larger than the input"
-    );
+    if let Ok((bodies, rest)) = bodies::decode_bodies(&bytes) {
+        let decoded_bytes: usize = bodies.iter().map(|(_, body)| body.len()).sum();
+        assert!(
+            decoded_bytes + rest.len() <= bytes.len(),
+            "the decoded bodies are no larger than the input"
+        );
+    }
 }

@@ -209,19 +209,22 @@ impl Backup {
         })
     }
 
-    /// Writes the files of `group` to `target` and verifies each chunk.
-    pub fn restore_files(&self, group: &BackupGroup, target: &Path) -> Result<(), BackupError> {
+    /// Passes the files of `group` to `append` piece by piece, each with its name and at least
+    /// once, and verifies each chunk.
+    pub fn read_files(
+        &self,
+        group: &BackupGroup,
+        mut append: impl FnMut(&str, &[u8]) -> std::io::Result<()>,
+    ) -> Result<(), BackupError> {
         for file in &group.files {
-            let path = target.join(
-                plain_file_name(&file.name).ok_or_else(|| self.invalid_name_error(&file.name))?,
-            );
-            let mut output = File::create(&path).map_err(BackupError::io(&path))?;
-            for chunk in &file.chunks {
-                read_chunk(&self.folder, chunk, &mut |bytes| {
-                    output.write_all(bytes).map_err(BackupError::io(&path))
-                })?;
-            }
-            output.sync_all().map_err(BackupError::io(&path))?;
+            let name =
+                plain_file_name(&file.name).ok_or_else(|| self.invalid_name_error(&file.name))?;
+            let mut consume =
+                |bytes: &[u8]| append(name, bytes).map_err(BackupError::io(Path::new(name)));
+            consume(&[])?;
+            file.chunks
+                .iter()
+                .try_for_each(|chunk| read_chunk(&self.folder, chunk, &mut consume))?;
         }
         Ok(())
     }
@@ -411,9 +414,13 @@ mod tests {
         let backup = Backup::open(folder.path()).expect("it is complete");
         assert_eq!((&backup.manifest, backup.chunks().len()), (&manifest, 2));
         let groups = backup.groups(NodeKind::Queue, &[3]).expect("the groups match");
-        let target = tempfile::tempdir().expect("a temporary folder");
-        backup.restore_files(&groups[0], target.path()).expect("restored");
-        assert_eq!(fs::read(target.path().join("1.sst")).expect("read"), b"onetwoone");
+        let mut content = Vec::new();
+        let append = |name: &str, bytes: &[u8]| {
+            assert_eq!(name, "1.sst");
+            content.write_all(bytes)
+        };
+        backup.read_files(&groups[0], append).expect("read");
+        assert_eq!(content, b"onetwoone");
         for (kind, expected) in
             [(NodeKind::Queue, &[3, 4][..]), (NodeKind::Queue, &[]), (NodeKind::App, &[1])]
         {
@@ -438,12 +445,11 @@ mod tests {
         }
         fs::write(&path, &original).expect("written");
         let chunk = &manifest.queue[0].files[0].chunks[1];
-        let target = tempfile::tempdir().expect("a temporary folder");
         for (bytes, what) in [(&b"twe"[..], "flipped"), (b"tw", "cut off"), (b"twoo", "longer")] {
             fs::write(chunk_path(folder.path(), &chunk.sha256), bytes).expect("written");
             let backup = Backup::open(folder.path()).expect("the manifest is intact");
             assert!(matches!(backup.check(chunk), Err(BackupError::Chunk { .. })), "{what}");
-            assert!(backup.restore_files(&manifest.queue[0], target.path()).is_err(), "{what}");
+            assert!(backup.read_files(&manifest.queue[0], |_, _| Ok(())).is_err(), "{what}");
         }
         fs::remove_file(chunk_path(folder.path(), &chunk.sha256)).expect("removed");
         assert!(matches!(

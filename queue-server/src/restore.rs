@@ -40,8 +40,8 @@ pub(crate) async fn restore(
                     GroupId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
                     _ => RestoreHooks::of::<QueueMachine>(),
                 },
-                put: Box::new(move |target| {
-                    backup.restore_files(&group_files, target).map_err(std::io::Error::other)
+                put: Box::new(move |append| {
+                    backup.read_files(&group_files, append).map_err(std::io::Error::other)
                 }),
             }
         });

@@ -35,8 +35,8 @@ pub(crate) async fn restore(
                     true => RestoreHooks::of::<PacketsMachine>(),
                     false => RestoreHooks::of::<LedgerMachine>(),
                 },
-                put: Box::new(move |target| {
-                    backup.restore_files(&manifest_entry, target).map_err(std::io::Error::other)
+                put: Box::new(move |append| {
+                    backup.read_files(&manifest_entry, append).map_err(std::io::Error::other)
                 }),
             }
         });

@@ -56,7 +56,7 @@ pub use net::{
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
 pub use recover::{GroupInspection, Inspection, Recovered, Recovery};
 pub use recover_command::{RecoverCommand, RecoverGroup};
-pub use restore::{GroupBackup, PutFiles, RestoreHooks};
+pub use restore::{AppendToFile, GroupBackup, PutFiles, RestoreHooks};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use state::{ChangeListener, RowStoreMemory};
 pub use timers::RaftTimers;

@@ -62,7 +62,7 @@ pub const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// A body is read through the read buffer only if both its size and its distance from the previous
 /// body are at most this.
 pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BUFFER_BYTES / 16;
-/// Bytes of one snapshot chunk.
+/// Bytes of one snapshot chunk. The last body can exceed it.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Proposals of one group that wait for a log entry. Further ones fail as not applied.
 pub const MAX_PROPOSALS_WAITING: usize = 16 * 1024;
@@ -153,6 +153,9 @@ pub const SCRUB_INITIAL_DELAY: Duration = Duration::from_secs(10 * 60);
 pub const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 /// Average size of the chunks into which a backup divides the bodies of a group.
 pub const BACKUP_CHUNK_BYTES: u64 = 4 * 1024 * 1024;
+/// Such a chunk ends at this size at the latest, because it is built in memory. The last body can
+/// exceed it.
+pub const MAX_BACKUP_CHUNK_BYTES: usize = 16 * 1024 * 1024;
 /// Bytes of one part of an export.
 pub const EXPORT_PART_BYTES: usize = 1024 * 1024;
 /// Parts of an export that wait for the receiver.
@@ -200,7 +203,7 @@ const _: () = assert!(MIN_GC_SEGMENTS > KEPT_SEGMENTS / LOG_SLACK_DIVISOR);
 const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);
 const _: () = assert!(KEPT_SEGMENTS * SEGMENT_BYTES / SCRUB_BYTES_PER_S < SCRUB_INTERVAL.as_secs());
-const _: () = assert!(SNAPSHOT_CHUNK_BYTES < MAX_MESSAGE_BYTES);
+const _: () = assert!(SNAPSHOT_CHUNK_BYTES + MAX_BODY_BYTES < MAX_MESSAGE_BYTES);
 const _: () = assert!(machine::limits::ENTRY_SOFT_LIMIT_BYTES <= MAX_APPEND_BYTES);
 const _: () = assert!(
     MAX_OUTBOX_DELIVERY_BYTES + machine::limits::MAX_OUTBOX_RECORD_BYTES

@@ -1,6 +1,7 @@
 //! Restores a backup into a blank node, which is one without data.
 //!
-//! All files are first copied to a staging directory and checked. Then each group is installed, its
+//! All groups are first written to a staging directory and checked, as received snapshots are.
+//! Then each group is installed, its
 //! hash is compared with the backup's, and it gets the members of the new cluster. A node does not
 //! start if this second step was interrupted or failed.
 //!
@@ -25,14 +26,19 @@ use crate::group::hash_rows;
 use crate::log::{GroupLog, LogEngine};
 use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
-use crate::state::{Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, visit_all};
+use crate::state::{
+    Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, snapshot_writer, visit_all,
+};
 
 /// The name of the marker file that exists after a successful restore.
 const RESTORED: &str = "RESTORED";
 const STAGING_DIR: &str = "restoring";
 
-/// Writes the files of a group into an empty directory, and checks them.
-pub type PutFiles = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
+/// Appends bytes to the file with this name.
+pub type AppendToFile<'a> = &'a mut dyn FnMut(&str, &[u8]) -> io::Result<()>;
+
+/// Passes on the files of a group in the order of the export, and checks them.
+pub type PutFiles = Box<dyn Fn(AppendToFile<'_>) -> io::Result<()> + Send + Sync>;
 
 /// The parts of a state machine that a restore needs.
 #[derive(Clone, Copy, Debug)]
@@ -97,38 +103,43 @@ impl RaftNode {
     pub async fn restore(&self, groups: &[GroupBackup]) -> Result<(), StartError> {
         let dir = &self.config.data_dir;
         let staging_dir = dir.join(STAGING_DIR);
-        let staged_files = |group: &GroupBackup| staging_dir.join(group.group.0.to_string());
         let groups: Vec<&GroupBackup> =
             groups.iter().filter(|group| group.is_restored_on(self.config.node)).collect();
         remove_dir_if_exists(&staging_dir)?;
+        let mut staged = Vec::new();
         for group in &groups {
-            let written = fs::create_dir_all(staged_files(group))
-                .and_then(|()| (group.put)(&staged_files(group)));
-            if let Err(error) = written {
-                remove_dir_if_exists(&staging_dir)?;
-                return Err(StartError::Restore { group: group.group, reason: error.to_string() });
+            match stage(group, &staging_dir, self.budget.clone()) {
+                Ok(snapshot) => staged.push(snapshot),
+                Err(error) => {
+                    remove_dir_if_exists(&staging_dir)?;
+                    let reason = error.to_string();
+                    return Err(StartError::Restore { group: group.group, reason });
+                }
             }
         }
         create_marker(dir, RESTORING)?;
         let adopted = self.metadata.epoch_guard.adopt_initial_epoch();
         adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
-        for group in &groups {
+        for (group, snapshot) in groups.iter().zip(&staged) {
             let mut members = self.config.members.clone();
             members.retain(|node, _| group.is_restored_on(*node));
             let (log, budget) = (Arc::clone(&self.log), self.budget.clone());
             let dir = group_dir(dir, group.group);
-            install(
-                RestoreTarget { dir, members: &members, log, budget },
-                group,
-                staged_files(group),
-            )
-            .await?;
+            install(RestoreTarget { dir, members: &members, log, budget }, group, snapshot).await?;
             tracing::info!(group = group.group.0, "restored");
         }
         remove_dir_if_exists(&staging_dir)?;
         create_marker(dir, RESTORED)?;
         remove_marker(dir, RESTORING).map_err(StartError::DataDir)
     }
+}
+
+/// Writes the database of a group into a new directory in `staging_dir`.
+fn stage(group: &GroupBackup, staging_dir: &Path, budget: RocksBudget) -> io::Result<SnapshotData> {
+    let dir = staging_dir.join(group.group.0.to_string());
+    let mut writer = snapshot_writer(dir, budget, group.machine.dense_keys)?;
+    (group.put)(&mut |name, bytes| writer.append(name, bytes))?;
+    writer.finish()
 }
 
 fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
@@ -138,11 +149,11 @@ fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Installs the staged `files` of one group, checks their hash, and sets the new members.
+/// Installs the staged `snapshot` of one group, checks its hash, and sets the new members.
 async fn install(
     target: RestoreTarget<'_>,
     group: &GroupBackup,
-    files: PathBuf,
+    snapshot: &SnapshotData,
 ) -> Result<(), StartError> {
     let id = group.group;
     let failed = |reason: &dyn std::fmt::Display| StartError::Restore {
@@ -156,7 +167,7 @@ async fn install(
     if log.state().last.is_some() || log.state().vote.is_some() || position.applied.is_some() {
         return Err(failed(&"the node already has data of this group"));
     }
-    rows.install(&SnapshotData::of_dir(files)?).map_err(|error| failed(&error))?;
+    rows.install(snapshot).map_err(|error| failed(&error))?;
     if hash_rows(|visit| visit_all(&rows, visit)).map_err(|error| failed(&error))? != group.hash {
         return Err(failed(&"the hash of its rows differs from the backup's"));
     }

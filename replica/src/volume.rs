@@ -114,6 +114,13 @@ impl VolumeSpace {
         reserve.saturating_add(reserve / 2)
     }
 
+    /// The bytes that a received snapshot may take. It may use half of the reserve, so that a node
+    /// can copy a nearly full volume of its own size.
+    pub(crate) fn snapshot_room(&self) -> u64 {
+        let reserve = self.reserve_bytes.min(default_reserve(self.total_bytes));
+        self.free_bytes.saturating_sub(reserve / 2)
+    }
+
     /// The bytes that one step of relocation or compaction may write before it frees any.
     pub(crate) const fn copy_room(&self) -> u64 {
         self.free_bytes / 2

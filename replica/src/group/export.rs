@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  apply is blocked:   check the index ─> send the first part ─> checkpoint (hard links)
-//!  apply continues:    add the bodies from the log ─> hash the rows ─> send the files
+//!  apply continues:    hash the rows ─> send the files ─> stream the bodies from the log
 //! ```
 //! Files are sent in chunks that are identified by their SHA-256. Successive exports share most
 //! chunks: RocksDB's table files never change, and the file with the message bodies is split by
@@ -12,6 +12,7 @@
 //! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,8 +22,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::handle::Group;
-use crate::limits::{EXPORT_PART_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE};
-use crate::state::{SnapshotData, SnapshotFile, visit_all, visit_checkpoint_rows};
+use crate::limits::{
+    EXPORT_PART_BYTES, MAX_BACKUP_CHUNK_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE,
+};
+use crate::state::{BODIES_FILE, SnapshotFile, SnapshotReader, visit_all, visit_checkpoint_rows};
 
 /// How long an export waits until this replica has applied all acknowledged entries.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,8 +132,8 @@ impl<M: Machine> Group<M> {
         parts: &PartSender,
     ) -> Result<(), String> {
         let to_text = |error: &dyn std::fmt::Display| error.to_string();
-        // The log must not be purged until the message bodies in it are copied to the checkpoint.
-        let log_hold = self.0.log.hold();
+        // The log must not be purged until the message bodies in it are sent.
+        let _log_hold = self.0.log.hold();
         let (index, data) = {
             // This lock blocks the apply loop, so that the checkpoint is at `index`.
             let _apply_lock = self.0.state.host.read();
@@ -146,14 +149,13 @@ impl<M: Machine> Group<M> {
             }
             (index, data)
         };
-        let data = data.complete().map_err(|error| to_text(&error))?;
-        drop(log_hold);
         let dir = data.dir().ok_or("the rows are in memory")?;
         let hash = hash_rows(|visit| visit_checkpoint_rows(dir, visit))
             .map_err(|error| to_text(&error))?;
-        let export = Checkpoint { index, hash, data };
+        let export =
+            Checkpoint { index, hash, reader: data.open().map_err(|error| to_text(&error))? };
         // RocksDB's own log files contain no data.
-        let mut files = export.data.files.iter().filter(|file| !file.name.starts_with("LOG"));
+        let mut files = export.reader.files.iter().filter(|file| !file.name.starts_with("LOG"));
         files.try_for_each(|file| export.send_file(file, known_chunks, parts))?;
         send(parts, ExportPart { index, hash: export.hash, ..ExportPart::default() })
     }
@@ -189,67 +191,82 @@ fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), 
 struct Checkpoint {
     index: u64,
     hash: Bytes,
-    data: SnapshotData,
+    reader: SnapshotReader,
 }
 
+/// Reads the piece of a chunk that begins at an offset of the file.
+type ReadPiece<'a> = &'a dyn Fn(u64) -> Result<Bytes, String>;
+
 impl Checkpoint {
-    /// Sends a file in chunks. An empty file has one chunk.
+    /// Sends a file. The bodies have many chunks. RocksDB's files never change, and are one chunk
+    /// each.
     fn send_file(
         &self,
         file: &SnapshotFile,
         known_chunks: &BTreeSet<Bytes>,
         parts: &PartSender,
     ) -> Result<(), String> {
-        let mut chunk_start = 0;
-        loop {
-            let chunk_end =
-                self.data.chunk_end(file, chunk_start).map_err(|error| error.to_string())?;
-            let mut hash = Sha256::new();
-            self.read(file, chunk_start..chunk_end, &mut |_, data| {
-                hash.update(&data);
-                Ok(())
-            })?;
-            let checksum = Bytes::copy_from_slice(&hash.finalize());
-            let mut chunk = Some((chunk_end - chunk_start, checksum.clone()));
-            let mut send_part = |offset, data| {
-                let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
-                send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
-            };
-            if chunk_end == chunk_start || known_chunks.contains(&checksum) {
-                send_part(chunk_start, Bytes::new())?;
-            } else {
-                self.read(file, chunk_start..chunk_end, &mut send_part)?;
-            }
-            chunk_start = chunk_end;
-            if chunk_start >= file.bytes {
-                return Ok(());
-            }
+        let read = |offset, count| {
+            self.reader.read(&file.name, offset, count).map_err(|error| error.to_string())
+        };
+        if file.name != BODIES_FILE {
+            let read_piece = |offset| read(offset, EXPORT_PART_BYTES);
+            return self.send_chunk(file, 0..file.bytes, &read_piece, known_chunks, parts);
         }
-    }
-
-    /// Reads a range of a file in pieces, and passes the offset and the bytes of each to
-    /// `on_piece`.
-    fn read(
-        &self,
-        file: &SnapshotFile,
-        range: std::ops::Range<u64>,
-        on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let mut position = range.start;
-        while position < range.end {
-            let count = usize::try_from(range.end - position)
-                .map_or(EXPORT_PART_BYTES, |remaining| remaining.min(EXPORT_PART_BYTES));
-            let data =
-                self.data.read(&file.name, position, count).map_err(|error| error.to_string())?;
-            if data.is_empty() {
-                return Err(format!("{} is shorter than expected", file.name));
-            }
-            let offset = position;
-            position += data.len() as u64;
-            on_piece(offset, data)?;
+        let mut start = 0;
+        while start < file.bytes {
+            let chunk = read(start, MAX_BACKUP_CHUNK_BYTES)?;
+            let read_piece = |offset: u64| {
+                let from = usize::try_from(offset - start).map_err(|error| error.to_string())?;
+                Ok(chunk.slice(from..chunk.len().min(from + EXPORT_PART_BYTES)))
+            };
+            let end = start + chunk.len() as u64;
+            self.send_chunk(file, start..end, &read_piece, known_chunks, parts)?;
+            start = end;
         }
         Ok(())
     }
+
+    /// Sends a range of a file as one chunk. It is read twice: its hash comes first.
+    fn send_chunk(
+        &self,
+        file: &SnapshotFile,
+        range: Range<u64>,
+        read_piece: ReadPiece<'_>,
+        known_chunks: &BTreeSet<Bytes>,
+        parts: &PartSender,
+    ) -> Result<(), String> {
+        let mut hash = Sha256::new();
+        for_each_piece(range.clone(), read_piece, &mut |_, data| {
+            hash.update(&data);
+            Ok(())
+        })?;
+        let checksum = Bytes::copy_from_slice(&hash.finalize());
+        let mut chunk = Some((range.end - range.start, checksum.clone()));
+        let mut send_part = |offset, data| {
+            let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
+            send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
+        };
+        if range.is_empty() || known_chunks.contains(&checksum) {
+            send_part(range.start, Bytes::new())
+        } else {
+            for_each_piece(range, read_piece, &mut send_part)
+        }
+    }
+}
+
+/// Passes the offset and the bytes of each piece of a range to `on_piece`.
+fn for_each_piece(
+    mut range: Range<u64>,
+    read_piece: ReadPiece<'_>,
+    on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), String>,
+) -> Result<(), String> {
+    while !range.is_empty() {
+        let (offset, data) = (range.start, read_piece(range.start)?);
+        range.start += data.len() as u64;
+        on_piece(offset, data)?;
+    }
+    Ok(())
 }
 
 fn send(parts: &PartSender, part: ExportPart) -> Result<(), String> {

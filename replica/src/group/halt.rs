@@ -145,16 +145,11 @@ impl<M: Machine> Group<M> {
 
     async fn send_checkpoint(&self, address: &str) -> Result<(), String> {
         let vote = self.0.raft.server_metrics().borrow_watched().vote;
-        let (rows, log) = (Arc::clone(&self.0.state.rows), self.0.log.clone());
-        let checkpoint = run_blocking(move || {
-            // The log must not be purged until the message bodies in it are copied to the
-            // checkpoint.
-            let _log_hold = log.hold();
-            let (position, data) = rows.checkpoint().map_err(|failure| failure.0)?;
-            let snapshot = data.complete().map_err(|error| error.to_string())?;
-            Ok::<_, String>(Snapshot { meta: position.meta(), snapshot })
-        });
-        let snapshot = checkpoint.await.map_err(|error| error.to_string())??;
+        let rows = Arc::clone(&self.0.state.rows);
+        let checkpoint = run_blocking(move || rows.checkpoint()).await;
+        let (position, snapshot) =
+            checkpoint.map_err(|error| error.to_string())?.map_err(|failure| failure.0)?;
+        let snapshot = Snapshot { meta: position.meta(), snapshot };
         let to = SnapshotRecipient { group: self.0.id, transport: &*self.0.transport, address };
         let sent = send_snapshot(&to, vote, snapshot, CHUNK_TIMEOUT).await;
         sent.map(drop).map_err(|error| error.to_string())

@@ -3,7 +3,8 @@
 //! Votes and entries are passed to Raft. This file also receives snapshots, and serves forwarded
 //! proposals, read indexes, and data for repairs.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -15,12 +16,13 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use super::errors::ProposeError;
 use super::handle::Group;
 use super::leader_balance;
 use super::leadership::Leadership;
-use crate::blocking::run_blocking;
+use crate::blocking::{run_blocking, run_in_place};
 use crate::codec;
 use crate::net::{
     AppendResult, GroupRpc, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse,
@@ -29,9 +31,16 @@ use crate::net::{
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::state::{ApplyLoop, SnapshotFile};
 
+/// A snapshot transfer that receives nothing for this long is deleted.
+const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The refusal of a snapshot that does not fit is delayed by this time, because the sender retries
+/// at once.
+const NO_ROOM_DELAY: Duration = Duration::from_secs(2);
+const NO_ROOM: &str = "the disk has no room for the snapshot";
+
 pub(super) struct RpcHandler<M: Machine> {
     group: Group<M>,
-    incoming: Mutex<Option<IncomingSnapshot>>,
+    incoming: Arc<Mutex<Option<IncomingSnapshot>>>,
     /// Has one permit, which is held while a snapshot is installed, so that no other transfer
     /// touches its files.
     install_permit: Arc<Semaphore>,
@@ -39,7 +48,7 @@ pub(super) struct RpcHandler<M: Machine> {
 
 impl<M: Machine> RpcHandler<M> {
     pub(super) fn new(group: Group<M>) -> Self {
-        Self { group, incoming: Mutex::new(None), install_permit: Arc::new(Semaphore::new(1)) }
+        Self { group, incoming: Arc::default(), install_permit: Arc::new(Semaphore::new(1)) }
     }
 
     async fn handle_request(&self, peer: PeerIdentity, request: Request) -> Result<Bytes, String> {
@@ -57,9 +66,17 @@ impl<M: Machine> RpcHandler<M> {
                     .ok_or("the heartbeat was not answered")?
                     .map(|result| write_append_result(&result))
             }
-            Request::SnapshotOffer { id, files } => self.accept_offer(peer, id, files),
+            Request::SnapshotOffer { id, files } => {
+                match run_in_place(|| self.accept_offer(peer, id, files))? {
+                    Some(progress) => Ok(progress),
+                    None => {
+                        sleep(NO_ROOM_DELAY).await;
+                        Err(NO_ROOM.to_owned())
+                    }
+                }
+            }
             Request::SnapshotChunk { id, name, offset, chunk } => {
-                self.write_chunk((peer, id), &name, offset, &chunk)
+                run_in_place(|| self.write_chunk((peer, id), &name, offset, &chunk))
             }
             Request::SnapshotInstall { id, vote, meta } => {
                 self.install_snapshot((peer, id), vote, meta).await
@@ -110,14 +127,13 @@ impl<M: Machine> RpcHandler<M> {
     }
 
     /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.
-    /// Only one snapshot is received at a time. Each sender has its own directory, so that files
-    /// are never mixed.
+    /// Only one snapshot is received at a time. Returns `None` if the volume has no room for it.
     fn accept_offer(
         &self,
         from: PeerIdentity,
         id: u64,
         files: Vec<SnapshotFile>,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Option<Bytes>, String> {
         let leader = self.group.leader().map(|leader| leader.node);
         let mut incoming = self.incoming.lock();
         if self.install_permit.available_permits() == 0 {
@@ -126,13 +142,30 @@ impl<M: Machine> RpcHandler<M> {
         if let Some(transfer) = incoming.as_ref()
             && OfferDecision::of(transfer.key(), (from, id), leader)? == OfferDecision::Resume
         {
-            return Ok(transfer.progress());
+            return Ok(Some(transfer.progress()));
         }
-        let writer = self.group.0.state.rows.receive(from.number(), id).map_err(error_text)?;
-        let transfer = IncomingSnapshot { from, id, files, writer };
-        let progress = transfer.progress();
-        *incoming = Some(transfer);
-        Ok(progress)
+        *incoming = None;
+        if !self.has_room(files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)) {
+            return Ok(None);
+        }
+        let mut writer = self.group.0.state.rows.receive().map_err(error_text)?;
+        // No chunk is sent for an empty file.
+        for file in files.iter().filter(|file| file.bytes == 0) {
+            writer.append(&file.name, &[]).map_err(error_text)?;
+        }
+        let transfer = incoming.insert(IncomingSnapshot { from, id, files, writer });
+        tokio::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
+        Ok(Some(transfer.progress()))
+    }
+
+    /// Whether this many more bytes of a snapshot fit on the volume. Logs an error if not.
+    fn has_room(&self, needed_bytes: u64) -> bool {
+        let room_bytes = self.group.0.state.metadata.volume.space().snapshot_room();
+        if needed_bytes > room_bytes {
+            let group = self.group.0.id.0;
+            tracing::error!(group, needed_bytes, room_bytes, "{NO_ROOM}; add space");
+        }
+        needed_bytes <= room_bytes
     }
 
     fn write_chunk(
@@ -149,8 +182,18 @@ impl<M: Machine> RpcHandler<M> {
         if !transfer.files.iter().any(|file| contains_chunk(file, name, offset, chunk)) {
             return Err("the chunk lies outside the offered files".to_owned());
         }
-        transfer.writer.write(name, offset, chunk).map_err(error_text)?;
-        Ok(Bytes::new())
+        if transfer.writer.received(name) != offset {
+            return Err("a snapshot chunk is out of order".to_owned());
+        }
+        let written = match self.has_room(chunk.len() as u64) {
+            true => transfer.writer.append(name, chunk).map_err(error_text),
+            false => Err(NO_ROOM.to_owned()),
+        };
+        if let Err(reason) = &written {
+            tracing::warn!(group = self.group.0.id.0, reason, "a partial snapshot is deleted");
+            *incoming = None;
+        }
+        written.map(|()| Bytes::new())
     }
 
     async fn install_snapshot(
@@ -164,16 +207,11 @@ impl<M: Machine> RpcHandler<M> {
         }
         let permit = Arc::clone(&self.install_permit).try_acquire_owned().map_err(error_text)?;
         let finished_transfer = self.incoming.lock().take_if(|transfer| transfer.key() == key);
-        let IncomingSnapshot { files, writer, .. } =
-            finished_transfer.ok_or("no such snapshot transfer")?;
+        let transfer = finished_transfer.ok_or("no such snapshot transfer")?;
         let group = self.group.clone();
         // The installation runs in its own task, so that it finishes even if the sender gives up.
         let installed = tokio::spawn(async move {
-            // Syncs the files.
-            let data = run_blocking(move || writer.finish(&files))
-                .await
-                .map_err(error_text)?
-                .map_err(error_text)?;
+            let data = run_blocking(move || transfer.finish()).await.map_err(error_text)??;
             let last = meta.last_log_id;
             let snapshot = Snapshot { meta, snapshot: data };
             let installed = group.0.raft.install_full_snapshot(vote, snapshot.clone());
@@ -231,6 +269,28 @@ impl<M: Machine> GroupRpc for RpcHandler<M> {
             std::future::ready(log.agrees_with_leader(&request.vote, ids))
         });
         append(&self.group.0.raft, Arc::clone(&self.group.0.leadership), requests.boxed())
+    }
+}
+
+/// Deletes the transfer with this key if its sender has given up, so that its space is free again.
+async fn delete_when_idle(
+    incoming: Weak<Mutex<Option<IncomingSnapshot>>>,
+    key: (PeerIdentity, u64),
+) {
+    let mut last_progress = None;
+    loop {
+        sleep(TRANSFER_IDLE_TIMEOUT).await;
+        let Some(incoming) = incoming.upgrade() else { return };
+        // The lock is held while a chunk is written.
+        let Some(mut incoming) = incoming.try_lock() else { continue };
+        let Some(transfer) = incoming.as_ref().filter(|transfer| transfer.key() == key) else {
+            return;
+        };
+        let progress = Some(transfer.progress());
+        if progress == last_progress {
+            return run_in_place(|| *incoming = None);
+        }
+        last_progress = progress;
     }
 }
 

@@ -66,16 +66,9 @@ pub(crate) struct GroupLog {
     read_buffer: Arc<ReadBuffer>,
 }
 
-/// Keeps the log from being purged while it exists. A purge in progress still completes.
+/// Keeps the log from being purged while it exists, unless the volume is nearly full. A purge in
+/// progress still completes.
 pub(crate) struct PurgeHold(GroupLog);
-
-impl std::ops::Deref for PurgeHold {
-    type Target = GroupLog;
-
-    fn deref(&self) -> &GroupLog {
-        &self.0
-    }
-}
 
 impl Drop for PurgeHold {
     fn drop(&mut self) {

@@ -26,7 +26,7 @@ pub(crate) use engine::LogOp;
 pub(crate) use engine::{BodyLocation, GroupLogState, LogEngine, LogJob, ScrubPosition};
 pub(crate) use fsync_stats::FsyncHistogram;
 pub use fsync_stats::{Fsync, FsyncDurations};
-pub(crate) use group_log::{GroupLog, RemoteLog};
+pub(crate) use group_log::{GroupLog, PurgeHold, RemoteLog};
 pub(crate) use memory::{MemoryDisk, MemoryLog, RowsFile};
 pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use segment::SegmentLog;

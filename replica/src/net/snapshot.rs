@@ -17,17 +17,16 @@ use super::message::{
 };
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
-use crate::blocking::run_blocking;
+use crate::blocking::{run_blocking, run_in_place};
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::raft_types::{Config, Snapshot, Vote};
-use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotWriter};
+use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
+use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
 
 /// The shortest timeout of the last step. An installation opens a database and loads a state
 /// machine, so it may take longer than a chunk.
 const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A snapshot that is being received.
-#[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
     /// Only this peer may add to it.
     pub from: PeerIdentity,
@@ -75,6 +74,14 @@ impl IncomingSnapshot {
         let offsets: Vec<u64> =
             self.files.iter().map(|file| self.writer.received(&file.name)).collect();
         write_snapshot_progress(&offsets)
+    }
+
+    /// Syncs and returns the snapshot. Fails if it is not complete. This blocks the thread.
+    pub(crate) fn finish(self) -> Result<SnapshotData, String> {
+        match self.files.iter().find(|file| self.writer.received(&file.name) != file.bytes) {
+            Some(file) => Err(format!("snapshot file {} is not complete", file.name)),
+            None => self.writer.finish().map_err(|error| error.to_string()),
+        }
     }
 }
 
@@ -135,48 +142,64 @@ pub(crate) async fn send_snapshot(
     snapshot: Snapshot<SnapshotData>,
     time_limit: Duration,
 ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
-    // Completing a snapshot copies the message bodies from the log, which can be gigabytes. Raft
-    // retries every few seconds, so this work is skipped while the receiver is down.
+    // Opening a snapshot reads the whole body index. Raft retries all the time, so this work is
+    // skipped while the receiver is down.
     to.check_reachable(time_limit).await?;
     let Snapshot { meta, snapshot } = snapshot;
-    let completed = run_blocking(move || snapshot.complete())
-        .await
-        .map_err(network_error)?
-        .map_err(network_error)?;
-    let snapshot = Snapshot { meta, snapshot: completed };
-    let files = snapshot.snapshot.files.clone();
-    let id = snapshot_id(&snapshot);
-    let progress =
-        to.send(&Request::SnapshotOffer { id, files: files.clone() }, time_limit).await?;
-    let offsets = read_snapshot_progress(progress, files.len()).map_err(network_error)?;
-    for (file, mut offset) in files.iter().zip(offsets) {
-        while offset < file.bytes {
-            let chunk = snapshot
-                .snapshot
-                .read(&file.name, offset, SNAPSHOT_CHUNK_BYTES)
-                .map_err(network_error)?;
-            let sent = chunk.len() as u64;
-            let name = file.name.clone();
-            to.send(&Request::SnapshotChunk { id, name, offset, chunk }, time_limit).await?;
-            offset += sent;
+    let opened = run_blocking(move || snapshot.open()).await.map_err(network_error)?;
+    let reader = opened.map_err(network_error)?;
+    let id = snapshot_id(&meta, &reader.files);
+    // Raft's own retry would begin again with a newer snapshot. So a transfer is resumed here, as
+    // long as each attempt starts further on than the one before.
+    let (mut resumed_at, mut failure) = (None, None);
+    loop {
+        let offer = Request::SnapshotOffer { id, files: reader.files.clone() };
+        let progress = to.send(&offer, time_limit).await?;
+        let offsets =
+            read_snapshot_progress(progress, reader.files.len()).map_err(network_error)?;
+        let received = Some(offsets.iter().copied().fold(0, u64::saturating_add));
+        if let Some(error) = failure.take().filter(|_| received <= resumed_at) {
+            return Err(error);
+        }
+        resumed_at = received;
+        match send_files(to, id, &reader, &offsets, time_limit).await {
+            Ok(()) => break,
+            Err(error) => failure = Some(error),
         }
     }
-    let install = Request::SnapshotInstall { id, vote, meta: snapshot.meta };
+    let install = Request::SnapshotInstall { id, vote, meta };
     let response = to.send(&install, time_limit.max(MIN_INSTALL_TIMEOUT)).await?;
     let vote = read_install_response(response).map_err(network_error)?;
     Ok(SnapshotResponse::new(vote))
 }
 
+/// Sends each file from its offset on.
+async fn send_files(
+    to: &SnapshotRecipient<'_>,
+    id: u64,
+    reader: &SnapshotReader,
+    offsets: &[u64],
+    time_limit: Duration,
+) -> Result<(), StreamingError<Config>> {
+    for (file, mut offset) in reader.files.iter().zip(offsets.iter().copied()) {
+        while offset < file.bytes {
+            let chunk = run_in_place(|| reader.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES));
+            let chunk = chunk.map_err(network_error)?;
+            let (name, sent) = (file.name.clone(), chunk.len() as u64);
+            to.send(&Request::SnapshotChunk { id, name, offset, chunk }, time_limit).await?;
+            offset += sent;
+        }
+    }
+    Ok(())
+}
+
 /// An id from the snapshot's position and the names and sizes of its files, so that a transfer
 /// resumes only with the same files.
-fn snapshot_id(snapshot: &Snapshot<SnapshotData>) -> u64 {
-    let position = Position {
-        applied: snapshot.meta.last_log_id,
-        membership: snapshot.meta.last_membership.clone(),
-    };
+fn snapshot_id(meta: &SnapshotMeta, files: &[SnapshotFile]) -> u64 {
+    let position = Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
     let mut out = Writer::default();
     position.encode(&mut out);
-    for file in &snapshot.snapshot.files {
+    for file in files {
         out.str(&file.name);
         out.u64(file.bytes);
     }
@@ -190,44 +213,56 @@ fn network_error(error: impl std::fmt::Display) -> StreamingError<Config> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::collections::BTreeMap;
 
     use futures::future::BoxFuture;
     use futures::stream::BoxStream;
+    use parking_lot::Mutex;
 
+    use super::super::message::{write_install_response, write_response};
     use super::super::transport::ResponseStream;
     use super::super::vectored::VectoredMessage;
     use super::*;
-    use crate::raft_types::SnapshotMeta;
 
-    /// A transport that reaches no node.
-    struct UnreachableTransport;
-
-    fn unreachable(address: &str) -> TransportError {
-        TransportError::Unreachable {
-            address: address.to_owned(),
-            reason: "connection refused".to_owned(),
-        }
+    /// A receiver of one file. The connection breaks after each chunk that it stores.
+    struct BreakingTransport {
+        received: Mutex<u64>,
+        /// No chunk is stored beyond this offset.
+        capacity: u64,
     }
 
-    impl Transport for UnreachableTransport {
+    fn broken() -> TransportError {
+        TransportError::Broken { address: "peer:1".to_owned(), reason: "reset".to_owned() }
+    }
+
+    impl Transport for BreakingTransport {
         fn call(
             &self,
             _: ConnectionClass,
-            address: &str,
-            _: Bytes,
+            _: &str,
+            request: Bytes,
         ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-            Box::pin(std::future::ready(Err(unreachable(address))))
+            let mut received = self.received.lock();
+            let response = match Request::decode(request).expect("a request").1 {
+                Request::SnapshotOffer { .. } => Ok(write_snapshot_progress(&[*received])),
+                Request::SnapshotChunk { offset, chunk, .. } => {
+                    assert_eq!(offset, *received, "no byte is sent twice");
+                    *received = self.capacity.min(offset + chunk.len() as u64);
+                    Err(broken())
+                }
+                Request::SnapshotInstall { vote, .. } => Ok(write_install_response(&vote)),
+                _ => Ok(Bytes::new()),
+            };
+            Box::pin(std::future::ready(response.map(|body| write_response(Ok(body)))))
         }
 
         fn stream(
             &self,
             _: ConnectionClass,
-            address: &str,
+            _: &str,
             _: BoxStream<'static, VectoredMessage>,
         ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
-            Box::pin(std::future::ready(Err(unreachable(address))))
+            Box::pin(std::future::ready(Err(broken())))
         }
 
         fn wait_until_gone(&self, _: &str) -> BoxFuture<'static, ()> {
@@ -236,27 +271,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn snapshot_is_not_completed_for_an_unreachable_node() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let checkpoint_dir = dir.path().join("checkpoint");
-        std::fs::create_dir(&checkpoint_dir).expect("made");
-        let is_written = Arc::new(AtomicBool::new(false));
-        let written = Arc::clone(&is_written);
-        let snapshot =
-            SnapshotData::of_dir(checkpoint_dir).expect("read").with_completion(move || {
-                written.store(true, Ordering::Relaxed);
-                Ok(())
-            });
-        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
-        let to = SnapshotRecipient {
-            group: GroupId(1),
-            transport: &UnreachableTransport,
-            address: "nowhere:1",
-        };
-        let sent =
-            send_snapshot(&to, Vote::new_committed(1, 1), snapshot, Duration::from_secs(1)).await;
-        assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");
-        assert!(!is_written.load(Ordering::Relaxed));
+    async fn transfer_is_resumed_as_long_as_it_advances() {
+        let file = Bytes::from(vec![7; 3 * SNAPSHOT_CHUNK_BYTES]);
+        for (capacity, is_installed) in [(u64::MAX, true), (SNAPSHOT_CHUNK_BYTES as u64, false)] {
+            let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), file.clone())]));
+            let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
+            let transport = &BreakingTransport { received: Mutex::new(0), capacity };
+            let to = SnapshotRecipient { group: GroupId(1), transport, address: "peer:1" };
+            let vote = Vote::new_committed(1, 1);
+            let sent = send_snapshot(&to, vote, snapshot, Duration::from_secs(30)).await;
+            assert_eq!(sent.is_ok(), is_installed, "{sent:?}");
+        }
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl LogEngine for FailingLog {
     }
 }
 
-/// A row store that fails each commit for which `is_failing` returns true.
+/// A row store that fails each commit and installation for which `is_failing` returns true.
 pub(crate) struct FailingRows {
     pub inner: MemoryRows,
     pub is_failing: Box<dyn Fn() -> bool + Send + Sync>,
@@ -126,6 +126,9 @@ impl RowEngine for FailingRows {
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
+        if (self.is_failing)() {
+            return Err(StoreFailure("the simulated installation failed".to_owned()));
+        }
         self.inner.install(data)
     }
 
@@ -133,8 +136,8 @@ impl RowEngine for FailingRows {
         self.inner.clear()
     }
 
-    fn receive(&self, from: u64, id: u64) -> Result<SnapshotWriter, StoreFailure> {
-        self.inner.receive(from, id)
+    fn receive(&self) -> Result<SnapshotWriter, StoreFailure> {
+        self.inner.receive()
     }
 
     fn read_snapshot(

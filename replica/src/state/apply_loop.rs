@@ -211,8 +211,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        // An installation writes all rows and bodies, and a node that was down gets snapshots of
-        // many groups at once. So it must not block the runtime's worker threads.
+        // An installation opens a database and loads the state machine, and a node that was down
+        // gets snapshots of many groups at once. So it must not block the runtime's worker threads.
         run_in_place(|| self.state.install(meta, &snapshot))?;
         // Raft installs only snapshots that include all entries that it has passed.
         *self.state.halted.lock() = None;

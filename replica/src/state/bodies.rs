@@ -2,16 +2,14 @@
 //!
 //! A body is a slice of the log entry that brought it, and is not written again. Bodies that are
 //! still needed when the log is purged are copied into the store (see `body_relocation`). A
-//! snapshot gets the bodies that are in the log as a file:
+//! snapshot sends the bodies that are in the log as a file, which no node stores (see
+//! `snapshot_bodies`):
 //!
 //! ```text
 //!  bodies.log   { id u64 | length u32 | crc32 u32 | bytes } …      sorted by id
 //! ```
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write as _};
-use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::io;
 
 use bytes::Bytes;
 use machine::{BodyRef, DecodeError, LogIndex, Reader, StoreFailure, Writer};
@@ -19,15 +17,13 @@ use machine::{BodyRef, DecodeError, LogIndex, Reader, StoreFailure, Writer};
 use crate::limits::{BACKUP_CHUNK_BYTES, MAX_BODY_BYTES};
 use crate::log::BodyLocation;
 
-pub(super) const BODIES_FILE: &str = "bodies.log";
+pub(crate) const BODIES_FILE: &str = "bodies.log";
 /// The bytes before each body in [`BODIES_FILE`].
 const HEADER_BYTES: usize = 8 + 4 + 4;
 /// 2^64 divided by the golden ratio, the multiplier of Fibonacci hashing.
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The size of an encoded [`BodyIndexEntry`].
 const INDEX_ENTRY_BYTES: usize = 8 + 4 + 4 + 4;
-/// The buffer for reading or writing [`BODIES_FILE`].
-const FILE_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// Where the log has a body, and the checksum of its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +35,11 @@ pub(super) struct BodyIndexEntry {
 impl BodyIndexEntry {
     pub(super) fn matches(&self, bytes: &[u8]) -> bool {
         crc32fast::hash(bytes) == self.checksum
+    }
+
+    /// The bytes of the body's record in [`BODIES_FILE`].
+    pub(super) fn record_bytes(&self) -> u64 {
+        u64::from(self.location.bytes) + HEADER_BYTES as u64
     }
 
     /// Returns an array to avoid an allocation, because a flush encodes thousands of entries.
@@ -117,94 +118,49 @@ impl EntrySlices {
     }
 }
 
-/// Writes the bodies of a snapshot.
-pub(super) struct BodiesWriter(BufWriter<File>);
-
-impl BodiesWriter {
-    pub(super) fn create(dir: &Path) -> io::Result<Self> {
-        Ok(Self(BufWriter::with_capacity(FILE_BUFFER_BYTES, File::create(dir.join(BODIES_FILE))?)))
-    }
-
-    pub(super) fn add(&mut self, body: BodyRef, bytes: &[u8]) -> io::Result<()> {
-        let mut header = Writer::with_capacity(HEADER_BYTES);
-        header.u64(body.0);
-        header.len(bytes.len());
-        header.u32(crc32fast::hash(bytes));
-        self.0.write_all(&header.finish())?;
-        self.0.write_all(bytes)
-    }
-
-    pub(super) fn finish(self) -> io::Result<()> {
-        self.0.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
-    }
+/// Appends a record of [`BODIES_FILE`].
+pub(super) fn encode_body(out: &mut Writer, body: BodyRef, checksum: u32, bytes: &[u8]) {
+    out.u64(body.0);
+    out.len(bytes.len());
+    out.u32(checksum);
+    out.raw(bytes);
 }
 
-/// Visits the bodies of the snapshot in `dir`. Fails if the file is truncated or a checksum is
-/// wrong, or with the first error of `visit`.
-pub(super) fn read_bodies(
-    dir: &Path,
-    visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
-    let file = File::open(dir.join(BODIES_FILE))?;
-    let bytes = file.metadata()?.len();
-    decode_bodies(BufReader::with_capacity(FILE_BUFFER_BYTES, file), bytes, visit)
-}
+/// Bodies with their bytes, in the order of [`BODIES_FILE`].
+pub(super) type DecodedBodies<'a> = Vec<(BodyRef, &'a [u8])>;
 
-/// As [`read_bodies`], for the next `remaining_bytes` of `input`.
-pub(super) fn decode_bodies(
-    mut input: impl Read,
-    mut remaining_bytes: u64,
-    visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
+/// Decodes the whole records at the start of `input`. Returns them, and the rest of the input.
+/// Fails if a checksum is wrong.
+pub(super) fn decode_bodies(mut input: &[u8]) -> io::Result<(DecodedBodies<'_>, &[u8])> {
     let damaged = |what: &str| {
         io::Error::new(io::ErrorKind::InvalidData, format!("bodies of a snapshot: {what}"))
     };
-    let mut bytes = Vec::new();
-    while remaining_bytes > 0 {
-        let mut header = [0; HEADER_BYTES];
-        input.read_exact(&mut header)?;
-        let mut fields = Reader::new(Bytes::copy_from_slice(&header));
-        let truncated = |_: DecodeError| damaged("the file is truncated");
-        let body = fields.u64().map_err(truncated)?;
-        let body_bytes =
-            fields.count(MAX_BODY_BYTES).map_err(|_| damaged("a body is too large"))?;
-        let checksum = fields.u32().map_err(truncated)?;
-        bytes.resize(body_bytes, 0);
-        input.read_exact(&mut bytes)?;
-        if crc32fast::hash(&bytes) != checksum {
+    let mut bodies = Vec::new();
+    while let Some((header, rest)) = input.split_first_chunk::<HEADER_BYTES>() {
+        let mut fields = Reader::new(Bytes::copy_from_slice(header));
+        let mut decode = || Ok((fields.u64()?, fields.count(MAX_BODY_BYTES)?, fields.u32()?));
+        let (body, body_bytes, checksum) =
+            decode().map_err(|_: DecodeError| damaged("a body is too large"))?;
+        let Some((bytes, rest)) = rest.split_at_checked(body_bytes) else { break };
+        if crc32fast::hash(bytes) != checksum {
             return Err(damaged("a checksum is wrong"));
         }
-        visit(body, &bytes)?;
-        remaining_bytes = remaining_bytes.saturating_sub((HEADER_BYTES + body_bytes) as u64);
+        bodies.push((BodyRef(body), bytes));
+        input = rest;
     }
-    Ok(())
+    Ok((bodies, input))
 }
 
-/// Splits [`BODIES_FILE`] into chunks for incremental backups. Returns the end of the chunk that
-/// begins at offset `from`, which is at most `end`.
+/// Whether a chunk of [`BODIES_FILE`] ends after this body.
 ///
 /// The ids of the bodies decide where a chunk ends, and not a number of bytes. So the same bodies
-/// make the same chunks, no matter what was deleted before them or added later. Multiplying by the
-/// golden ratio spreads consecutive numbers evenly, so that chunks have [`BACKUP_CHUNK_BYTES`] on
-/// average.
-pub(super) fn bodies_chunk_end(file: &File, from: u64, end: u64) -> io::Result<u64> {
-    let mut offset = from;
-    while offset < end {
-        let mut header = [0; HEADER_BYTES];
-        file.read_exact_at(&mut header, offset)?;
-        let mut fields = Reader::new(Bytes::copy_from_slice(&header));
-        let invalid =
-            |error: DecodeError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
-        let (body, body_bytes) = (fields.u64().map_err(invalid)?, fields.u32().map_err(invalid)?);
-        let record_bytes = u64::from(body_bytes) + HEADER_BYTES as u64;
-        offset += record_bytes;
-        // The hash of the id is spread evenly over 0..2^32. So a body ends its chunk with the
-        // probability `record_bytes / BACKUP_CHUNK_BYTES`.
-        if (body.wrapping_mul(GOLDEN_RATIO) >> 32) * BACKUP_CHUNK_BYTES < record_bytes << 32 {
-            break;
-        }
-    }
-    Ok(offset.min(end))
+/// make the same chunks, no matter what was deleted before them or added later, and incremental
+/// backups share them. Multiplying by the golden ratio spreads consecutive numbers evenly, so that
+/// chunks have [`BACKUP_CHUNK_BYTES`] on average.
+pub(super) fn ends_chunk(body: BodyRef, record_bytes: u64) -> bool {
+    // The hash of the id is spread evenly over 0..2^32. So a body ends its chunk with the
+    // probability `record_bytes / BACKUP_CHUNK_BYTES`.
+    (body.0.wrapping_mul(GOLDEN_RATIO) >> 32) * BACKUP_CHUNK_BYTES < record_bytes << 32
 }
 
 #[cfg(test)]
@@ -233,29 +189,18 @@ mod tests {
         assert_eq!(entries.locate(&Bytes::from(vec![1; 10])), None, "equal bytes elsewhere");
     }
 
-    /// The chunks of a file with these bodies.
-    fn chunks(bodies: impl Iterator<Item = u64>) -> Vec<Vec<u8>> {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut writer = BodiesWriter::create(dir.path()).expect("created");
-        bodies.for_each(|body| writer.add(BodyRef(body), &[7; 16 * 1024]).expect("written"));
-        writer.finish().expect("synced");
-        let bytes = std::fs::read(dir.path().join(BODIES_FILE)).expect("read");
-        let file = File::open(dir.path().join(BODIES_FILE)).expect("opened");
-        let (mut chunks, mut from) = (Vec::new(), 0);
-        while from < bytes.len() {
-            let end = bodies_chunk_end(&file, from as u64, bytes.len() as u64).expect("read");
-            let end = usize::try_from(end).expect("small");
-            chunks.push(bytes[from..end].to_vec());
-            from = end;
-        }
-        chunks
-    }
-
     #[test]
     fn bodies_make_the_same_chunks_after_others_were_deleted_and_added() {
+        const RECORD_BYTES: u64 = 16 * 1024;
+        let chunks = |bodies: std::ops::Range<u64>| {
+            let bodies: Vec<u64> = bodies.collect();
+            let chunks = bodies.split_inclusive(|body| ends_chunk(BodyRef(*body), RECORD_BYTES));
+            chunks.map(<[u64]>::to_vec).collect::<Vec<_>>()
+        };
         let before = chunks(1000..3000);
         assert!((4..=16).contains(&before.len()), "32 MiB make about 8 chunks: {}", before.len());
-        assert!(before.iter().all(|chunk| (chunk.len() as u64) < 4 * BACKUP_CHUNK_BYTES));
+        let bytes = |chunk: &Vec<u64>| chunk.len() as u64 * RECORD_BYTES;
+        assert!(before.iter().all(|chunk| bytes(chunk) < 4 * BACKUP_CHUNK_BYTES));
         let after = chunks(1300..3300);
         let common = before.iter().filter(|chunk| after.contains(chunk)).count();
         assert!(common + 3 >= before.len(), "{common} of {} chunks are the same", before.len());
@@ -263,13 +208,12 @@ mod tests {
 
     #[test]
     fn bodies_of_a_snapshot_have_golden_bytes_and_checksums() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut writer = BodiesWriter::create(dir.path()).expect("created");
-        writer.add(BodyRef(7), b"hi").expect("written");
-        writer.add(BodyRef(8), b"").expect("written");
-        writer.finish().expect("synced");
-        let path = dir.path().join(BODIES_FILE);
-        let bytes = std::fs::read(&path).expect("read");
+        let bodies = [(BodyRef(7), b"hi".as_slice()), (BodyRef(8), b"")];
+        let mut out = Writer::default();
+        for (body, bytes) in bodies {
+            encode_body(&mut out, body, crc32fast::hash(bytes), bytes);
+        }
+        let bytes = out.finish();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let golden = concat!(
             "000000000000000700000002",
@@ -279,20 +223,11 @@ mod tests {
             "0000000000000000"
         );
         assert_eq!(hex, golden);
-        let read = || {
-            let mut found = Vec::new();
-            read_bodies(dir.path(), &mut |body, bytes| {
-                found.push((body, bytes.to_vec()));
-                Ok(())
-            })
-            .map(|()| found)
-        };
-        assert_eq!(read().expect("intact"), [(7, b"hi".to_vec()), (8, Vec::new())]);
-        std::fs::write(&path, &bytes[..bytes.len() - 1]).expect("written");
-        assert!(read().is_err(), "truncated");
-        let mut flipped = bytes;
+        assert_eq!(decode_bodies(&bytes).expect("intact"), (bodies.to_vec(), &[][..]));
+        let (whole, rest) = decode_bodies(&bytes[..bytes.len() - 1]).expect("intact so far");
+        assert_eq!((whole.len(), rest.len()), (1, HEADER_BYTES - 1));
+        let mut flipped = bytes.to_vec();
         flipped[17] ^= 1;
-        std::fs::write(&path, flipped).expect("written");
-        assert!(read().is_err(), "a flipped bit");
+        assert!(decode_bodies(&flipped).is_err(), "a flipped bit");
     }
 }

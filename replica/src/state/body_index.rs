@@ -59,3 +59,22 @@ pub(super) fn visit(
         visit(decode_body_ref(&key)?, decode_index_entry(&entry)?)
     })
 }
+
+/// Visits the entries of the bodies after `after`, or of all bodies, while `visit` returns true.
+pub(super) fn visit_after(
+    db: &DB,
+    after: Option<BodyRef>,
+    visit: &mut dyn FnMut(BodyRef, BodyIndexEntry) -> Result<bool, StoreFailure>,
+) -> Result<(), StoreFailure> {
+    // Keys have 8 bytes, so each is below `to`.
+    let (from, to) = (after.map_or(0, |body| body.0).to_be_bytes(), [u8::MAX; 9]);
+    let (is_descending, is_one_time) = (false, true);
+    for row in PackedRows::of_body_index(db)?.scan(Some((&from, &to)), is_descending, is_one_time) {
+        let (key, entry) = row?;
+        let body = decode_body_ref(&key)?;
+        if Some(body) != after && !visit(body, decode_index_entry(&entry)?)? {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,32 +1,25 @@
-//! Copies message bodies out of the Raft log: into the row store before the log is purged (this is
-//! called relocation), or into a snapshot. The body index lists the bodies that are in the log. A
-//! damaged body is quarantined, that is, listed for repair from another replica.
+//! Copies message bodies from the Raft log into the row store before the log is purged. This is
+//! called relocation. The body index lists the bodies that are in the log. A damaged body is
+//! quarantined, that is, listed for repair from another replica.
 //!
-//! ```text
-//!  before a purge        bodies of old entries ─> store; their index entries are deleted
-//!  sending a snapshot    all bodies in the log ─> bodies.log, beside RocksDB's files
-//!  after receiving one   bodies.log ─> store; the sender's index entries are deleted
-//! ```
 //! Invariant: the index entry of a body is deleted in the same batch that stores it. A body that is
 //! deleted while it is being copied is not stored.
 
-use std::io;
-use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
 use bytes::Bytes;
 use machine::{BodyRef, Rows, StoreFailure};
 use parking_lot::Mutex;
-use rocksdb::{DB, Options, WriteBatch};
+use rocksdb::{DB, WriteBatch};
 
-use super::bodies::{BodiesWriter, BodyIndexEntry, read_bodies};
+use super::bodies::BodyIndexEntry;
 use super::body_index;
 use super::engine::RowEngine;
 use super::flush::WriteState;
 use super::live_bytes::BodyTotals;
 use super::quarantine::Quarantine;
-use super::tables::{BODIES, BODY_INDEX, failed, family, flush_families, no_wal};
+use super::tables::{BODIES, failed, family, no_wal};
 use crate::limits::{
     COUNT_BATCH_BODIES, MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES,
 };
@@ -48,7 +41,7 @@ pub(super) fn read_log_body(
     )))
 }
 
-fn missing(body: BodyRef) -> StoreFailure {
+pub(super) fn missing(body: BodyRef) -> StoreFailure {
     StoreFailure(format!("body {} is not in the log any more", body.0))
 }
 
@@ -168,51 +161,4 @@ pub(super) fn store_bodies(
     }
     body_index::change(db, &state, &mut batch, index_deletions.into_iter())?;
     db.write_opt(batch, &no_wal()).map_err(failed)
-}
-
-/// Copies the bodies from the log to a file beside the checkpoint in `dir`. Fails if some are
-/// damaged. They are quarantined, so that a later checkpoint can succeed after their repair.
-pub(super) fn write_snapshot_bodies(
-    dir: &Path,
-    log: &GroupLog,
-    quarantine: &Quarantine,
-) -> io::Result<()> {
-    let db = DB::open_cf_for_read_only(&Options::default(), dir, [BODY_INDEX], false);
-    let db = db.map_err(io::Error::other)?;
-    let mut out = BodiesWriter::create(dir)?;
-    let mut damage = None;
-    let written = body_index::visit(&db, &mut |body, entry| {
-        let bytes = read_log_body(log, body, &entry);
-        match bytes.and_then(|bytes| bytes.ok_or_else(|| missing(body))) {
-            Ok(bytes) => out.add(body, &bytes).map_err(failed),
-            Err(failure) => {
-                quarantine.add(body, entry, &failure);
-                damage.get_or_insert(failure);
-                Ok(())
-            }
-        }
-    });
-    written.map_err(io::Error::other)?;
-    match damage {
-        Some(failure) => Err(io::Error::other(failure)),
-        None => out.finish(),
-    }
-}
-
-/// Loads the bodies of the snapshot in `dir` into `db`, and flushes it. The body index in `db` is
-/// deleted, because it points into the log of the sender.
-pub(super) fn load_snapshot_bodies(db: &DB, dir: &Path) -> Result<(), StoreFailure> {
-    let (bodies, mut batch) = (family(db, BODIES)?, WriteBatch::default());
-    // Keys have 8 bytes, so this range covers all of them.
-    batch.delete_range_cf(family(db, BODY_INDEX)?, [0; 8].as_slice(), [u8::MAX; 9].as_slice());
-    let read = read_bodies(dir, &mut |body, bytes| {
-        batch.put_cf(bodies, body.to_be_bytes(), bytes);
-        if batch.size_in_bytes() < RELOCATION_BATCH_BYTES {
-            return Ok(());
-        }
-        db.write_opt(std::mem::take(&mut batch), &no_wal()).map_err(io::Error::other)
-    });
-    read.map_err(failed)?;
-    db.write_opt(batch, &no_wal()).map_err(failed)?;
-    flush_families(db)
 }

@@ -111,15 +111,15 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// Makes all commits durable, and returns a copy of the store.
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure>;
 
-    /// Replaces all content by a snapshot. After a crash the store has either the old or the new
-    /// one.
+    /// Replaces all content by a received snapshot, and takes over its files. After a crash the
+    /// store has either the old or the new content.
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure>;
 
     /// Deletes all content. After a crash the store has either all of it or none.
     fn clear(&self) -> Result<(), StoreFailure>;
 
-    /// Begins or resumes to receive snapshot `id` from node `from`.
-    fn receive(&self, from: u64, id: u64) -> Result<SnapshotWriter, StoreFailure>;
+    /// Begins to receive a snapshot.
+    fn receive(&self) -> Result<SnapshotWriter, StoreFailure>;
 
     /// Takes a consistent view of the rows, calls `on_snapshot_taken`, and then calls `read` with
     /// the view. The caller must block commits until `on_snapshot_taken` is called, which happens

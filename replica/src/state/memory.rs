@@ -162,8 +162,8 @@ impl RowEngine for MemoryRows {
         Ok(())
     }
 
-    fn receive(&self, _from: u64, _id: u64) -> Result<SnapshotWriter, StoreFailure> {
-        Ok(SnapshotWriter::Memory(BTreeMap::new()))
+    fn receive(&self) -> Result<SnapshotWriter, StoreFailure> {
+        Ok(SnapshotWriter::in_memory())
     }
 
     fn read_snapshot(

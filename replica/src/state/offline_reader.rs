@@ -12,6 +12,7 @@ use super::packed_rows::PackedRows;
 use super::rocks::{CURRENT, read_position_of};
 use super::tables::{PACKED_ROWS, POSITION, ROWS, failed};
 use crate::data_dir::{damaged_file, read_file};
+use crate::limits::MAX_TABLE_FILES_OPEN;
 
 /// The last applied entry and the membership of the flushed rows in `dir`. Returns `None` if `dir`
 /// has no row store.
@@ -49,9 +50,11 @@ pub(crate) fn visit_checkpoint_rows(
         .try_for_each(|row| row.map(|(key, value)| visit(&key, &value)))
 }
 
-fn open_read_only(dir: &Path, families: &[&str]) -> Result<DB, rocksdb::Error> {
+/// Opens some column families of a database.
+pub(super) fn open_read_only(dir: &Path, families: &[&str]) -> Result<DB, rocksdb::Error> {
     let mut options = Options::default();
     // Without a logger of its own RocksDB writes a log file into the directory.
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+    options.set_max_open_files(MAX_TABLE_FILES_OPEN);
     DB::open_cf_for_read_only(&options, dir, families, false)
 }

@@ -4,7 +4,7 @@
 //!  dir/CURRENT         name of the database directory, replaced by rename
 //!  dir/rows-7/         the database
 //!  dir/checkpoint-9/   the newest snapshot (hard links)
-//!  dir/incoming-1-5/   snapshot 5, which node 1 is sending
+//!  dir/incoming-10/    a snapshot that is being received
 //! ```
 //! Commits go into the memtable, which is flushed later. After a crash the Raft log is applied
 //! again from the last flush on.
@@ -14,7 +14,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,11 +29,8 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, Options};
 
-use super::bodies::{BODIES_FILE, BodyIndexEntry, EntrySlices};
-use super::body_relocation::{
-    count_log_bodies, load_snapshot_bodies, read_log_body, relocate, store_bodies,
-    write_snapshot_bodies,
-};
+use super::bodies::{BodyIndexEntry, EntrySlices};
+use super::body_relocation::{count_log_bodies, read_log_body, relocate, store_bodies};
 use super::compaction::compact_dead;
 use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
@@ -45,15 +42,13 @@ use super::quarantine::Quarantine;
 use super::row_snapshot::RowSnapshot;
 use super::scrub::{scrub_log_entries, scrub_stored};
 use super::snapshot::{SnapshotData, SnapshotWriter};
+use super::snapshot_bodies::{LogBodies, snapshot_writer};
 use super::tables::{BODIES, BODY_INDEX, POSITION, ROWS, RocksBudget, failed, family, open_db};
 use crate::data_dir::{damaged_file, read_file, replace_file};
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_SMALL_BODY_BYTES};
 use crate::log::GroupLog;
 
 pub(super) const CURRENT: &str = "CURRENT";
-/// An empty file that marks a received snapshot as installed. The process keeps such a snapshot to
-/// send it to other followers, and the next start deletes it.
-const INSTALLED: &str = "INSTALLED";
 
 /// The rows of one group.
 pub(crate) struct RocksRows {
@@ -61,7 +56,7 @@ pub(crate) struct RocksRows {
     budget: RocksBudget,
     pub(super) store: Arc<RowStore>,
     pub(super) flusher: Flusher,
-    /// The number in the name of the next `rows-` or `checkpoint-` directory.
+    /// The number in the name of the next directory.
     next_number: AtomicU64,
     pub(super) log: GroupLog,
     live_bytes: GroupLiveBytes,
@@ -393,26 +388,23 @@ impl RowEngine for RocksRows {
         // above.
         let copy = DB::open_cf_for_read_only(&Options::default(), &path, [POSITION], false);
         let position = copy.map_err(failed).and_then(|copy| read_position_of(&copy))?;
-        let (log, dir, quarantine) = (self.log.clone(), path.clone(), Arc::clone(&self.quarantine));
-        let data = SnapshotData::of_dir(path).map_err(failed)?;
-        // Most snapshots are never sent, so the bodies are added only when they are needed.
-        let complete = move || write_snapshot_bodies(&dir, &log.hold(), &quarantine);
-        Ok((position, data.with_completion(complete)))
+        let quarantine = Arc::clone(&self.quarantine);
+        let bodies = LogBodies::new(path.clone(), self.log.clone(), &self.store, quarantine);
+        Ok((position, SnapshotData::of_dir(path).map_err(failed)?.with_bodies(Arc::new(bodies))))
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
         self.flusher.discard()?;
-        // Only a local checkpoint can lack its bodies. For a received snapshot this does nothing.
-        let data = data.complete().map_err(failed)?;
         let source = data
             .dir()
             .ok_or_else(|| StoreFailure("the snapshot is not in a directory".to_owned()))?;
         let path = self.new_path("rows");
-        link_tables(source, &path).map_err(failed)?;
+        fs::rename(source, &path).map_err(failed)?;
         let db = open_db(&path, &self.budget, self.store.dense).map_err(failed)?;
-        load_snapshot_bodies(&db, source)?;
-        self.replace_db(&path, db)?;
-        File::create(source.join(INSTALLED)).map(drop).map_err(failed)
+        if !is_empty(&db, BODY_INDEX)? {
+            return Err(StoreFailure("the snapshot has bodies in another log".to_owned()));
+        }
+        self.replace_db(&path, db)
     }
 
     fn clear(&self) -> Result<(), StoreFailure> {
@@ -422,18 +414,9 @@ impl RowEngine for RocksRows {
         self.replace_db(&path, db)
     }
 
-    fn receive(&self, from: u64, id: u64) -> Result<SnapshotWriter, StoreFailure> {
-        let name = format!("incoming-{from}-{id}");
-        for item in fs::read_dir(&self.dir).map_err(failed)? {
-            let item = item.map_err(failed)?;
-            let other = item.file_name().to_string_lossy().into_owned();
-            if other.starts_with("incoming-") && other != name {
-                fs::remove_dir_all(item.path()).map_err(failed)?;
-            }
-        }
-        let dir = self.dir.join(name);
-        fs::create_dir_all(&dir).map_err(failed)?;
-        Ok(SnapshotWriter::Dir(dir))
+    fn receive(&self) -> Result<SnapshotWriter, StoreFailure> {
+        snapshot_writer(self.new_path("incoming"), self.budget.clone(), self.store.dense)
+            .map_err(failed)
     }
 
     fn read_snapshot(
@@ -451,7 +434,7 @@ impl RowEngine for RocksRows {
     }
 }
 
-/// Deletes replaced databases, checkpoints and installed snapshots. Files with other names stay.
+/// Deletes replaced databases, checkpoints and partly received snapshots. Files with other names stay.
 /// Returns the highest number in a name.
 fn delete_remains(dir: &Path, current: &str) -> io::Result<u64> {
     let mut highest_number = 0;
@@ -461,8 +444,7 @@ fn delete_remains(dir: &Path, current: &str) -> io::Result<u64> {
         let Some((kind, number)) = name.rsplit_once('-') else { continue };
         let Ok(number) = number.parse::<u64>() else { continue };
         highest_number = highest_number.max(number);
-        let is_installed = kind.starts_with("incoming-") && item.path().join(INSTALLED).exists();
-        if name != current && (kind == "rows" || kind == "checkpoint" || is_installed) {
+        if name != current && matches!(kind, "rows" | "checkpoint" | "incoming") {
             fs::remove_dir_all(item.path())?;
         }
     }
@@ -481,24 +463,4 @@ fn is_empty(db: &DB, name: &str) -> Result<bool, StoreFailure> {
 pub(super) fn read_position_of(db: &DB) -> Result<Position, StoreFailure> {
     let value = db.get_cf(family(db, POSITION)?, POSITION).map_err(failed)?;
     value.map_or_else(|| Ok(Position::default()), read_position)
-}
-
-/// Makes a copy of a database. Table and blob files never change, and are shared by hard links.
-fn link_tables(source: &Path, target: &Path) -> io::Result<()> {
-    fs::create_dir_all(target)?;
-    for item in fs::read_dir(source)? {
-        let item = item?;
-        let name = item.file_name();
-        if name == BODIES_FILE {
-            continue;
-        }
-        let to = target.join(&name);
-        if [".sst", ".blob"].iter().any(|end| name.to_string_lossy().ends_with(end)) {
-            fs::hard_link(item.path(), &to)?;
-        } else {
-            fs::copy(item.path(), &to)?;
-        }
-        File::open(&to)?.sync_all()?;
-    }
-    File::open(target)?.sync_all()
 }

@@ -1,7 +1,7 @@
 //! A snapshot: a set of named files, on disk or (for simulations) in memory. It is sent in chunks.
 //!
-//! Most snapshots only allow the log to be purged, and are never sent. So a new snapshot lacks the
-//! file with the message bodies, which is expensive to write. [`SnapshotData::complete`] adds it.
+//! On disk it is a checkpoint of RocksDB, which consists of hard links. The message bodies in the
+//! log are read only while the snapshot is sent, as its last file (see `snapshot_bodies`).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,9 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
 
-use super::bodies::{BODIES_FILE, bodies_chunk_end};
+use super::bodies::BODIES_FILE;
 
 /// A file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,17 +41,32 @@ enum SnapshotStorage {
     Memory(Arc<BTreeMap<String, Bytes>>),
 }
 
-/// Adds missing files before the snapshot is sent. Most snapshots are never sent.
-struct Completion {
-    state: Mutex<CompletionState>,
-    add_files: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+/// The bodies of a snapshot that are in the log.
+pub(super) trait BodiesSource: Send + Sync {
+    /// Begins to read them. The log is held until the reader is dropped. This blocks the thread.
+    fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>>;
+
+    /// Whether a read has failed.
+    fn has_failed(&self) -> bool;
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CompletionState {
-    Pending,
-    Failed,
-    Done,
+/// Produces [`BODIES_FILE`] from the log.
+pub(super) trait BodiesReader: Send + Sync {
+    /// The size of the file.
+    fn file_bytes(&self) -> u64;
+
+    /// Reads whole records from the one at `offset` on, until they have `count` bytes or a backup
+    /// chunk ends.
+    fn read(&self, offset: u64, count: usize) -> io::Result<Bytes>;
+}
+
+/// Consumes [`BODIES_FILE`].
+pub(super) trait BodiesSink: Send {
+    /// Stores the next bytes of the file.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Makes the bodies durable. Fails if one is missing.
+    fn finish(&mut self) -> io::Result<()>;
 }
 
 /// The files of a snapshot. Clones share them.
@@ -60,8 +74,8 @@ enum CompletionState {
 pub(crate) struct SnapshotData {
     pub files: Vec<SnapshotFile>,
     storage: SnapshotStorage,
-    /// Adds the missing files. `None` if no file is missing.
-    completion: Option<Arc<Completion>>,
+    /// `None` if the files have all bodies.
+    bodies: Option<Arc<dyn BodiesSource>>,
 }
 
 impl std::fmt::Debug for SnapshotData {
@@ -77,38 +91,27 @@ impl SnapshotData {
     /// A snapshot of all files in a directory, which it owns from now on.
     pub(crate) fn of_dir(dir: PathBuf) -> io::Result<Self> {
         let files = files_in(&dir)?;
-        Ok(Self { files, storage: SnapshotStorage::Dir(Arc::new(OwnedDir(dir))), completion: None })
+        Ok(Self { files, storage: SnapshotStorage::Dir(Arc::new(OwnedDir(dir))), bodies: None })
     }
 
-    /// Sets the function that adds missing files before the snapshot is sent.
-    pub(crate) fn with_completion(
-        self,
-        add_files: impl Fn() -> io::Result<()> + Send + Sync + 'static,
-    ) -> Self {
-        let state = Mutex::new(CompletionState::Pending);
-        let completion = Completion { state, add_files: Box::new(add_files) };
-        Self { completion: Some(Arc::new(completion)), ..self }
+    /// Adds the bodies that are in the log.
+    pub(super) fn with_bodies(self, bodies: Arc<dyn BodiesSource>) -> Self {
+        Self { bodies: Some(bodies), ..self }
     }
 
-    /// Adds the missing files, and returns the complete snapshot. This blocks the thread. After an
-    /// error the caller needs a newer snapshot.
-    pub(crate) fn complete(&self) -> io::Result<Self> {
-        let (Some(completion), SnapshotStorage::Dir(dir)) = (&self.completion, &self.storage)
-        else {
-            return Ok(self.clone());
-        };
-        let mut state = completion.state.lock();
-        if *state != CompletionState::Done {
-            // This state remains if `add_files` returns an error.
-            *state = CompletionState::Failed;
-            (completion.add_files)()?;
-            *state = CompletionState::Done;
-        }
-        Ok(Self { files: files_in(&dir.0)?, storage: self.storage.clone(), completion: None })
+    /// Begins to read the snapshot with its bodies. This blocks the thread.
+    pub(crate) fn open(&self) -> io::Result<SnapshotReader> {
+        let bodies = self.bodies.clone().map(BodiesSource::open).transpose()?;
+        let mut files = self.files.clone();
+        files.extend(bodies.iter().map(|bodies| SnapshotFile {
+            name: BODIES_FILE.to_owned(),
+            bytes: bodies.file_bytes(),
+        }));
+        Ok(SnapshotReader { files, bodies, data: self.clone() })
     }
 
-    /// Whether the files are gone, truncated or could not be completed, so that a newer snapshot is
-    /// needed. A completion in progress is not a failure.
+    /// Whether the files are gone or truncated, or a body could not be read, so that a newer
+    /// snapshot is needed.
     pub(crate) fn has_failed(&self) -> bool {
         let is_truncated = |dir: &Path, file: &SnapshotFile| {
             fs::metadata(dir.join(&file.name)).is_ok_and(|data| data.len() < file.bytes)
@@ -118,8 +121,7 @@ impl SnapshotData {
         {
             return true;
         }
-        let state = self.completion.as_ref().and_then(|completion| completion.state.try_lock());
-        state.is_some_and(|state| *state == CompletionState::Failed)
+        self.bodies.as_ref().is_some_and(|bodies| bodies.has_failed())
     }
 
     pub(crate) fn of_memory(files: BTreeMap<String, Bytes>) -> Self {
@@ -128,7 +130,7 @@ impl SnapshotData {
             .map(|(name, bytes)| SnapshotFile { name: name.clone(), bytes: bytes.len() as u64 });
         let files_in_order = list.collect();
         let storage = SnapshotStorage::Memory(Arc::new(files));
-        Self { files: files_in_order, storage, completion: None }
+        Self { files: files_in_order, storage, bodies: None }
     }
 
     /// Reads up to `count` bytes of a file from `offset` on. Fails if the file is shorter than
@@ -160,20 +162,31 @@ impl SnapshotData {
         }
     }
 
-    /// The end of the backup chunk that begins at `from`. The file with bodies has many chunks.
-    /// RocksDB's files never change, and are one chunk each.
-    pub(crate) fn chunk_end(&self, file: &SnapshotFile, from: u64) -> io::Result<u64> {
-        match self.dir() {
-            Some(dir) if file.name == BODIES_FILE => {
-                bodies_chunk_end(&File::open(dir.join(&file.name))?, from, file.bytes)
-            }
-            _ => Ok(file.bytes),
-        }
-    }
-
     /// The directory, if the snapshot is on disk.
     pub(crate) fn dir(&self) -> Option<&Path> {
         if let SnapshotStorage::Dir(dir) = &self.storage { Some(&dir.0) } else { None }
+    }
+}
+
+/// A snapshot that is being sent.
+pub(crate) struct SnapshotReader {
+    /// All files, in the order in which they must be sent.
+    pub files: Vec<SnapshotFile>,
+    bodies: Option<Box<dyn BodiesReader>>,
+    data: SnapshotData,
+}
+
+impl SnapshotReader {
+    /// Reads about `count` bytes of a file, and at least one. This blocks the thread.
+    pub(crate) fn read(&self, name: &str, offset: u64, count: usize) -> io::Result<Bytes> {
+        let bytes = match &self.bodies {
+            Some(bodies) if name == BODIES_FILE => bodies.read(offset, count)?,
+            _ => self.data.read(name, offset, count)?,
+        };
+        match bytes.is_empty() {
+            true => Err(io::Error::other(format!("snapshot file {name} is shorter than listed"))),
+            false => Ok(bytes),
+        }
     }
 }
 
@@ -196,70 +209,73 @@ fn is_safe_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(['/', '\\']) && !name.starts_with('.')
 }
 
-/// Receives a snapshot. On disk a transfer resumes after a lost connection or a restart.
-#[derive(Debug)]
-pub(crate) enum SnapshotWriter {
-    Dir(PathBuf),
+/// Receives a snapshot. If it is dropped, it deletes what it has received.
+pub(crate) struct SnapshotWriter {
+    /// The bytes of each file that have arrived.
+    received: BTreeMap<String, u64>,
+    target: WriterTarget,
+}
+
+enum WriterTarget {
+    /// The sink comes first, so that it closes its files before they are deleted.
+    Dir(Box<dyn BodiesSink>, OwnedDir),
     Memory(BTreeMap<String, BytesMut>),
 }
 
 impl SnapshotWriter {
-    /// Bytes of a file that were received already.
-    pub(crate) fn received(&self, name: &str) -> u64 {
-        match self {
-            Self::Dir(dir) => fs::metadata(dir.join(name)).map_or(0, |data| data.len()),
-            Self::Memory(files) => files.get(name).map_or(0, |bytes| bytes.len() as u64),
-        }
+    /// Creates the directory `dir`. `bodies` stores the bodies in the database in it.
+    pub(super) fn of_dir(dir: PathBuf, bodies: Box<dyn BodiesSink>) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        Ok(Self { received: BTreeMap::new(), target: WriterTarget::Dir(bodies, OwnedDir(dir)) })
     }
 
-    /// Appends a chunk. Fails if it does not follow the last one, or if the file name is unsafe.
-    pub(crate) fn write(&mut self, name: &str, offset: u64, chunk: &[u8]) -> io::Result<()> {
+    pub(super) const fn in_memory() -> Self {
+        Self { received: BTreeMap::new(), target: WriterTarget::Memory(BTreeMap::new()) }
+    }
+
+    /// Bytes of a file that were received already.
+    pub(crate) fn received(&self, name: &str) -> u64 {
+        self.received.get(name).copied().unwrap_or(0)
+    }
+
+    /// Appends to a file, or creates it. Fails if the name is unsafe, or if the file comes after
+    /// the bodies. After an error the writer is useless.
+    pub(crate) fn append(&mut self, name: &str, chunk: &[u8]) -> io::Result<()> {
         if !is_safe_name(name) {
             return Err(io::Error::other("a snapshot file has an unsafe name"));
         }
-        if self.received(name) != offset {
-            return Err(io::Error::other("a snapshot chunk is out of order"));
-        }
-        match self {
-            Self::Dir(dir) => {
-                fs::create_dir_all(&*dir)?;
-                let mut file = File::options().create(true).append(true).open(dir.join(name))?;
-                file.write_all(chunk)?;
+        let has_bodies = self.received(BODIES_FILE) > 0;
+        match &mut self.target {
+            WriterTarget::Dir(..) if name == BODIES_FILE && chunk.is_empty() => {}
+            WriterTarget::Dir(bodies, _) if name == BODIES_FILE => bodies.write(chunk)?,
+            WriterTarget::Dir(..) if has_bodies => {
+                return Err(io::Error::other("a snapshot file comes after the bodies"));
             }
-            Self::Memory(files) => {
+            WriterTarget::Dir(_, dir) => {
+                let mut file = File::options().create(true).append(true).open(dir.0.join(name))?;
+                file.write_all(chunk)?;
+                // One fsync of all files at the end would take long, and delay the log's fsyncs.
+                file.sync_data()?;
+            }
+            WriterTarget::Memory(files) => {
                 files.entry(name.to_owned()).or_default().extend_from_slice(chunk);
             }
         }
+        *self.received.entry(name.to_owned()).or_default() += chunk.len() as u64;
         Ok(())
     }
 
-    /// Syncs and returns the snapshot. Fails if a file is not complete.
-    pub(crate) fn finish(self, expected: &[SnapshotFile]) -> io::Result<SnapshotData> {
-        if !expected.iter().all(|file| is_safe_name(&file.name)) {
-            return Err(io::Error::other("a snapshot file has an unsafe name"));
-        }
-        if let Some(incomplete) =
-            expected.iter().find(|file| self.received(&file.name) != file.bytes)
-        {
-            return Err(io::Error::other(format!(
-                "snapshot file {} is not complete",
-                incomplete.name
-            )));
-        }
-        match self {
-            Self::Dir(dir) => {
-                for file in expected {
-                    // No chunk is received for an empty file, so it may have to be created here.
-                    File::options()
-                        .create(true)
-                        .append(true)
-                        .open(dir.join(&file.name))?
-                        .sync_all()?;
-                }
-                File::open(&dir)?.sync_all()?;
-                SnapshotData::of_dir(dir)
+    /// Syncs and returns the snapshot. Fails if its database does not open, or lacks a body.
+    pub(crate) fn finish(self) -> io::Result<SnapshotData> {
+        match self.target {
+            WriterTarget::Dir(mut bodies, dir) => {
+                bodies.finish()?;
+                File::open(&dir.0)?.sync_all()?;
+                let files = files_in(&dir.0)?;
+                let storage = SnapshotStorage::Dir(Arc::new(dir));
+                Ok(SnapshotData { files, storage, bodies: None })
             }
-            Self::Memory(files) => Ok(SnapshotData::of_memory(
+            WriterTarget::Memory(files) => Ok(SnapshotData::of_memory(
                 files.into_iter().map(|(name, bytes)| (name, bytes.freeze())).collect(),
             )),
         }

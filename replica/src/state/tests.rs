@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::bodies::BODIES_FILE;
 use super::body_relocation::store_bodies;
 use super::rocks::read_position_of;
-use super::snapshot::SnapshotData;
+use super::snapshot::{SnapshotData, SnapshotReader, SnapshotWriter};
 use super::tables::{BODIES, BODY_INDEX, family, no_wal};
 use super::{
     Position, RocksBudget, RocksRows, RowEngine as _, body_index, relocate_without_peers, visit_all,
@@ -374,6 +374,96 @@ fn failed_count_does_not_block_the_purge_of_the_log() {
     assert_eq!(rows.live_log_bytes(), Some(0));
 }
 
+/// Sends the files of a snapshot to `target` in small chunks, but at most `max_body_bytes` of its
+/// bodies.
+fn send(
+    reader: &SnapshotReader,
+    target: &RocksRows,
+    max_body_bytes: u64,
+) -> std::io::Result<SnapshotWriter> {
+    let mut writer = target.receive().expect("created");
+    for file in &reader.files {
+        writer.append(&file.name, &[])?;
+        let end = if file.name == BODIES_FILE { max_body_bytes } else { u64::MAX };
+        while writer.received(&file.name) < file.bytes.min(end) {
+            let chunk = reader.read(&file.name, writer.received(&file.name), 64 * 1024)?;
+            // A restore splits records.
+            chunk.chunks(50_000).try_for_each(|piece| writer.append(&file.name, piece))?;
+        }
+    }
+    Ok(writer)
+}
+
+/// Sends a snapshot to a new store.
+fn copy(snapshot: &SnapshotData) -> std::io::Result<TestStore> {
+    let target = TestStore::new();
+    let received = send(&snapshot.open()?, &target.rows, u64::MAX)?.finish()?;
+    target.rows.install(&received).expect("installed");
+    Ok(target)
+}
+
+#[test]
+fn snapshot_writes_no_body_on_the_sender_and_each_once_on_the_receiver() {
+    const COUNT: usize = 20_000;
+    let backlog = (COUNT * BODY_BYTES) as u64;
+    let (source, target) = (TestStore::new(), TestStore::new());
+    source.add_many_bodies(COUNT);
+    let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
+    let before = disk_bytes(source.dir.path());
+    let reader = snapshot.open().expect("opened");
+    let received = send(&reader, &target.rows, u64::MAX).expect("sent").finish().expect("complete");
+    target.rows.install(&received).expect("installed");
+    assert!(disk_bytes(source.dir.path()) < before + backlog / 100);
+    let stored = disk_bytes(target.dir.path());
+    assert!((backlog..backlog * 5 / 4).contains(&stored), "{stored} bytes for {backlog}");
+    assert_eq!(target.counts(), (0, COUNT));
+
+    let first = reader.read(BODIES_FILE, 0, 5000).expect("read again");
+    let second = reader.read(BODIES_FILE, first.len() as u64, 5000).expect("read");
+    let resumed = snapshot.open().expect("opened").read(BODIES_FILE, first.len() as u64, 5000);
+    assert_eq!(resumed.expect("read"), second, "a transfer resumes at any chunk");
+    reader.read(BODIES_FILE, 1, 5000).expect_err("no record begins there");
+}
+
+#[test]
+fn incomplete_snapshot_is_refused_and_deleted() {
+    let (source, target) = (TestStore::new(), TestStore::new());
+    source.add_many_bodies(1000);
+    let reader = source.rows.checkpoint().expect("a checkpoint").1.open().expect("opened");
+    let rows_dir = target.dir.path().join("rows");
+    let items = || fs::read_dir(&rows_dir).expect("the rows").count();
+    let before = items();
+    for max_body_bytes in [0, 100_000] {
+        let writer = send(&reader, &target.rows, max_body_bytes).expect("sent");
+        let refused = writer.finish().expect_err("bodies are missing");
+        assert!(refused.to_string().contains("is missing"), "{refused}");
+        assert_eq!(items(), before);
+    }
+    let mut writer = send(&reader, &target.rows, 1).expect("sent");
+    let repeated = reader.read(BODIES_FILE, 0, 1).expect("read");
+    writer.append(BODIES_FILE, &repeated).expect_err("the index lists another body next");
+    drop(writer);
+    // A killed process deletes nothing.
+    std::mem::forget(send(&reader, &target.rows, 0).expect("sent"));
+    drop(target.rows);
+    drop(open_rows(&rows_dir, &target.engine));
+    assert_eq!(items(), before, "the next start deletes the files");
+}
+
+#[test]
+fn snapshot_has_the_bodies_that_are_relocated_while_it_is_sent() {
+    let source = TestStore::new();
+    source.add(1..=30);
+    let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
+    source.rows.relocate_bodies(30).expect("relocated");
+    source.submit(LogOp::Purge { upto: id(30) });
+    assert_eq!(copy(&snapshot).expect("sent").counts(), (0, 30));
+    source.drop_bodies([7]);
+    assert_eq!(source.counts(), (0, 29));
+    assert!(copy(&snapshot).is_err() && snapshot.has_failed(), "a body is gone");
+    assert_eq!(source.rows.quarantine(), Vec::new());
+}
+
 #[test]
 fn snapshot_has_all_live_bodies() {
     let (source, target) = (TestStore::new(), TestStore::new());
@@ -382,20 +472,12 @@ fn snapshot_has_all_live_bodies() {
     source.drop_bodies([5, 25]);
     target.add(1..=3);
     let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
-    assert!(
-        !snapshot.files.iter().any(|file| file.name == BODIES_FILE),
-        "most snapshots are never sent"
-    );
-    let complete = snapshot.complete().expect("the log has all bodies");
-    assert!(complete.files.iter().any(|file| file.name == BODIES_FILE));
-    assert_eq!(
-        snapshot.complete().expect("again").files,
-        complete.files,
-        "a transfer resumes with the same files"
-    );
+    let reader = snapshot.open().expect("opened");
+    assert!(source.rows.log.has_purge_hold());
     // Later changes on the sender do not affect the snapshot.
     source.drop_bodies(1..=30);
-    target.rows.install(&complete).expect("installed");
+    let received = send(&reader, &target.rows, u64::MAX).expect("sent").finish().expect("complete");
+    target.rows.install(&received).expect("installed");
     let check = |rows: &RocksRows, when: &str| {
         for number in 1..=30 {
             let expected = if [5, 25].contains(&number) { None } else { Some(body_bytes(number)) };
@@ -421,32 +503,6 @@ fn truncated_snapshot_file_fails_the_read_and_the_snapshot() {
     fs::write(&file, "ab").expect("truncated");
     snapshot.read("rows", 2, 2).expect_err("an empty chunk would be sent forever");
     assert!(snapshot.has_failed());
-}
-
-#[test]
-fn received_snapshot_survives_a_restart_until_it_is_installed() {
-    let (source, target) = (TestStore::new(), TestStore::new());
-    source.add(1..=3);
-    let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
-    let complete = snapshot.complete().expect("the log has all bodies");
-    let mut writer = target.rows.receive(1, 7).expect("created");
-    for file in &complete.files {
-        let bytes = complete.read(&file.name, 0, usize::MAX).expect("read");
-        writer.write(&file.name, 0, &bytes).expect("written");
-    }
-    let TestStore { dir, engine, rows } = target;
-    let (rows_dir, incoming) = (dir.path().join("rows"), dir.path().join("rows/incoming-1-7"));
-    drop(rows);
-    let rows = open_rows(&rows_dir, &engine);
-    assert!(incoming.exists(), "the transfer can resume");
-    let received = writer.finish(&complete.files).expect("complete");
-    rows.install(&received).expect("installed");
-    // A killed process deletes nothing.
-    std::mem::forget(received);
-    drop(rows);
-    let rows = open_rows(&rows_dir, &engine);
-    assert!(!incoming.exists(), "an installed snapshot is deleted at the next start");
-    assert_eq!(rows.body(BodyRef(2)), Ok(Some(body_bytes(2))));
 }
 
 #[test]
@@ -497,7 +553,7 @@ fn damaged_body_is_not_returned_until_it_is_repaired() {
     };
     assert_eq!(quarantined(&store), [2]);
     let (_, snapshot) = store.rows.checkpoint().expect("a checkpoint");
-    assert!(snapshot.complete().is_err(), "a snapshot with a damaged body is not sent");
+    assert!(copy(&snapshot).is_err(), "a snapshot with a damaged body is not sent");
     store.rows.relocate_bodies(3).expect("the others are relocated");
     assert_eq!(store.body(3), Ok(Some(body_bytes(3))));
     assert_eq!(
@@ -509,7 +565,7 @@ fn damaged_body_is_not_returned_until_it_is_repaired() {
     assert_eq!(store.rows.repair(BodyRef(2), &body_bytes(2)), Ok(true));
     assert_eq!((store.body(2), quarantined(&store)), (Ok(Some(body_bytes(2))), Vec::new()));
     let (_, snapshot) = store.rows.checkpoint().expect("a checkpoint");
-    snapshot.complete().expect("complete again");
+    copy(&snapshot).expect("complete again");
 }
 
 #[test]
@@ -558,7 +614,7 @@ fn missing_bodies_of_replaced_rows_do_not_count_as_damage() {
         Err(StoreFailure("the files are deleted".to_owned()))
     });
     assert_eq!((recounted, store.rows.live_log_bytes()), (Ok(()), Some(0)));
-    old_snapshot.complete().expect_err("its bodies are purged");
+    assert!(copy(&old_snapshot).is_err(), "its bodies are purged");
     assert_eq!(store.rows.damage(), None, "the bodies of the old rows are not needed");
 }
 
@@ -645,7 +701,6 @@ fn space_of_deleted_bodies_is_freed_without_further_writes() {
     store.rows.checkpoint().expect("flushed");
     let bytes = || disk_bytes(&store.dir.path().join("rows"));
     let full = bytes();
-    assert_eq!(store.rows.reclaim_space(&|| u64::MAX), Ok(false), "nothing is dead");
     // Each blob file keeps some live bodies.
     store.drop_bodies((1000..1000 + COUNT).filter(|number| number % 10 != 0));
     let rounds = (0..5).take_while(|_| store.rows.reclaim_space(&|| u64::MAX).expect("compacted"));

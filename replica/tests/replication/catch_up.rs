@@ -1,12 +1,14 @@
 //! A follower catches up from the log or from a snapshot, and damaged bodies (the payloads of
 //! messages) are repaired from peers.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use machine::{BodyRef, GroupId, RequestId, StoreFailure};
 use replica::simulation::SimulatedCluster;
-use replica::{Role, StartError};
+use replica::{Role, StartError, Volume};
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
@@ -77,6 +79,49 @@ fn check_bodies(cluster: &LoopbackCluster, node: u64, numbers: std::ops::RangeIn
             .expect("the replica is readable");
         assert_eq!(stored, Ok(Some(body(number))), "body {number} on node {node}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_without_room_deletes_the_partial_snapshot_and_takes_a_later_one() {
+    const GIB: u64 = 1 << 30;
+    let mut cluster = LoopbackCluster::start(1).await;
+    write_bodies(&cluster, 1..=20).await;
+    let lagging = cluster.follower(GROUP).await;
+    cluster.stop(lagging).await;
+    write_bodies(&cluster, 21..=60).await;
+    for node in cluster.nodes.values() {
+        node.replica.flush(GROUP, 10).await.expect("rows are flushed");
+        wait_for("the log is purged", || (node.groups[&GROUP].status().purged > 40).then_some(()))
+            .await;
+    }
+    let rows_dir = cluster.data_dir(lagging).join("group-1");
+    let is_receiving = move || {
+        let mut items = std::fs::read_dir(&rows_dir).expect("the rows").flatten();
+        items.any(|item| item.file_name().to_string_lossy().starts_with("incoming"))
+    };
+    // Other files fill the volume as soon as the transfer has begun.
+    let (is_enlarged, full_readings) =
+        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
+    let (enlarged, readings, receiving) =
+        (Arc::clone(&is_enlarged), Arc::clone(&full_readings), is_receiving.clone());
+    let volume = Volume::from_fn(move || {
+        let is_filled = readings.load(Ordering::Relaxed) > 0 || receiving();
+        if enlarged.load(Ordering::Relaxed) || !is_filled {
+            return (GIB, GIB);
+        }
+        readings.fetch_add(1, Ordering::Relaxed);
+        (0, GIB)
+    });
+    cluster.volumes.insert(lagging, volume);
+    cluster.restart(lagging).await.expect("the node restarts");
+    let is_refusing = || full_readings.load(Ordering::Relaxed) > 10 && !is_receiving();
+    wait_for("the transfer has failed", || is_refusing().then_some(())).await;
+    write_bodies(&cluster, 61..=70).await;
+    assert_eq!(cluster.group(lagging, GROUP).status().purged, 0, "nothing is installed");
+    is_enlarged.store(true, Ordering::Relaxed);
+    cluster.converge(GROUP).await;
+    check_bodies(&cluster, lagging, 1..=70);
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

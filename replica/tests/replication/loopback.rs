@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use machine::{FeatureLevel, GroupId, RequestId};
 use replica::{
     Applied, Group, ProposeError, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError,
-    system_wall_clock,
+    Volume, system_wall_clock,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -77,6 +77,8 @@ pub(crate) struct LoopbackCluster {
     members: BTreeMap<u64, String>,
     /// How each node scrubs from its next start on.
     pub scrub: ScrubSchedule,
+    /// Simulated volumes, which nodes use from their next start on.
+    pub volumes: BTreeMap<u64, Volume>,
     pub groups: Vec<GroupId>,
     pub nodes: BTreeMap<u64, RunningNode>,
 }
@@ -123,11 +125,12 @@ type OpenedNode =
     (RaftNode, BTreeMap<GroupId, Group<Register>>, oneshot::Sender<()>, JoinHandle<()>);
 
 async fn open(
+    volume: Volume,
     config: RaftNodeConfig,
     ids: Vec<GroupId>,
     listener: std::net::TcpListener,
 ) -> Result<OpenedNode, StartError> {
-    let replica = RaftNode::open(config)?;
+    let replica = RaftNode::open_on(volume, config)?;
     let (stop, stop_signal) = oneshot::channel::<()>();
     let server = tonic::transport::Server::builder().add_service(replica.service());
     let shutdown = async move {
@@ -183,6 +186,7 @@ impl LoopbackCluster {
             supported_levels,
             members,
             scrub: ScrubSchedule::default(),
+            volumes: BTreeMap::new(),
             groups,
             nodes: BTreeMap::new(),
         };
@@ -216,12 +220,14 @@ impl LoopbackCluster {
                 .unwrap_or(FeatureLevel::LATEST),
             scrub: self.scrub,
         };
+        let volume = self.volumes.get(&node).cloned();
+        let volume = volume.unwrap_or_else(|| Volume::of(&config.data_dir));
         let ids = self.groups.clone();
         let runtime = NodeRuntime::start(node);
         // The listener must be registered with the node's runtime, not with the test's.
         let listener = listener.into_std().expect("the listener can be deregistered");
         async move {
-            let start = runtime.handle().spawn(open(config, ids, listener));
+            let start = runtime.handle().spawn(open(volume, config, ids, listener));
             let (replica, groups, stop, server) =
                 start.await.expect("a node's start does not panic")?;
             Ok(RunningNode { replica, groups, stop, server, runtime })

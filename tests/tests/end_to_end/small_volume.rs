@@ -47,7 +47,7 @@ async fn wait_for_free_mib(node: &SingleNode, mib: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_volume_frees_itself_when_messages_are_deleted() {
+async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted() {
     let Some(node) = SingleNode::on_volume(VOLUME_MIB) else {
         tests::skipped::report_skip("this machine allows no mount namespace");
         return;
@@ -61,6 +61,11 @@ async fn a_full_volume_frees_itself_when_messages_are_deleted() {
     let sender = client.with_timeout(Duration::from_secs(5));
     let kept = fill(&sender, &["kept", "purged"]).await;
     assert!(kept * BODY_BYTES > 160 << 20, "only {kept} messages fit");
+
+    // The backlog is larger than the free space.
+    let backup = node.path().join("backup").display().to_string();
+    let output = node.run(&["backup", "create", &backup], None);
+    assert!(output.status.success(), "{}", tests::local::output_text(&output));
 
     // The remaining bodies are spread over the whole log, so they move into the row store.
     client.purge_queue("purged").await.expect("purge");
