@@ -62,7 +62,7 @@ pub enum Command {
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `DelayOutOfRange`, `BodyEmpty`, `BodyTooLarge`,
     /// `HeadersOutOfRange`, `SendTooLarge`, `QueueFull`, `TooManyDelayed`, `NumbersExhausted`,
     /// `PriorityOutOfRange`, `TenantOutOfRange`, `MessageGroupOutOfRange`, `DedupIdOutOfRange`,
-    /// `TooManyLanes`, `TooManyDedupIds`, `DelayInTransaction`, `NotTransactional`,
+    /// `TooManyLanes`, `DelayInTransaction`, `NotTransactional`,
     /// `TooManyHalfMessages`.
     #[layout(tag = 4)]
     Send {
@@ -232,7 +232,7 @@ pub enum Command {
     /// As `Receive`, unless the queue remembers a receive with this key, and all its leases are
     /// unchanged: then the leases restart, and the reply has the same messages and receipts.
     ///
-    /// Refuses: as `Receive`, and `DedupIdOutOfRange`, `TooManyDedupIds`.
+    /// Refuses: as `Receive`, and `DedupIdOutOfRange`.
     #[layout(tag = 18)]
     ReceiveWithKey {
         /// The queue.

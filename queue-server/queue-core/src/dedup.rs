@@ -8,7 +8,8 @@
 //!
 //! A *window* is the time for which one key is remembered. A queue can remember millions of keys,
 //! so they are stored on disk. Each has two rows: one to look it up, and one that is sorted by the
-//! end of its window. Memory holds only their count, and when the next one may expire.
+//! end of its window. Memory holds only their count, and when the next one may expire. The count
+//! has no limit of its own: it is the rate of requests times their window.
 //!
 //! Each window gets the next number of its queue. A purge stores the current number, and
 //! deduplication ids with lower numbers are ignored from then on. Idempotency keys survive a purge,
@@ -16,24 +17,26 @@
 //!
 //! For a publish, the lookup row is stored under the topic's id, so its key can be computed from
 //! the command alone. The expiry row belongs to the queue of the topic's oldest subscription, and
-//! the ticks of that queue delete both rows.
+//! the ticks of that queue delete both rows. If the subscription is deleted, its queue stays until
+//! these windows have ended.
 
 use std::collections::BTreeMap;
 
-use machine::{Key, Layout, RowSource, Rows, StoreFailure, TimestampMs};
+use machine::{Destination, Key, Layout, RowSource, Rows, StoreFailure, TimestampMs};
 
 use crate::command::NewMessage;
 use crate::due_work::WorkOutcome;
 use crate::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 use crate::keys;
 use crate::limits::{
-    IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_DEDUP_IDS_PER_QUEUE,
+    DEDUP_EXPIRY_INTERVAL_MS, IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES,
     MAX_MESSAGE_GROUP_BYTES,
 };
 use crate::load::row_error;
+use crate::migration_messages::{MigratedDedupId, MigrationMessage};
+use crate::outbox_record::OutboxRecord;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
-use crate::refusal::Refusal;
 use crate::reply::Reply;
 
 /// Identifies a repeated message or request.
@@ -68,6 +71,14 @@ pub(crate) enum FirstResult {
 
 /// When a window ends, and its number in the queue.
 pub(crate) type DedupWindow = (TimestampMs, u64);
+
+/// The queue in another replication group that gets a copy of each new window, because a migration
+/// to it is sending the windows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DedupCopyTarget {
+    pub(crate) destination: Destination,
+    pub(crate) queue: QueueId,
+}
 
 /// Whether a message of a send is a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,37 +212,24 @@ impl Queue {
         (now < until && !is_purged).then_some(result)
     }
 
-    /// Checks that the queue can remember `count` more keys. Refuses: `TooManyDedupIds`.
-    pub(crate) fn check_dedup_capacity(&self, count: usize) -> Result<(), Refusal> {
-        let count = u64::try_from(count).unwrap_or(u64::MAX);
-        let total = self.counters.dedup_ids.count.saturating_add(count);
-        Refusal::TooManyDedupIds.unless(count == 0 || total <= MAX_DEDUP_IDS_PER_QUEUE)
-    }
-
-    /// The earliest end of a window that starts at `now`.
-    pub(crate) fn earliest_window_end(&self, now: TimestampMs) -> TimestampMs {
-        match self.definition.attributes.dedup_window_s {
-            0 => seconds_after(now, IDEMPOTENCY_WINDOW_S),
-            window_s => seconds_after(now, window_s),
-        }
-    }
-
     /// Remembers a result from `now` on. Invariant: the row of the key was prefetched.
-    ///
-    /// An idempotency key is kept at least as long as a deduplication id, so that new windows end
-    /// after older ones. A migration relies on this: it copies windows in the order in which they
-    /// end, and would miss a new window that ends before those already copied.
     pub(crate) fn remember_result(&mut self, entry: DedupEntry, now: TimestampMs, rows: &mut Rows) {
-        let window_s = self.definition.attributes.dedup_window_s;
         let window_s = match entry.key {
-            DedupKey::Message { .. } => window_s,
+            DedupKey::Message { .. } => self.definition.attributes.dedup_window_s,
             DedupKey::Send(_) | DedupKey::Receive(_) | DedupKey::Publish { .. } => {
-                window_s.max(IDEMPOTENCY_WINDOW_S)
+                IDEMPOTENCY_WINDOW_S
             }
         };
         let number = self.counters.dedup_ids.next_number;
         self.counters.dedup_ids.next_number = number.saturating_add(1);
-        self.put_window((seconds_after(now, window_s), number), entry, rows);
+        let window = (seconds_after(now, window_s), number);
+        // A migration sends windows in the order in which they end, and may have passed this one.
+        if let Some(DedupCopyTarget { destination, queue: target }) = self.dedup_copy_target {
+            let ids = vec![MigratedDedupId { window, entry: entry.clone() }];
+            let record = OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids });
+            rows.post(destination, record.to_bytes());
+        }
+        self.put_window(window, entry, rows);
     }
 
     /// Writes both rows of a window, replacing an earlier window with the same key. Invariant: the
@@ -250,9 +248,18 @@ impl Queue {
         summary.count = summary.count.saturating_add(1);
     }
 
-    /// When the next window may end.
+    /// When a tick deletes ended windows next.
     pub(crate) fn next_window_end(&self) -> Option<TimestampMs> {
-        Some(self.counters.dedup_ids).filter(|ids| ids.count > 0).map(|ids| ids.next_expiry)
+        let ids = Some(self.counters.dedup_ids).filter(|ids| ids.count > 0)?;
+        let rounded = ids.next_expiry.0.checked_next_multiple_of(DEDUP_EXPIRY_INTERVAL_MS);
+        Some(rounded.map_or(ids.next_expiry, TimestampMs))
+    }
+
+    /// Whether a window that lasts until `end` can be deleted. A deleted queue needs none, unless
+    /// it belonged to a subscription, and so may hold the keys of its topic. Only the names of such
+    /// queues have a slash.
+    pub(crate) fn has_window_ended(&self, end: TimestampMs, now: TimestampMs) -> bool {
+        end <= now || (self.definition.is_deleted && !self.definition.name.contains('/'))
     }
 
     /// Deletes a key if its window has ended. Otherwise stores the end of the window as the time at
@@ -267,7 +274,7 @@ impl Queue {
         let Some(Ok(entry)) = rows.get(&key).map(DedupEntry::from_bytes) else {
             return WorkOutcome::NotDue;
         };
-        let has_ended = until <= now || self.definition.is_deleted;
+        let has_ended = self.has_window_ended(until, now);
         let summary = &mut self.counters.dedup_ids;
         if !has_ended && summary.next_expiry == until {
             return WorkOutcome::NotDue;
@@ -312,14 +319,22 @@ impl QueueMachine {
         Ok(queue.unchanged_leases(&row.result).is_some())
     }
 
-    pub(crate) fn end_window(
+    pub(crate) fn end_windows(
         &mut self,
         now: TimestampMs,
         queue: QueueId,
-        window: DedupWindow,
+        windows: &[DedupWindow],
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let outcome = self.change_queue(queue, |queue| queue.end_window(window, now, rows));
+        let outcome = self.change_queue(queue, |queue| {
+            let mut outcome = WorkOutcome::NotDue;
+            for window in windows {
+                if matches!(queue.end_window(*window, now, rows), WorkOutcome::Done) {
+                    outcome = WorkOutcome::Done;
+                }
+            }
+            outcome
+        });
         self.forget_if_erased(queue, rows);
         outcome.unwrap_or(WorkOutcome::NotDue)
     }

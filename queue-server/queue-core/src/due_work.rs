@@ -13,7 +13,7 @@ use machine::{Key, Layout, TimestampMs};
 
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{MAX_ERASED_EVENTS, MAX_REDRIVE_CANDIDATES};
+use crate::limits::{MAX_ERASED_EVENTS, MAX_REDRIVE_CANDIDATES, MAX_TICK_DEDUP_WINDOWS};
 use crate::migration_batch::MigrationBatch;
 
 /// One item of a tick.
@@ -60,17 +60,16 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
-    /// The window of a deduplication id, the time for which the id is remembered, has ended. The
-    /// leader also lists the first window that has not ended. That item deletes nothing, and only
-    /// sets when a tick looks at the windows next.
+    /// The windows of deduplication ids and idempotency keys, the times for which they are
+    /// remembered, have ended. The leader also lists the first window that has not ended. That one
+    /// is not deleted, and only sets when a tick looks at the windows next.
     #[layout(tag = 5)]
-    DedupWindow {
+    DedupWindows {
         /// The queue.
         queue: QueueId,
-        /// When the window ends.
-        until: TimestampMs,
-        /// The number of the window.
-        number: u64,
+        /// The end and the number of each window, in order.
+        #[layout(max = MAX_TICK_DEDUP_WINDOWS)]
+        windows: Vec<(TimestampMs, u64)>,
     },
     /// A half message has outlived the retention, or its last transaction check was not answered.
     #[layout(tag = 6)]
@@ -181,7 +180,7 @@ impl DueWork {
             | Self::DeadLetterByAge { queue, seq, .. }
             | Self::Forward { queue, seq, .. } => Some((*queue, *seq)),
             Self::Delay { .. }
-            | Self::DedupWindow { .. }
+            | Self::DedupWindows { .. }
             | Self::Erase { .. }
             | Self::HalfMessage { .. }
             | Self::Events { .. }
@@ -202,8 +201,8 @@ impl DueWork {
             Self::Delay { queue, epoch, due, id } => {
                 prefetch.push(keys::delayed(*queue, *epoch, *due, *id));
             }
-            Self::DedupWindow { queue, until, number } => {
-                prefetch.push(keys::dedup_window(*queue, (*until, *number)));
+            Self::DedupWindows { queue, windows } => {
+                prefetch.extend(windows.iter().map(|window| keys::dedup_window(*queue, *window)));
             }
             Self::Migrate { queue, batch } => batch.keys(*queue, prefetch),
             Self::Events { queue, from, to } => {

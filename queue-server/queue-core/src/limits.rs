@@ -57,11 +57,11 @@ pub const MAX_MESSAGE_GROUP_BYTES: usize = 128;
 pub const MAX_DEDUP_ID_BYTES: usize = 128;
 /// Maximum of `dedup_window_s`.
 pub const MAX_DEDUP_WINDOW_S: u32 = 86_400;
-/// Shortest time for which an idempotency key is remembered. Units: seconds.
+/// How long an idempotency key is remembered. Units: seconds.
 pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
-/// Deduplication ids and idempotency keys that one queue remembers. They are stored on disk, not in
-/// memory.
-pub const MAX_DEDUP_IDS_PER_QUEUE: u64 = 10_000_000;
+/// Ended deduplication ids and idempotency keys are deleted together at multiples of this time.
+/// Otherwise each send would later cause a tick of its own.
+pub const DEDUP_EXPIRY_INTERVAL_MS: u64 = 100;
 
 /// Minimum of `max_messages`. The minimum of CMQ is 1,000,000, which its API enforces.
 pub const MAX_MESSAGES_LOWER_BOUND: u64 = 1;
@@ -228,6 +228,9 @@ pub const MAX_SECRET_BYTES: usize = 128;
 
 /// Work items of one tick.
 pub const MAX_TICK_ITEMS: usize = 256;
+/// Deduplication ids and idempotency keys that one tick deletes. Ticks follow each other, so at
+/// 20 ms for a commit they delete 400,000 a second.
+pub const MAX_TICK_DEDUP_WINDOWS: usize = 8_192;
 /// Items of one tick that forward messages.
 pub const MAX_TICK_FORWARDS: usize = 128;
 /// Items of one tick that redrive.
@@ -265,8 +268,8 @@ const MESSAGE_FRAME_BYTES: usize = 2_048;
 /// Rows that a command reads for each message.
 const ROWS_PER_MESSAGE: usize = 2;
 /// Rows that one tick reads, without migrations.
-const MAX_TICK_ROWS: u64 =
-    (ROWS_PER_MESSAGE * MAX_TICK_ITEMS) as u64 + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
+const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_WINDOWS) as u64
+    + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
 
 // Ids.
 const _: () = assert!(GROUP_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);

@@ -161,7 +161,10 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         if has_name && subscription.is_none() {
             machine.names.insert(definition.name.clone(), id);
         }
-        let queue = Queue { is_cut_over, kind, ..Queue::new(id, definition) };
+        let migration =
+            machine.outgoing.get(&definition.name).filter(|migration| migration.queue == id);
+        let dedup_copy_target = migration.and_then(OutgoingMigration::dedup_copy_target);
+        let queue = Queue { is_cut_over, dedup_copy_target, kind, ..Queue::new(id, definition) };
         machine.queues.insert(id, queue);
         key.end()
     })?;

@@ -6,7 +6,7 @@
 //! the bodies and puts them into the batch, because applying a command cannot read bodies.
 //!
 //! ```text
-//!  dedup ids ──cutover──> dedup ids, leased and half messages ──> ready messages ──> delayed ones
+//!  dedup ids ──cutover──> leased and half messages ──> ready messages ──> delayed ones
 //! ```
 
 use bytes::Bytes;
@@ -154,10 +154,7 @@ impl WorkFinder<'_> {
         let mut batch = MigrationBatch { step, is_last_window: true, windows, messages };
         match migration.phase {
             MigrationPhase::DedupIds => self.add_windows(queue, migration, &mut batch)?,
-            MigrationPhase::Leases => {
-                self.add_windows(queue, migration, &mut batch)?;
-                self.add_leased_and_half(queue, &mut batch)?;
-            }
+            MigrationPhase::Leases => self.add_leased_and_half(queue, &mut batch)?,
             _ => self.add_ready_and_delayed(queue, &mut batch)?,
         }
         Ok(batch)

@@ -2,15 +2,15 @@
 //! `migration` for the phases). The source sends the queue in bounded steps. At the *cutover* it
 //! stops serving the queue, and from then on it redirects clients to the target.
 //!
-//! Before the cutover, only deduplication ids are sent, and the source keeps its copy of them. From
-//! the cutover on, the source no longer owns the queue, so each message is removed in the log entry
-//! that puts it into the outbox.
+//! Before the cutover, only deduplication ids are sent, and the source keeps its copy of them. Ids
+//! that are stored meanwhile are sent at once. From the cutover on, the source no longer owns the
+//! queue, so each message is removed in the log entry that puts it into the outbox.
 
 use bytes::Bytes;
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
 
 use crate::address::check_group;
-use crate::dedup::{DedupEntry, DedupWindow};
+use crate::dedup::{DedupCopyTarget, DedupEntry, DedupWindow};
 use crate::due_work::WorkOutcome;
 use crate::ids::QueueId;
 use crate::keys;
@@ -135,6 +135,9 @@ impl QueueMachine {
     }
 
     fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
+        if let Some(queue) = self.queues.get_mut(&migration.queue) {
+            queue.dedup_copy_target = migration.dedup_copy_target();
+        }
         let key = migration.name.clone();
         rows.put(keys::outgoing_migration(&key), migration.to_bytes());
         self.outgoing.insert(key, migration);
@@ -198,7 +201,7 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         id: QueueId,
-        mut batch: MigrationBatch,
+        batch: MigrationBatch,
         rows: &mut Rows,
     ) -> WorkOutcome {
         let expects_batch = |outgoing: &&OutgoingMigration| {
@@ -207,9 +210,6 @@ impl QueueMachine {
         let Some(mut migration) = self.outgoing.values().find(expects_batch).cloned() else {
             return WorkOutcome::NotDue;
         };
-        if migration.phase == MigrationPhase::DedupIds {
-            self.postpone_windows(&migration, &mut batch);
-        }
         migration.step = migration.step.saturating_add(1);
         migration.changed = context.now;
         send_windows(&mut migration, &batch.windows, rows);
@@ -226,20 +226,6 @@ impl QueueMachine {
         self.advance_phase(context, &mut migration, batch.is_last_window, rows);
         self.put_outgoing(migration, rows);
         WorkOutcome::Done
-    }
-
-    /// Removes from the batch the deduplication windows (the times for which ids are remembered,
-    /// see `dedup`) that end later than a new window would. They are sent after the cutover.
-    ///
-    /// Windows are sent in the order in which they end, and a cursor marks the last one sent. If
-    /// `dedup_window_s` was reduced, a new window may end before older ones. If the cursor had
-    /// passed those, the new window would never be sent.
-    fn postpone_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
-        let Some(queue) = self.queues.get(&migration.queue) else { return };
-        let earliest_new_end = queue.earliest_window_end(migration.changed);
-        let count = batch.windows.len();
-        batch.windows.retain(|(until, _)| *until < earliest_new_end);
-        batch.is_last_window |= batch.windows.len() < count;
     }
 
     /// Moves the migration to its next phase if the current one has nothing left to send.
@@ -264,7 +250,7 @@ impl QueueMachine {
         let Some(queue) = self.queues.get(&id) else { return };
         let has_sent_leases_and_half = queue.leases.len() == 0 && queue.half_messages.len() == 0;
         let target = migration.target;
-        if migration.phase == MigrationPhase::Leases && is_last_window && has_sent_leases_and_half {
+        if migration.phase == MigrationPhase::Leases && has_sent_leases_and_half {
             let (left, totals) = (queue.count(), queue.counters.totals);
             let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
             let dedup_ids = queue.counters.dedup_ids;
@@ -280,10 +266,21 @@ impl QueueMachine {
     }
 }
 
+impl OutgoingMigration {
+    fn destination(&self) -> Destination {
+        Destination { group: self.to, stream: outbox_stream(&self.name) }
+    }
+
+    /// Where the queue sends new deduplication ids in the current phase.
+    pub(crate) fn dedup_copy_target(&self) -> Option<DedupCopyTarget> {
+        (self.phase == MigrationPhase::DedupIds)
+            .then(|| DedupCopyTarget { destination: self.destination(), queue: self.target })
+    }
+}
+
 /// Puts a message for the target into the outbox.
 fn send(migration: &OutgoingMigration, message: MigrationMessage, rows: &mut Rows) {
-    let to = Destination { group: migration.to, stream: outbox_stream(&migration.name) };
-    rows.post(to, OutboxRecord::Migration(message).to_bytes());
+    rows.post(migration.destination(), OutboxRecord::Migration(message).to_bytes());
 }
 
 fn send_windows(migration: &mut OutgoingMigration, windows: &[DedupWindow], rows: &mut Rows) {

@@ -101,9 +101,6 @@ impl QueueMachine {
         let stored_topic = self.topics.by_id.get(&topic);
         let oldest_subscription =
             stored_topic.and_then(|topic| topic.subscriptions.values().min().copied());
-        if let Some(queue) = oldest_subscription.and_then(|queue| self.live_queue(queue)) {
-            queue.check_dedup_capacity(1)?;
-        }
         let reply = self.publish(context, topic, messages, rows)?;
         if let (Some(queue), Reply::Published { ids, .. }) = (oldest_subscription, &reply) {
             let reply_to_repeats =

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use machine::{Layout, Rows, TimestampMs};
 
 use crate::attempts::{AttemptsRow, DeliveryAttempts};
+use crate::dedup::DedupCopyTarget;
 use crate::delays::DelayedCounts;
 use crate::event::{EventKind, NewEvent};
 use crate::event_log::EventLog;
@@ -68,6 +69,8 @@ pub(crate) struct Queue {
     /// Whether a migration has handed the queue over to another replication group. The remaining
     /// messages may still be on their way there.
     pub(crate) is_cut_over: bool,
+    /// Set while a migration sends the deduplication ids.
+    pub(crate) dedup_copy_target: Option<DedupCopyTarget>,
     /// The due time under which the queue is listed in [`crate::QueueMachine::due_queues`].
     pub(crate) indexed_due: Option<TimestampMs>,
 }
@@ -93,6 +96,7 @@ impl Queue {
             retained: RetainedMessages::default(),
             events: EventLog::default(),
             is_cut_over: false,
+            dedup_copy_target: None,
             indexed_due: None,
         }
     }

@@ -92,7 +92,6 @@ impl Queue {
         let (now, lease_ms) = (context.now, self.lease_ms(options)?);
         Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
         let first_result = self.first_result(&key, now, rows);
-        self.check_dedup_capacity(usize::from(first_result.is_none()))?;
         let leases = first_result.and_then(|first_result| self.unchanged_leases(&first_result));
         let reply =
             match leases.filter(|leases| leases.iter().all(|(_, lease)| now < lease.deadline)) {

@@ -61,7 +61,6 @@ refusals! {
     DedupIdOutOfRange = 29, "the deduplication id or the idempotency key is longer than 128 bytes";
     DedupWindowOutOfRange = 30, "dedup_window_s is out of range";
     TooManyLanes = 31, "too many combinations of priority, tenant and message group are in use";
-    TooManyDedupIds = 32, "the queue remembers too many deduplication ids and idempotency keys";
     IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
     TransactionOutOfRange = 35, "the transaction policy is out of range";
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";

@@ -34,8 +34,8 @@ pub(crate) struct QueueDefinition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub(crate) struct DedupSummary {
     pub(crate) count: u64,
-    /// When a tick has to look for expired keys next. If `dedup_window_s` was reduced, a key may
-    /// expire before this time.
+    /// When a tick has to look for expired keys next. A key that was stored while the last tick
+    /// was on its way may expire earlier. Its rows then stay until this time, or the next key.
     pub(crate) next_expiry: TimestampMs,
     /// Keys are numbered in the order in which they are stored. This is the next number.
     pub(crate) next_number: u64,

@@ -243,9 +243,7 @@ impl Queue {
         });
         let new_lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();
         Refusal::TooManyLanes
-            .unless(new_lanes.is_empty() || self.has_lane_capacity(new_lanes.len(), free_lanes))?;
-        let new_ids = new_messages.iter().filter(|message| self.is_deduplicated(message)).count();
-        self.check_dedup_capacity(new_ids.saturating_add(usize::from(key.is_some())))
+            .unless(new_lanes.is_empty() || self.has_lane_capacity(new_lanes.len(), free_lanes))
     }
 
     fn check_half_messages(&self, messages: &[&NewMessage], capacity: u64) -> Result<(), Refusal> {

@@ -76,8 +76,8 @@ impl QueueMachine {
             (DueWork::Migrate { queue, batch }, _) => {
                 Some(self.send_migration_batch(context, queue, batch, rows))
             }
-            (DueWork::DedupWindow { queue, until, number }, _) => {
-                Some(self.end_window(now, queue, (until, number), rows))
+            (DueWork::DedupWindows { queue, windows }, _) => {
+                Some(self.end_windows(now, queue, &windows, rows))
             }
             (DueWork::Lease { queue, delivery, seq, body }, Some(row)) => {
                 self.end_expired_lease(context, (queue, delivery, seq), (row, body), rows)

@@ -123,10 +123,9 @@ pub enum TopicCommand {
         id: String,
     },
     /// As `Publish`, unless a publish to the topic with this key is remembered: then the reply has
-    /// the original ids. The key is stored with the topic's oldest subscription, so it is forgotten
-    /// if that subscription is deleted.
+    /// the original ids.
     ///
-    /// Refuses: `DedupIdOutOfRange`, `TooManyDedupIds`, then as `Publish`. If the key is
+    /// Refuses: `DedupIdOutOfRange`, then as `Publish`. If the key is
     /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.
     #[layout(tag = 29)]
     PublishWithKey {

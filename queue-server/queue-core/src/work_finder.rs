@@ -16,8 +16,8 @@ use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::leases::Lease;
 use crate::limits::{
-    EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES,
-    MAX_TICK_FORWARDS, MAX_TICK_ITEMS,
+    EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_WINDOWS, MAX_TICK_ERASES,
+    MAX_TICK_EVENT_ERASES, MAX_TICK_FORWARDS, MAX_TICK_ITEMS,
 };
 use crate::load::row_error;
 use crate::queue::Queue;
@@ -351,20 +351,27 @@ impl WorkFinder<'_> {
     /// Adds the deduplication windows that have ended, and the first that has not, which sets the
     /// queue's next due time.
     fn add_dedup_windows(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
-        let is_deleted = queue.definition.is_deleted;
-        let is_due = |window_end: TimestampMs| window_end <= self.now || is_deleted;
+        let is_due = |window_end: TimestampMs| queue.has_window_ended(window_end, self.now);
         if self.free_items() == 0 || !queue.next_window_end().is_some_and(is_due) {
             return Ok(());
         }
+        let listed = self.items.iter().map(|item| match item {
+            DueWork::DedupWindows { windows, .. } => windows.len(),
+            _ => 0,
+        });
+        let max_windows = MAX_TICK_DEDUP_WINDOWS.saturating_sub(listed.sum());
+        if max_windows == 0 {
+            return Ok(());
+        }
         let from = keys::dedup_windows(queue.id);
-        let (mut failure, max_items, mut items) = (None, self.free_items(), Vec::new());
+        let (mut failure, mut windows) = (None, Vec::new());
         self.rows.scan(
             &from,
             &prefix_end(&from),
             &mut |key, _| match keys::read_dedup_window(key) {
                 Ok((until, number)) => {
-                    items.push(DueWork::DedupWindow { queue: queue.id, until, number });
-                    items.len() < max_items && is_due(until)
+                    windows.push((until, number));
+                    windows.len() < max_windows && is_due(until)
                 }
                 Err(error) => {
                     failure = Some(row_error(key, error));
@@ -372,7 +379,9 @@ impl WorkFinder<'_> {
                 }
             },
         )?;
-        self.items.append(&mut items);
+        if !windows.is_empty() {
+            self.items.push(DueWork::DedupWindows { queue: queue.id, windows });
+        }
         failure.map_or(Ok(()), Err)
     }
 

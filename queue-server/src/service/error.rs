@@ -332,7 +332,6 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::TooManyLeased
         | Refusal::NumbersExhausted
         | Refusal::TooManyLanes
-        | Refusal::TooManyDedupIds
         | Refusal::TooManyHalfMessages
         | Refusal::TooMuchMetadata
         | Refusal::TooManyTopics

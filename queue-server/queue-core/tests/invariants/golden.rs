@@ -75,7 +75,7 @@ fn format_of_commands_is_stable() {
         DueWork::Delay { queue, epoch: 1, due: TimestampMs(1_000), id },
         DueWork::Expire { queue, seq: 8 },
         DueWork::Erase { queue },
-        DueWork::DedupWindow { queue, until: TimestampMs(1_000), number: id.0 },
+        DueWork::DedupWindows { queue, windows: vec![(TimestampMs(1_000), id.0)] },
     ];
     check(&[
         (
@@ -112,7 +112,7 @@ fn format_of_commands_is_stable() {
         (Command::Purge { queue }, "0900000002"),
         (
             Command::Tick { items },
-            "0a000000050100000002000020000000000100000000000000070002000000020000000100000000000003e80000002000000001030000000200000000000000080400000002050000000200000000000003e80000002000000001",
+            "0a000000050100000002000020000000000100000000000000070002000000020000000100000000000003e8000000200000000103000000020000000000000008040000000205000000020000000100000000000003e80000002000000001",
         ),
     ]);
 }

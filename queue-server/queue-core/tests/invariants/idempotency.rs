@@ -1,10 +1,11 @@
 //! Idempotency keys: a repeated send, publish or receive gets the reply of the first one, even from
 //! a client that has reconnected.
 
+use machine::Machine as _;
 use queue_core::SettleAction::{Ack, SetLease};
 use queue_core::{
-    Attributes, Command, LeasedMessage, NewMessage, QueueId, Refusal, Reply, TopicAttributes,
-    TopicCommand,
+    Attributes, Command, LeasedMessage, MigrationPhase, NewMessage, QueueId, Refusal, Reply,
+    TopicAttributes, TopicCommand,
 };
 
 use crate::migrations::{self, REMOTE, start_migration};
@@ -45,6 +46,69 @@ fn repeated_send_stores_nothing_for_five_minutes_even_after_a_purge() {
 }
 
 #[test]
+fn key_lasts_five_minutes_whatever_the_deduplication_window() {
+    for dedup_window_s in [0, 60, 86_400] {
+        let attributes = Attributes { dedup_window_s, ..Attributes::default() };
+        let (mut test, queue) = TestGroup::with_queue(attributes);
+        let first = send(&mut test, queue, "k", &[message("a", 0)]);
+        test.run(&Command::Purge { queue });
+        test.advance_ms(299_999);
+        test.tick();
+        assert_eq!(send(&mut test, queue, "k", &[message("a", 0)]), first);
+        test.advance_ms(1);
+        test.tick();
+        assert_eq!(test.leftover_rows(), 0, "window of {dedup_window_s} s");
+    }
+}
+
+#[test]
+fn ten_ticks_delete_the_keys_of_a_second() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    for number in 0..40_000 {
+        test.advance_ms(u64::from(number % 40 == 0));
+        let (key, messages) = (number.to_string(), vec![message("a", 0)]);
+        test.run_without_reload(&Command::SendWithKey { queue, key, messages });
+    }
+    test.run(&Command::Purge { queue });
+    test.tick();
+    test.advance_ms(299_000);
+    let mut ticks = 0;
+    for _ in 0..1_000 {
+        test.advance_ms(1);
+        if let Some(tick) = test.machine().due(&test.store, test.now).expect("rows can be read") {
+            test.run_without_reload(&tick);
+            ticks += 1;
+        }
+    }
+    assert_eq!((ticks, test.leftover_rows()), (10, 0));
+}
+
+#[test]
+fn key_migrates_although_later_windows_were_sent_before_it() {
+    let attributes = Attributes { dedup_window_s: 86_400, ..Attributes::default() };
+    let (mut local, queue) = TestGroup::with_queue(attributes);
+    let mut remote = TestGroup::with_id(REMOTE);
+    // More ids than one step sends.
+    for batch in 0..10 {
+        let new = |index| NewMessage { dedup_id: format!("{batch}-{index}"), ..message("x", 0) };
+        local.send_messages(queue, (0..128).map(new).collect());
+    }
+    start_migration(&mut local, REMOTE);
+    migrations::deliver_outbox(&mut local, &mut remote);
+    migrations::deliver_outbox(&mut remote, &mut local);
+    let step = local.machine().due(&local.store, local.now).expect("rows can be read");
+    local.run(&step.expect("the migration has ids to send"));
+    assert_eq!(migrations::phase(&local), Some(MigrationPhase::DedupIds));
+    let first = send(&mut local, queue, "k", &[message("a", 0)]);
+    migrations::run_until_idle(&mut local, &mut remote);
+    let queue = remote.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(send(&mut remote, queue, "k", &[message("a", 0)]), first);
+    remote.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    remote.tick();
+    assert_eq!(remote.leftover_rows(), 0);
+}
+
+#[test]
 fn repeated_publish_copies_nothing_for_five_minutes() {
     let mut test = TestGroup::new();
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
@@ -79,10 +143,14 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
             topic: "news".to_owned(),
             name: name.to_owned(),
         });
+        test.advance_ms(149_000);
+        test.tick();
+        let copies = publish(&mut test, "k", 1).map(|(_, copies)| copies);
+        assert_eq!(copies, Ok(0), "the key outlasts the subscription {name}");
     }
-    test.advance_ms(1_000);
+    test.advance_ms(2_000);
     test.tick();
-    assert_eq!(test.leftover_rows(), 0, "the key is erased with the subscription");
+    assert_eq!((test.leftover_rows(), test.machine().next_due()), (0, None));
 }
 
 #[test]

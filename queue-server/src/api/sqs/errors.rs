@@ -189,7 +189,6 @@ impl From<ServiceError> for SqsError {
                     | Refusal::TooManyDelayed
                     | Refusal::TooManyLeased
                     | Refusal::TooManyLanes
-                    | Refusal::TooManyDedupIds
                     | Refusal::TooManyTopics
                     | Refusal::TooManySubscriptions
                     | Refusal::NumbersExhausted,

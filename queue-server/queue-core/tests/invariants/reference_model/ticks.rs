@@ -59,7 +59,7 @@ impl Model {
                 queue.remove_unused_lanes();
                 queue.remove_floors();
             }
-            DueWork::Events { .. } | DueWork::DedupWindow { .. } => {}
+            DueWork::Events { .. } | DueWork::DedupWindows { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
             DueWork::Migrate { .. } => panic!("these histories have no migrations"),
             DueWork::Redrive { .. } => panic!("redrives are applied elsewhere"),
