@@ -168,6 +168,12 @@ pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 pub const MAX_MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 /// The flush threshold while all memtables of the process together exceed twice the usual one.
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
+/// Tombstones in a row from which a scan remembers their range as a gap, so that later scans jump
+/// over it. A jump costs about as much as passing this many.
+pub const MIN_GAP_TOMBSTONES: u64 = 16;
+/// Gaps that a group remembers, about 150 bytes each. A queue needs up to three. At the limit all
+/// are forgotten, and scans find those again that they need.
+pub const MAX_GAPS: usize = 32_768;
 /// Rows in one multi-get. RocksDB needs a few hundred bytes of working memory for each row, and
 /// with this many rows that memory fits into the CPU cache.
 pub const MAX_MULTI_GET_ROWS: usize = 512;

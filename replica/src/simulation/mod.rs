@@ -17,7 +17,9 @@ mod cluster;
 pub(crate) mod failing_storage;
 mod network;
 mod outbox_network;
+mod stored_machine;
 
 pub use cluster::{ClusterSpec, SimulatedCluster};
 pub use network::SimulatedNetwork;
 pub use outbox_network::OutboxNetwork;
+pub use stored_machine::StoredMachine;

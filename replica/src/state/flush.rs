@@ -15,6 +15,7 @@ use std::thread::{self, JoinHandle};
 use futures::executor::block_on;
 use machine::{DenseKeyRange, Layout as _, StoreFailure};
 use parking_lot::{Mutex, RwLock};
+use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{DB, WriteBatch};
 
 use super::body_index;
@@ -42,7 +43,10 @@ pub(super) struct RowStore {
 }
 
 impl RowStore {
+    /// The database. Also turns off RocksDB's counters, which are on in each new thread and slow
+    /// down its reads and writes. Only scans need them (see `gaps`).
     pub(super) fn db(&self) -> Arc<DB> {
+        set_perf_stats(PerfStatsLevel::Disable);
         Arc::clone(&self.db.read())
     }
 

@@ -16,15 +16,17 @@ use std::collections::btree_map::Entry;
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use machine::{BodyRef, Key, RowChange, RowVisitor, ScanRange, SortKey, StoreFailure, key_hash};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::bloom::BloomFilter;
 use super::bodies::BodyIndexEntry;
 use super::engine::Position;
+use super::gaps::{self, Gaps};
+use super::packed_rows::StoredRow;
 use crate::limits::MIN_MEMTABLE_BYTES;
 
 /// Memory for each row besides its key and value: the map's node, and two allocations.
@@ -170,7 +172,7 @@ impl Memtable {
 }
 
 /// A key and its value. The value is `None` if the row is deleted.
-type MemtableRow = (Key, Option<Bytes>);
+pub(super) type MemtableRow = (Key, Option<Bytes>);
 
 /// Merges two sorted sequences of rows. Of two versions of a row it returns the newer one.
 struct MergedRows<N: Iterator<Item = MemtableRow>, O: Iterator<Item = MemtableRow>> {
@@ -244,6 +246,8 @@ impl MemtableBudget {
 struct Tables {
     active: Memtable,
     frozen: Option<Arc<Memtable>>,
+    /// Ranges in which neither the memtables nor RocksDB have a row.
+    gaps: Mutex<Gaps>,
 }
 
 impl Tables {
@@ -265,11 +269,45 @@ pub(super) struct Memtables {
     // Readers lock recursively, because a scan may look up other rows.
     tables: RwLock<Tables>,
     budget: MemtableBudget,
+    /// Rows and tombstones of the memtables that scans have read.
+    pub(super) scanned_rows: AtomicU64,
+}
+
+/// The memtables, locked for a scan. No commit is made, the frozen memtable stays, and the database
+/// is not replaced.
+pub(super) struct LockedMemtables<'a> {
+    tables: RwLockReadGuard<'a, Tables>,
+    scanned_rows: &'a AtomicU64,
+}
+
+impl LockedMemtables<'_> {
+    /// Visits the newest versions of all rows in a range. `stored` returns the rows that RocksDB
+    /// has in a part of the range.
+    pub(super) fn visit<S: Iterator<Item = Result<StoredRow, StoreFailure>>>(
+        &self,
+        range: ScanRange<'_>,
+        stored: impl Fn(ScanRange<'_>) -> S,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StoreFailure> {
+        let Tables { active, frozen, gaps } = &*self.tables;
+        let newer = |part: ScanRange<'_>| {
+            let frozen = frozen.as_ref().map(|frozen| frozen.scan(&part));
+            let rows = MergedRows {
+                newer: active.scan(&part).peekable(),
+                older: frozen.into_iter().flatten().peekable(),
+                is_descending: part.is_descending,
+            };
+            rows.inspect(|_| {
+                self.scanned_rows.fetch_add(1, Ordering::Relaxed);
+            })
+        };
+        gaps::scan(gaps, range, newer, stored, visit)
+    }
 }
 
 impl Memtables {
     pub(super) fn new(budget: MemtableBudget) -> Self {
-        Self { tables: RwLock::default(), budget }
+        Self { tables: RwLock::default(), budget, scanned_rows: AtomicU64::new(0) }
     }
 
     /// Adds a commit. Returns whether the active memtable should be flushed.
@@ -280,9 +318,14 @@ impl Memtables {
         position: Position,
     ) -> bool {
         let mut tables = self.tables.write();
-        let active = &mut tables.active;
+        let Tables { active, gaps, .. } = &mut *tables;
         let bytes_before = active.bytes;
-        rows.for_each(|change| active.change(change));
+        rows.for_each(|change| {
+            if change.value.is_some() {
+                gaps.get_mut().split(&change.key);
+            }
+            active.change(change);
+        });
         bodies.for_each(|(body, state)| active.change_body(body, state));
         active.position = Some(position);
         let MemtableBudget { used, memtable_bytes } = &self.budget;
@@ -319,23 +362,16 @@ impl Memtables {
         tables.active.position.clone().or_else(frozen)
     }
 
-    /// Visits the newest versions of all rows in a range. `stored` returns the rows in RocksDB. It
-    /// is called under the lock, so that a flush cannot drop the frozen memtable meanwhile.
-    pub(super) fn visit<S: Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), StoreFailure>>>(
-        &self,
-        range: ScanRange<'_>,
-        stored: impl FnOnce() -> Result<S, StoreFailure>,
-        visit: RowVisitor<'_>,
-    ) -> Result<(), StoreFailure> {
-        let tables = self.tables.read_recursive();
-        let is_descending = range.is_descending;
-        let frozen = tables.frozen.iter().flat_map(|frozen| frozen.scan(&range));
-        let newer = MergedRows {
-            newer: tables.active.scan(&range).peekable(),
-            older: frozen.peekable(),
-            is_descending,
-        };
-        visit_merged(newer, stored()?, is_descending, visit)
+    /// Locks the memtables for a scan. The scan must get the database after this call.
+    pub(super) fn lock(&self) -> LockedMemtables<'_> {
+        LockedMemtables { tables: self.tables.read_recursive(), scanned_rows: &self.scanned_rows }
+    }
+
+    /// Forgets all gaps, and calls `replace_db` before the next scan can begin.
+    pub(super) fn forget_gaps<T>(&self, replace_db: impl FnOnce() -> T) -> T {
+        let mut tables = self.tables.write();
+        tables.gaps = Mutex::default();
+        replace_db()
     }
 
     /// Freezes the active memtable and returns it. Returns `None` if it has no commit.

@@ -21,6 +21,9 @@ mod change_listener;
 mod compaction;
 mod engine;
 mod flush;
+mod gaps;
+#[cfg(test)]
+mod gaps_tests;
 mod live_bytes;
 mod memory;
 mod memtable;

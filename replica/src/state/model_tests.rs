@@ -204,12 +204,13 @@ fn unreadable_row_ends_a_scan() {
     });
     memtables.commit(newest, std::iter::empty(), Position::default());
     let first = || (Box::from(&key(1)[..]), Box::default());
-    let stored =
-        || Ok([Ok(first()), Err(StoreFailure("a block is damaged".to_owned()))].into_iter());
+    let stored = |_: ScanRange<'_>| {
+        [Ok(first()), Err(StoreFailure("a block is damaged".to_owned()))].into_iter()
+    };
     let mut keys_read = Vec::new();
     let (from, to) = (key(0), key(9));
     let range = ScanRange { from: &from, to: &to, is_descending: false };
-    let scanned = memtables.visit(range, stored, &mut |key, _| {
+    let scanned = memtables.lock().visit(range, stored, &mut |key, _| {
         keys_read.push(key[1]);
         keys_read.len() < 2
     });

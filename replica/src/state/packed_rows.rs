@@ -14,7 +14,7 @@
 use bytes::Bytes;
 use machine::{DenseKeyRange, StoreFailure, Writer};
 use parking_lot::MutexGuard;
-use rocksdb::{ColumnFamily, DB, IteratorMode, ReadOptions, Snapshot, WriteBatch};
+use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, Snapshot, WriteBatch};
 
 use super::flush::WriteState;
 use super::tables::{BODY_INDEX, PACKED_ROWS, ROWS, failed, family};
@@ -226,8 +226,7 @@ impl<'db> PackedRows<'db> {
         range: Option<(&[u8], &[u8])>,
         is_descending: bool,
         is_one_time: bool,
-    ) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> {
-        let mode = || if is_descending { IteratorMode::End } else { IteratorMode::Start };
+    ) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> + use<'db> {
         let options = |lower_bound: &dyn Fn(&[u8]) -> Vec<u8>| {
             let mut options = self.read_options();
             options.fill_cache(!is_one_time);
@@ -237,15 +236,19 @@ impl<'db> PackedRows<'db> {
             }
             options
         };
-        let unpacked = self
-            .unpacked
-            .map(|unpacked| self.db.iterator_cf_opt(unpacked, options(&<[u8]>::to_vec), mode()));
-        let mut unpacked = unpacked.into_iter().flatten().map(|row| row.map_err(failed)).peekable();
+        let read = |family, options| {
+            read_lazily(self.db.raw_iterator_cf_opt(family, options), is_descending)
+        };
+        let unpacked = self.unpacked.map(|unpacked| read(unpacked, options(&<[u8]>::to_vec)));
+        let mut unpacked = unpacked.into_iter().flatten().peekable();
         let first_record =
             |from: &[u8]| from.get(..self.key_bytes).map_or_else(|| from.to_vec(), record_key_of);
-        let packed = self.db.iterator_cf_opt(self.packed, options(&first_record), mode());
-        let packed = packed.flat_map(move |record| unpack(record.map_err(failed), is_descending));
-        let is_in_range = move |key: &[u8]| range.is_none_or(|(from, to)| from <= key && key < to);
+        let packed = read(self.packed, options(&first_record));
+        let packed = packed.flat_map(move |record| unpack(record, is_descending));
+        let range = range.map(|(from, to)| from.to_vec()..to.to_vec());
+        let is_in_range = move |key: &[u8]| {
+            range.as_ref().is_none_or(|range| *range.start <= *key && *key < *range.end)
+        };
         let mut packed = packed
             .filter(move |row| row.as_ref().map_or(true, |(key, _)| is_in_range(key)))
             .peekable();
@@ -265,6 +268,28 @@ impl<'db> PackedRows<'db> {
             if is_unpacked_next { unpacked.next() } else { packed.next() }
         })
     }
+}
+
+/// The records of an iterator. It moves only when a record is asked for. The iterator of the
+/// bindings is one record ahead, and so passes the tombstones after the last record that is used.
+fn read_lazily(
+    mut records: DBRawIterator<'_>,
+    is_descending: bool,
+) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> {
+    let mut has_begun = false;
+    std::iter::from_fn(move || {
+        match (std::mem::replace(&mut has_begun, true), is_descending) {
+            (false, false) => records.seek_to_first(),
+            (false, true) => records.seek_to_last(),
+            (true, _) if !records.valid() => return None,
+            (true, false) => records.next(),
+            (true, true) => records.prev(),
+        }
+        match records.item() {
+            Some((key, value)) => Some(Ok((key.into(), value.into()))),
+            None => records.status().err().map(|error| Err(failed(error))),
+        }
+    })
 }
 
 /// The key of the record that holds the row with `key`.
@@ -335,6 +360,7 @@ fn unpack(
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;
+    use rocksdb::IteratorMode;
     use tempfile::TempDir;
 
     use super::*;

@@ -27,6 +27,7 @@ use machine::{
 };
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
+use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{DB, Options};
 
 use super::bodies::{BodyIndexEntry, EntrySlices};
@@ -116,6 +117,25 @@ impl RocksRows {
         self.store.db()
     }
 
+    /// The rows and tombstones that scans have read in the memtables, plus those that this thread
+    /// has passed in RocksDB.
+    pub(crate) fn scanned_rows(&self) -> u64 {
+        let counters = PerfContext::default();
+        self.store.memtables.scanned_rows.load(Ordering::Relaxed)
+            + counters.metric(PerfMetric::InternalKeySkippedCount)
+            + counters.metric(PerfMetric::InternalDeleteSkippedCount)
+    }
+
+    /// Writes the memtable to RocksDB, and waits for that.
+    pub(crate) fn flush_memtable(&self) -> Result<(), StoreFailure> {
+        self.flusher.flush()
+    }
+
+    /// Forgets the ranges that scans have found empty.
+    pub(crate) fn forget_gaps(&self) {
+        self.store.memtables.forget_gaps(|| {});
+    }
+
     fn new_path(&self, kind: &str) -> PathBuf {
         self.dir.join(format!("{kind}-{}", self.next_number.fetch_add(1, Ordering::Relaxed)))
     }
@@ -125,7 +145,8 @@ impl RocksRows {
         self.store.write_lock.lock().has_bodies = true;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         replace_file(&self.dir.join(CURRENT), &name).map_err(failed)?;
-        let old = std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
+        let swap = || std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
+        let old = self.store.memtables.forget_gaps(swap);
         // The live bytes are reset only after the swap. Before it, a count of the old database that
         // is still running could overwrite them.
         self.live_bytes.clear();
@@ -243,15 +264,14 @@ impl RowSource for RocksRows {
     }
 
     fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
-        let ScanRange { from, to, is_descending } = range;
-        if from >= to {
-            return Ok(());
-        }
+        let memtables = self.store.memtables.lock();
         let db = self.db();
         let rows = PackedRows::of_rows(&db, self.store.dense)?;
         let is_one_time = false;
-        let stored = || Ok(rows.scan(Some((from, to)), is_descending, is_one_time));
-        self.store.memtables.visit(range, stored, visit)
+        let stored = |part: ScanRange<'_>| {
+            rows.scan(Some((part.from, part.to)), part.is_descending, is_one_time)
+        };
+        memtables.visit(range, stored, visit)
     }
 
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {

@@ -41,6 +41,10 @@ const SORTED_ACCESS: &str = "memtable_batch_lookup_optimization=true;memtable_in
 /// The fraction of a write buffer that its bloom filter takes: about 12 bits for each row.
 const WRITE_BUFFER_FILTER_RATIO: f64 = 0.01;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// A table file with this share of tombstones is compacted even if its level is not full, which
+/// frees the disk after a backlog. Files of a steady load have one tombstone for each new row. With
+/// a share of one half, each of them would be merged down to the last level.
+const COMPACTED_TOMBSTONE_RATIO: f64 = 0.75;
 const MIB: u64 = 1024 * 1024;
 /// A compaction copies the live bodies out of this fraction of the blob files, oldest first.
 pub(super) const BLOB_GC_FRACTION: f64 = 0.25;
@@ -205,6 +209,8 @@ pub(super) fn open_db(
     family.set_level_zero_stop_writes_trigger(2 * profile.level0_slowdown_files);
     family.set_max_bytes_for_level_base(profile.level1_bytes);
     family.set_target_file_size_base(profile.file_bytes);
+    // The two zeros turn off the other trigger, a run of tombstones within a file.
+    family.add_compact_on_deletion_collector_factory(0, 0, COMPACTED_TOMBSTONE_RATIO);
     // Large bodies go into blob files, so that compactions copy their keys and not their bytes.
     let mut bodies = family.clone();
     bodies.set_enable_blob_files(true);
