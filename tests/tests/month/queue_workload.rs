@@ -1,0 +1,153 @@
+//! A month of queues: sends with keys, FIFO deduplication, delays, dead letters, half messages,
+//! expiry, temporary queues and a topic.
+
+use bytes::Bytes;
+use queue_core::{
+    Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, NewMessage,
+    NotifyFormat, PeekState, Publication, QueueAddress, QueueId, QueueMachine, Reply,
+    RetryStrategy, SearchFilter, Secret, SubscriptionAttributes, SubscriptionEndpoint,
+    TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
+};
+
+use crate::{Run, is_level, scatter};
+
+/// Messages of each kind in a round.
+const MESSAGES: u64 = 16;
+const LEASE_MS: u64 = 5_000;
+
+struct Queues {
+    standard: QueueId,
+    fifo: QueueId,
+    failing: QueueId,
+    dead: QueueId,
+    transactional: QueueId,
+    unread: QueueId,
+    topic: TopicId,
+}
+
+fn message() -> NewMessage {
+    NewMessage { body: Bytes::from_static(b"body"), ..NewMessage::default() }
+}
+
+impl Run<QueueMachine> {
+    fn accept(&mut self, kind: &'static str, command: &Command) -> Reply {
+        let reply = self.apply(kind, command);
+        assert!(!matches!(reply, Reply::Refused(_)), "{command:?}: {reply:?}");
+        reply
+    }
+
+    fn create(&mut self, name: &str, attributes: Attributes) -> QueueId {
+        let create = Command::CreateQueue { name: name.to_owned(), attributes };
+        let Reply::Created { queue } = self.accept("manage", &create) else { panic!("{name}") };
+        queue
+    }
+
+    /// A key that no other round uses.
+    fn key(&self, number: u64) -> String {
+        format!("{:016x}", scatter(self.round * 1_000 + number))
+    }
+
+    fn send(&mut self, queue: QueueId, number: u64, messages: Vec<NewMessage>) -> Reply {
+        self.accept("send", &Command::SendWithKey { queue, key: self.key(number), messages })
+    }
+
+    fn receive(&mut self, queue: QueueId) -> Vec<DeliveryNumber> {
+        let (key, lease_ms) = (self.key(0), Some(LEASE_MS));
+        let receive = Command::ReceiveWithKey { queue, key, count: 128, lease_ms };
+        let reply = self.accept("receive", &receive);
+        let Reply::Received { deliveries } = reply else { panic!("{queue:?}: {reply:?}") };
+        deliveries.iter().map(|delivery| delivery.receipt).collect()
+    }
+
+    fn consume(&mut self, queue: QueueId, expected: u64) {
+        let receipts = self.receive(queue);
+        assert_eq!(receipts.len() as u64, expected, "{queue:?} in round {}", self.round);
+        self.accept("ack", &Command::Ack { queue, receipts });
+    }
+}
+
+fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
+    let default = Attributes::default;
+    let (standard, dead) = (run.create("standard", default()), run.create("dead", default()));
+    let (queue, count) = ("dead".to_owned(), DeadLetterCount::Received);
+    let dead_letter = Some(DeadLetterPolicy { group: None, queue, count, limit: 1 });
+    let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
+    let create =
+        TopicCommand::Create { name: "news".into(), attributes: TopicAttributes::default() };
+    let Reply::TopicCreated { topic } = run.accept("manage", &Command::Topic(create)) else {
+        panic!("the topic is created")
+    };
+    let attributes = SubscriptionAttributes {
+        endpoint: SubscriptionEndpoint::Queue(QueueAddress {
+            group: None,
+            queue: "standard".into(),
+        }),
+        strategy: RetryStrategy::Backoff,
+        format: NotifyFormat::Simplified,
+        filters: Vec::new(),
+        dead_letter: None,
+        secret: Secret::new("whsec_one".to_owned()),
+    };
+    let subscribe =
+        TopicCommand::Subscribe { topic: "news".into(), name: "all".into(), attributes };
+    run.accept("manage", &Command::Topic(subscribe));
+    Queues {
+        standard,
+        fifo: run.create("orders.fifo", Attributes { dedup_window_s: 600, ..default() }),
+        failing: run.create("failing", Attributes { dead_letter, ..default() }),
+        dead,
+        transactional: run.create("transactional", Attributes { transaction, ..default() }),
+        unread: run.create("unread", Attributes { retention_s: 120, ..default() }),
+        topic,
+    }
+}
+
+fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
+    let Queues { standard, fifo, failing, dead, transactional, unread, topic } = *queues;
+    let name = format!("reply-{}", run.round);
+    let temporary = run.create(&name, Attributes { trace: true, ..Attributes::default() });
+    for number in 0..MESSAGES {
+        let delayed = NewMessage { delay_ms: Some(1_000 + number * 500), ..message() };
+        run.send(standard, number, vec![message(), delayed]);
+    }
+    let in_group =
+        |number| NewMessage { group: run.key(number), dedup_id: run.key(number), ..message() };
+    let ordered: Vec<_> = (0..MESSAGES).map(in_group).collect();
+    // The second send has only duplicates.
+    for number in 0..2 {
+        run.send(fifo, number, ordered.clone());
+    }
+    let batch = |message: NewMessage| (0..MESSAGES).map(|_| message.clone()).collect();
+    for queue in [failing, unread, temporary] {
+        run.send(queue, 0, batch(message()));
+    }
+    let sent = run.send(transactional, 0, batch(NewMessage { is_half: true, ..message() }));
+    let Reply::Sent { ids, .. } = sent else { panic!("{sent:?}") };
+    let messages = vec![Publication { body: message().body, ..Publication::default() }];
+    let publish = TopicCommand::PublishWithKey { topic, key: run.key(0), messages };
+    run.accept("send", &Command::Topic(publish));
+    // These leases expire.
+    run.receive(failing);
+    run.receive(temporary);
+    for _ in 0..2 {
+        let page = run.read("search", |machine, rows| {
+            machine.search(rows, standard, (PeekState::Delayed, &SearchFilter::default()), None, 99)
+        });
+        assert!(!page.expect("the rows can be read").messages.is_empty());
+        run.wait(LEASE_MS);
+    }
+    run.accept("ack", &Command::Confirm { queue: transactional, ids, is_commit: true });
+    run.consume(standard, 2 * MESSAGES + 1);
+    for queue in [fifo, dead, transactional] {
+        run.consume(queue, MESSAGES);
+    }
+    run.accept("manage", &Command::DeleteQueue { name });
+}
+
+#[test]
+fn queues_cost_and_store_as_much_after_a_month() {
+    let mut run = Run::new();
+    let queues = create_queues(&mut run);
+    let (first_rows, last_rows) = run.check_month(&["due", "search"], |run| round(run, &queues));
+    assert!(is_level(first_rows, last_rows), "{first_rows} rows became {last_rows}");
+}
