@@ -42,7 +42,7 @@ impl Gaps {
     /// Takes the key of a row out of its gap, if it is in one.
     ///
     /// Each part gets half of the estimated tombstones. The part before the key always stays,
-    /// because timers are deleted from the front. The other stays only if it has enough: rows that
+    /// because timers are deleted from the front. The other stays only if it has any left: rows that
     /// are appended to an index would otherwise leave a useless gap each.
     pub(super) fn split(&mut self, key: &SortKey) {
         let Some((start, gap)) = self.by_start.range_mut::<SortKey, _>(..=key).next_back() else {
@@ -59,7 +59,7 @@ impl Gaps {
             self.by_start.remove(key);
         }
         let after = successor(key.key());
-        if tombstones >= MIN_GAP_TOMBSTONES && end > after && self.by_start.len() < MAX_GAPS {
+        if tombstones > 0 && end > after && self.by_start.len() < MAX_GAPS {
             self.by_start.insert(after.into(), Gap { end, tombstones });
         }
     }
@@ -79,6 +79,9 @@ impl Gaps {
             // Most of them are no longer scanned. Scans find the others again.
             self.by_start.clear();
         }
+        // Halving ignores the width of a part, so the estimate may be far too low. With this floor,
+        // eight puts between two scans lose no part of a gap.
+        gap.tombstones = gap.tombstones.max(MIN_GAP_TOMBSTONES * MIN_GAP_TOMBSTONES);
         self.by_start.insert(start.into(), gap);
     }
 
