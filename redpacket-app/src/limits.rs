@@ -17,6 +17,8 @@ use tls::{ConnectionLimits, ConnectionTimeouts};
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one attempt; the leader may change before the next one.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A group is stalled if it applies nothing for this long while background work waits for it.
+pub(crate) const STALLED_AFTER: Duration = ATTEMPT_TIMEOUT;
 /// Pause between two attempts.
 pub(crate) const COMMAND_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Size of a node's retry budget for one unresponsive group, shared by all callers.

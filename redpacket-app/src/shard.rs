@@ -26,14 +26,14 @@ use machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
 use packets::PacketsMachine;
 use replica::{Applied, Fsyncs, Group, ProposeError, View};
 use telemetry::Proposal;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::downstream::{Downstream, NEVER_SHED_LEVEL};
 use crate::failure::{Failure, after_commit};
 use crate::limits::{
-    ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, TIME_REFRESH_EVERY,
-    TIME_REFRESH_TIMEOUT,
+    ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, STALLED_AFTER,
+    TIME_REFRESH_EVERY, TIME_REFRESH_TIMEOUT,
 };
 use crate::retry_budget::RetryBudget;
 
@@ -73,6 +73,10 @@ pub(crate) struct Shard<M: Machine> {
     caught_up_at: parking_lot::Mutex<Option<Instant>>,
     /// When this node last refreshed the group's time.
     time_refreshed_at: Mutex<Option<Instant>>,
+    /// The group is stalled while this is its last applied index. See [`Self::unless_stalled`].
+    stalled_at: AtomicU64,
+    /// Has one permit, for the background work that tries a stalled group.
+    probe: Semaphore,
 }
 
 impl<M: TimeCommand> Shard<M> {
@@ -88,6 +92,35 @@ impl<M: TimeCommand> Shard<M> {
             reads_covered: Mutex::new(0),
             caught_up_at: parking_lot::Mutex::default(),
             time_refreshed_at: Mutex::default(),
+            stalled_at: AtomicU64::new(u64::MAX),
+            probe: Semaphore::new(1),
+        }
+    }
+
+    /// A circuit breaker for background `work` that waits for this group. Workers serve all groups,
+    /// and would otherwise all end up waiting for the one that is down.
+    ///
+    /// The work is dropped if the group applies nothing for `STALLED_AFTER`. Until the group applies
+    /// an entry again, one caller at a time may try it, and the others fail at once. The failure is
+    /// `Unknown`, so the work must be safe to repeat.
+    pub(crate) async fn unless_stalled<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let stalled = || Failure::Unknown(format!("group {} does not commit", self.group.id().0));
+        let (mut work, applied) = (Box::pin(work), self.group.applied_index());
+        loop {
+            let index = *applied.borrow();
+            let is_stalled = self.stalled_at.load(Ordering::Relaxed) == index;
+            let probe = is_stalled.then(|| self.probe.try_acquire());
+            let _probe = probe.transpose().map_err(|_| stalled())?;
+            if let Ok(result) = timeout(STALLED_AFTER, &mut work).await {
+                return result;
+            }
+            if *applied.borrow() == index {
+                self.stalled_at.store(index, Ordering::Relaxed);
+                return Err(stalled());
+            }
         }
     }
 
@@ -164,7 +197,7 @@ impl<M: TimeCommand> Shard<M> {
     /// Reads a state that includes everything acknowledged before this call. Errors: `NotApplied`.
     pub(crate) async fn read_linearizable<T>(
         &self,
-        read: impl FnOnce(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, Failure> {
         self.catch_up().await?;
         self.read_local(read)
@@ -173,7 +206,7 @@ impl<M: TimeCommand> Shard<M> {
     /// As [`Self::read_linearizable`], for results that depend on the current time.
     pub(crate) async fn read_linearizable_with_time<T>(
         &self,
-        read: impl FnOnce(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, Failure> {
         self.refresh_time().await;
         self.read_linearizable(read).await
@@ -204,7 +237,7 @@ impl<M: TimeCommand> Shard<M> {
     pub(crate) async fn read_bounded_stale<T>(
         &self,
         max_age: Duration,
-        read: impl FnOnce(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, Failure> {
         let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= max_age);
         if !is_recent {
@@ -214,7 +247,7 @@ impl<M: TimeCommand> Shard<M> {
     }
 
     /// Reads what this node has applied. Errors: `NotApplied` if the group has halted.
-    pub(crate) fn read_local<T>(&self, read: impl FnOnce(&View<'_, M>) -> T) -> Result<T, Failure> {
+    pub(crate) fn read_local<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, Failure> {
         Ok(self.group.read_stale(read)?)
     }
 
@@ -259,7 +292,7 @@ impl<M: TimeCommand> Shard<M> {
     pub(crate) async fn read_after_commit<T>(
         &self,
         index: u64,
-        read: impl FnOnce(&View<'_, M>) -> Result<T, LoadError>,
+        read: impl Fn(&View<'_, M>) -> Result<T, LoadError>,
     ) -> Result<T, Failure> {
         self.wait_applied(index).await.map_err(after_commit)?;
         self.read_local(read).and_then(|result| Ok(result?)).map_err(after_commit)

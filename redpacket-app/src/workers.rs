@@ -6,6 +6,9 @@
 //! | leader of a ledger shard | outbox relay, journal publisher, search for orphaned payments |
 //! | leader of a packet group | sweep of claims and refunds |
 //! | leader of the first ledger shard | periodic full audit |
+//!
+//! A group that is down does not delay the work for the others, see
+//! [`crate::shard::Shard::unless_stalled`].
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -28,6 +31,7 @@ use crate::tenpay::credit_worker::CreditWorker;
 use crate::tenpay::journal_publisher::{JournalEncoder, JournalPublisher};
 use crate::tenpay::outbox_relay;
 use crate::tenpay::packet_refunds::PacketRefunds;
+use crate::tenpay::pending_credits::PendingCredits;
 
 /// Pause after a consumer has failed.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -59,7 +63,8 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
         app.resend_after_ms,
         stop.clone(),
     ));
-    let new_refunds = || PacketRefunds { ledger_writer: opener.ledger_writer.clone() };
+    let ledger_writer = opener.ledger_writer.for_workers();
+    let new_refunds = || PacketRefunds { ledger_writer: ledger_writer.clone() };
     for shard in app.shards.packet_shards() {
         let sweep = ClaimSweep {
             shard: Arc::clone(shard),
@@ -71,9 +76,9 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
         workers.spawn(sweep.run(stop.clone()));
     }
     let credit_worker = Arc::new(CreditWorker {
-        ledger_writer: opener.ledger_writer.clone(),
+        ledger_writer: ledger_writer.clone(),
         credit_status: opener.credit_status.clone(),
-        pending: opener.pending.clone(),
+        pending: PendingCredits::new(Arc::clone(&app.shards), ledger_writer.clone()),
     });
     workers.spawn(consume(queues.clone(), CREDITS, stop.clone(), move |delivery| {
         Arc::clone(&credit_worker).handle(delivery)

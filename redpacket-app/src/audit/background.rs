@@ -30,7 +30,7 @@ pub(crate) trait AuditedShard: Send + Sync + 'static {
     fn group(&self) -> GroupId;
 
     /// Reads the local state. Errors: `NotApplied`, the group has halted.
-    fn read<T>(&self, read: impl FnOnce(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure>;
+    fn read<T>(&self, read: impl Fn(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure>;
 
     /// Reads a snapshot of all rows. Errors: as [`Self::read`].
     fn scan<T>(&self, scan: impl FnOnce(&dyn RowSource) -> T) -> Result<T, Failure>;
@@ -41,7 +41,7 @@ impl AuditedShard for LedgerShard {
         self.group.id()
     }
 
-    fn read<T>(&self, read: impl FnOnce(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure> {
+    fn read<T>(&self, read: impl Fn(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure> {
         self.read_local(read)
     }
 
@@ -165,7 +165,7 @@ async fn audit_step(
     let shard = Arc::clone(shard);
     let step = spawn_blocking(move || {
         let began = Instant::now();
-        let report = shard.read(|state| audit.advance(state.rows, BACKGROUND_AUDIT_ROWS))??;
+        let report = shard.scan(|rows| audit.advance(rows, BACKGROUND_AUDIT_ROWS))??;
         Ok::<_, Failure>((audit, report, began.elapsed()))
     });
     step.await

@@ -29,7 +29,8 @@ impl ExpiryWorker {
             return Ok(());
         };
         let shard = self.shards.packet_for(packet);
-        match shard.propose(&Command::CloseExpired { packet }, COMMAND_TIMEOUT).await?.reply {
+        let command = Command::CloseExpired { packet };
+        match shard.unless_stalled(shard.propose(&command, COMMAND_TIMEOUT)).await?.reply {
             Reply::Closed(refunds) => {
                 // Book each refund in the ledger, and mark the packet as refunded.
                 for refund in refunds {

@@ -21,6 +21,7 @@ use packets::Credit;
 use packets::sweep::{self, UncreditedCursor};
 use tokio::sync::watch;
 use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use crate::failure::Failure;
 use crate::limits::{RESEND_AGAIN_FACTOR, SWEEP_BATCH, SWEEP_EVERY};
@@ -40,24 +41,38 @@ pub(crate) struct ClaimSweep {
 }
 
 impl ClaimSweep {
-    /// Sweeps while this node leads the group, until `stop`.
+    /// Sweeps while this node leads the group, until `stop`. Credits wait for the queue and refunds
+    /// for the ledger, so each has its own loop.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut queued_up_to = None;
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(SWEEP_EVERY) => {}
-                _ = stop.wait_for(|stopped| *stopped) => return,
+        let group = self.shard.group.id().0;
+        let credits = async {
+            let mut queued_up_to = None;
+            loop {
+                self.wait_for_next_sweep().await;
+                if let Err(failure) = self.resend(&mut queued_up_to).await {
+                    tracing::warn!(group, %failure, "cannot queue credits; retrying");
+                }
             }
-            if !self.shard.group.is_active_leader() {
-                continue;
+        };
+        let refunds = async {
+            loop {
+                self.wait_for_next_sweep().await;
+                if let Err(failure) = self.refunds.settle_all(&self.shard).await {
+                    tracing::warn!(group, %failure, "cannot settle all refunds; retrying");
+                }
             }
-            let group = self.shard.group.id().0;
-            if let Err(failure) = self.resend(&mut queued_up_to).await {
-                tracing::warn!(group, %failure, "cannot queue credits; retrying");
-            }
-            if let Err(failure) = self.refunds.settle_all(&self.shard).await {
-                tracing::warn!(group, %failure, "cannot settle refunds; retrying");
-            }
+        };
+        tokio::select! {
+            () = credits => {}
+            () = refunds => {}
+            _ = stop.wait_for(|stopped| *stopped) => {}
+        }
+    }
+
+    async fn wait_for_next_sweep(&self) {
+        sleep(SWEEP_EVERY).await;
+        while !self.shard.group.is_active_leader() {
+            sleep(SWEEP_EVERY).await;
         }
     }
 
@@ -95,7 +110,7 @@ impl ClaimSweep {
     fn late_claims<T: Default>(
         &self,
         min_age_ms: u64,
-        find: impl FnOnce(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
+        find: impl Fn(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
     ) -> Result<T, Failure> {
         let page = self.shard.read_local(|state| match state.machine.counts().uncredited {
             0 => Ok(T::default()),
@@ -112,3 +127,6 @@ impl ClaimSweep {
         join_all(updates).await.into_iter().collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

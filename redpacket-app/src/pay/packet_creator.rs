@@ -67,7 +67,8 @@ impl PacketCreator {
         let payment = (orphan.payer, orphan.total);
         // A single attempt: the next search for orphaned payments retries.
         let command = Command::RefundOrphanedPayment(orphan);
-        match self.propose(packet, &command, payment, ATTEMPT_TIMEOUT).await {
+        let proposal = self.propose(packet, &command, payment, ATTEMPT_TIMEOUT);
+        match shard.unless_stalled(proposal).await {
             Err(failure) if failure != Refusal::AlreadyExists.into() => Err(failure),
             _ => Ok(()),
         }
@@ -134,7 +135,7 @@ impl PacketCreator {
             None => {
                 let read = shard
                     .read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
-                Ok(read.await??)
+                Ok(shard.unless_stalled(read).await??)
             }
             payment => Ok(payment),
         }
@@ -156,7 +157,8 @@ impl PacketCreator {
         if check_terms(&terms).is_err() {
             return self.close(to_orphaned_payment(&payment)).await;
         }
-        let result = self.create(packet, terms, COMMAND_TIMEOUT).await;
+        let shard = self.shards.packet_for(packet);
+        let result = shard.unless_stalled(self.create(packet, terms, COMMAND_TIMEOUT)).await;
         // The packet id is taken, and `create` has already arranged the refund.
         if result == Err(Refusal::AlreadyExists.into()) {
             return Ok(());

@@ -41,9 +41,11 @@ impl CreditStatusUpdater {
         let packet = PacketId::new(share.packet.0);
         let shard = self.shards.packet_for(packet);
         match shard.read_local(|state| read::credit(state.rows, packet, number))?? {
-            None => Ok(shard
-                .read_linearizable(|state| read::credit(state.rows, packet, number))
-                .await??),
+            None => {
+                let read =
+                    shard.read_linearizable(|state| read::credit(state.rows, packet, number));
+                Ok(shard.unless_stalled(read).await??)
+            }
             local_result => Ok(local_result),
         }
     }
@@ -92,7 +94,8 @@ async fn update(
     command: Command,
 ) -> Result<(), Failure> {
     let shard = shards.packet_for(packet);
-    match shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await?.reply {
+    let proposal = shard.propose_with_level(level, &command, COMMAND_TIMEOUT);
+    match shard.unless_stalled(proposal).await?.reply {
         Reply::Done => Ok(()),
         Reply::Refused(refusal) => Err(refusal.into()),
         other => Err(unexpected(&other)),

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::failure::{Failure, RequestError, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::shard_map::ShardMap;
+use crate::shard_map::{LedgerShard, ShardMap};
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
@@ -51,6 +51,8 @@ pub(crate) fn ledger_share(credit: &Credit) -> ShareId {
 pub(crate) struct LedgerWriter {
     shards: Arc<ShardMap>,
     batchers: Arc<BTreeMap<GroupId, LedgerBatcher>>,
+    /// Whether the callers are workers, which do not wait for a stalled shard.
+    is_background: bool,
 }
 
 impl LedgerWriter {
@@ -60,7 +62,20 @@ impl LedgerWriter {
             .ledger_shards()
             .map(|shard| (shard.group.id(), LedgerBatcher::start(Arc::clone(shard))))
             .collect();
-        Self { shards, batchers: Arc::new(batchers) }
+        Self { shards, batchers: Arc::new(batchers), is_background: false }
+    }
+
+    /// A writer for workers, see [`crate::shard::Shard::unless_stalled`].
+    pub(crate) fn for_workers(&self) -> Self {
+        Self { is_background: true, ..self.clone() }
+    }
+
+    async fn wait_for<T>(
+        &self,
+        shard: &LedgerShard,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        if self.is_background { shard.unless_stalled(work).await } else { work.await }
     }
 
     /// Books the credit of a share, and waits until it has reached the user's account or `timeout`
@@ -162,7 +177,8 @@ impl LedgerWriter {
         timeout: Duration,
     ) -> Result<LedgerReply, Failure> {
         let batcher = self.batchers.get(&group).ok_or(RequestError::GroupUnknown)?;
-        batcher.execute(items, timeout).await
+        let shard = self.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
+        self.wait_for(shard, batcher.execute(items, timeout)).await
     }
 
     /// Waits until the local copy of the user's shard has applied a credit from another shard.
@@ -175,7 +191,8 @@ impl LedgerWriter {
         let shard = self.shards.ledger_for(operation.account);
         let key = IdempotencyKey::IncomingShare(source, operation.share);
         let check = || Ok(shard.read_local(|state| settlement_state(state.rows, key))??);
-        let state = wait_for_settlement((shard, shard), deadline, check).await?;
+        let state =
+            self.wait_for(shard, wait_for_settlement((shard, shard), deadline, check)).await?;
         Ok(state.unwrap_or(SettlementState::InTransit))
     }
 }

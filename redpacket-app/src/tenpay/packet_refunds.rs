@@ -6,7 +6,10 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use packets::lists::ListCursor;
 use packets::{Command, Refund, Reply, sweep};
+use tokio::task::yield_now;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, MAX_REFUNDS_IN_FLIGHT, SWEEP_BATCH};
@@ -20,24 +23,27 @@ pub(crate) struct PacketRefunds {
 
 impl PacketRefunds {
     /// Books and marks all pending refunds of a packet group. A failed refund does not block the
-    /// others; the next call retries it.
+    /// others; the first failure is returned, and the next call retries.
     pub(crate) async fn settle_all(&self, shard: &Arc<PacketShard>) -> Result<(), Failure> {
-        let mut after = None;
+        let (mut after, mut attempts, mut result) = (None, FuturesUnordered::new(), Ok(()));
         loop {
             let refunds = shard
                 .read_local(|state| sweep::pending_refunds(state.rows, after, SWEEP_BATCH))??;
-            let Some(last) = refunds.last() else { return Ok(()) };
-            after = Some(packets::lists::ListCursor { at: last.ended, packet: last.packet });
-            let attempts = refunds.into_iter().map(|refund| async move {
-                if let Err(failure) = self.settle(shard, &refund).await {
-                    tracing::warn!(packet = refund.packet.bits(), %failure, "refund failed; retrying");
+            let Some(last) = refunds.last() else { break };
+            after = Some(ListCursor { at: last.ended, packet: last.packet });
+            for refund in refunds {
+                if attempts.len() >= MAX_REFUNDS_IN_FLIGHT {
+                    result = result.and(attempts.next().await.unwrap_or(Ok(())));
                 }
-            });
-            futures::stream::iter(attempts)
-                .buffer_unordered(MAX_REFUNDS_IN_FLIGHT)
-                .for_each(|()| async {})
-                .await;
+                attempts.push(async move { self.settle(shard, &refund).await });
+            }
+            // The refunds of a stalled shard fail without awaiting anything.
+            yield_now().await;
         }
+        while let Some(attempt) = attempts.next().await {
+            result = result.and(attempt);
+        }
+        result
     }
 
     /// Books one refund and marks it as done. After an error it stays pending, and
@@ -45,7 +51,7 @@ impl PacketRefunds {
     pub(crate) async fn settle(&self, shard: &PacketShard, refund: &Refund) -> Result<(), Failure> {
         self.ledger_writer.refund(refund, COMMAND_TIMEOUT).await?;
         let command = Command::MarkRefunded { packet: refund.packet };
-        match shard.propose(&command, COMMAND_TIMEOUT).await?.reply {
+        match shard.unless_stalled(shard.propose(&command, COMMAND_TIMEOUT)).await?.reply {
             // A sold-out packet has no refund, so there is nothing to mark.
             Reply::Done | Reply::Refused(packets::Refusal::NothingToRefund) => Ok(()),
             Reply::Refused(refusal) => Err(refusal.into()),

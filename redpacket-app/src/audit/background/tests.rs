@@ -39,7 +39,7 @@ impl AuditedShard for MemoryShard {
         GROUP
     }
 
-    fn read<T>(&self, read: impl FnOnce(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure> {
+    fn read<T>(&self, read: impl Fn(&View<'_, LedgerMachine>) -> T) -> Result<T, Failure> {
         Ok(read(&View {
             machine: self.host.machine(),
             rows: &self.store,
