@@ -25,9 +25,10 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
     // The lost entries may have assigned queue ids, too. The counter advances only within the lower
     // half of the ids: a higher id would set the top bit of receipts, which marks the receipt of a
     // partition.
-    let last_queue = advance(machine_row(rows)?.last_queue.0.into(), u64::from(MAX_QUEUE_ID >> 1));
+    let row = machine_row(rows)?;
+    let last_queue = advance(row.last_queue.0.into(), u64::from(MAX_QUEUE_ID >> 1));
     let last_queue = QueueId(u32::try_from(last_queue).unwrap_or(MAX_QUEUE_ID));
-    changes.put(keys::machine(), MachineRow { last_queue }.to_bytes());
+    changes.put(keys::machine(), MachineRow { last_queue, ..row }.to_bytes());
     scan(rows, keys::TOPIC_COUNTERS, &mut |mut key, value| {
         let topic = TopicId::decode(&mut key)?;
         let previous = TopicCounters::from_bytes(value)?;

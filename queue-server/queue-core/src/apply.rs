@@ -83,8 +83,8 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         match command {
-            Command::CreateQueue { name, attributes } => {
-                self.create_queue(context, name, attributes, rows)
+            Command::CreateQueue { name, attributes, token } => {
+                self.create_queue(context, name, attributes, token, rows)
             }
             Command::SetQueueAttributes { name, changes } => {
                 self.set_attributes(context, &name, changes, rows)
@@ -237,6 +237,7 @@ impl Machine for QueueMachine {
             OutboxRecord::Rejected { source, reason, body } => {
                 self.undo_transfer(context, source, reason, body, rows);
             }
+            OutboxRecord::Directory(record) => self.handle_directory_record(record, rows),
             OutboxRecord::Migration(message) => {
                 return self.handle_migration_message(context, source, message, rows);
             }

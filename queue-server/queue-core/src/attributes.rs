@@ -196,7 +196,7 @@ impl Attributes {
     ///
     /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
     /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
-    pub(crate) fn check_policies(&self) -> Result<(), Refusal> {
+    pub fn check_policies(&self) -> Result<(), Refusal> {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
         let is_valid = |policy: &TransactionPolicy| {
             let is_first_check_valid =

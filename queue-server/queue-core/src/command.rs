@@ -25,13 +25,15 @@ pub enum Command {
     /// Refuses: `NameInvalid`, `QueueExists`, the ranges of attributes, `DeadLetterQueueIsItself`,
     /// `DeadLetterQueueMissing`, `TooManyQueues`, `NumbersExhausted`, `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
-    /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`.
+    /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`, `TokenFenced`.
     #[layout(tag = 1)]
     CreateQueue {
         /// Its name.
         name: String,
         /// Its attributes.
         attributes: Attributes,
+        /// The fencing token from the directory, see [`crate::Assignment`].
+        token: u64,
     },
     /// Changes attributes of a queue. Reply: `Done`. Leases keep their deadlines.
     ///

@@ -55,7 +55,7 @@ impl QueueMachine {
         }
         let reason = queue.dead_letter_reason(&lease.attempts, policy.count);
         row.origin = Some(queue.origin(context.group, &row, lease.attempts, Some(reason)));
-        match self.route(&address.target(), &row, body.as_ref()) {
+        match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
                 let (seq, lease) = (lease.seq, Some((delivery, lease.attempts)));
@@ -130,7 +130,7 @@ impl QueueMachine {
         }
         row.origin =
             Some(queue.origin(context.group, &row, queue.attempts(seq), Some(policy.count)));
-        match self.route(&address.target(), &row, body.as_ref()) {
+        match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
                 let cause = TransferCause::DeadLetter(policy.count);

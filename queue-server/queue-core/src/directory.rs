@@ -2,40 +2,70 @@
 //! It runs in a replication group of its own.
 //!
 //! Only the replication group of a queue records whether the queue exists; the directory does not.
-//! So a name keeps its location for ever, even if its queue is deleted or was never created. This
-//! way, an interrupted create, or a delete during a create, cannot put one name into two
-//! replication groups. The rows, by the first byte of their keys:
+//! So a name keeps its location until that group has confirmed that the name is unused (see
+//! `name_records`). This way, an interrupted create, or a delete during a create, cannot put one
+//! name into two replication groups. The rows, by the first byte of their keys:
 //!
 //! ```text
-//!  0x20 name of a queue -> group u32 | epoch u64      0x22 key pairs, see `key_pairs`
-//!  0x21 name of a topic -> the same                   0x23 partitions, see `partition_counts`
+//!  0x20 name of a queue -> `NameRow`      0x22 key pairs, see `key_pairs`
+//!  0x21 name of a topic -> `NameRow`      0x23 partitions, see `partition_counts`
+//!  0x24                 -> `DirectoryRow`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use machine::{Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows};
+use machine::{
+    Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
+};
 
 use crate::directory_command::{
-    AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind, QueueLocation,
+    AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
+    QueueLocation,
 };
 use crate::key_pairs::{KeyPair, KeyPairs};
-use crate::limits::MAX_PARTITIONS;
+use crate::keys;
+use crate::limits::{MAX_NAMES, MAX_PARTITIONS, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
 use crate::load::{read_name, scan};
-use crate::location_update::LocationUpdate;
+use crate::name_records::{FromDirectory, ToDirectory};
 use crate::names::{is_queue_name, stored_name};
-use crate::partition::is_storable_name;
+use crate::partition::{is_storable_name, partition_name};
 use crate::partition_counts::{PartitionCounts, SetPartitions};
 
 const QUEUE_ROW: u8 = 0x20;
 const TOPIC_ROW: u8 = 0x21;
-/// Maximum number of names in a directory.
-const MAX_NAMES: usize = 100_000;
+const DIRECTORY_ROW: u8 = 0x24;
+
+/// The row of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[layout(version = 1)]
+struct NameRow {
+    location: QueueLocation,
+    /// The token of the latest assignment.
+    token: u64,
+    /// When its group is asked whether the name is unused.
+    check_at: Option<TimestampMs>,
+}
+
+/// The row of the directory itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[layout(version = 1)]
+struct DirectoryRow {
+    /// The greatest token or epoch that the directory has seen.
+    last_epoch: u64,
+    /// The groups that have had a name. Any of them may have a redirect.
+    groups: Vec<GroupId>,
+}
 
 /// The state of the directory. All of it is in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
-    locations: BTreeMap<(NameKind, String), QueueLocation>,
+    row: DirectoryRow,
+    locations: BTreeMap<(NameKind, String), NameRow>,
+    /// The names by the time of their next check.
+    checks: BTreeSet<(TimestampMs, NameKind, String)>,
+    /// The number of names in each group that has any.
+    counts: BTreeMap<GroupId, usize>,
     /// An index for lookups that ignore the case. For each name with upper-case letters it holds
     /// the kind, the name in lower case, and the name itself.
     mixed_case: BTreeSet<(NameKind, String, String)>,
@@ -53,7 +83,24 @@ impl DirectoryMachine {
     /// The location of a queue or topic.
     #[must_use]
     pub fn location_of(&self, kind: NameKind, name: &str) -> Option<QueueLocation> {
+        self.name(kind, name).map(|row| row.location)
+    }
+
+    fn name(&self, kind: NameKind, name: &str) -> Option<NameRow> {
         self.locations.get(&(kind, stored_name(name).to_owned())).copied()
+    }
+
+    /// The number of names in use, at most [`MAX_NAMES`].
+    #[must_use]
+    pub fn name_count(&self) -> usize {
+        self.locations.len()
+    }
+
+    /// As [`Self::partitions`], including those that an interrupted call may have created.
+    #[must_use]
+    pub fn assigned_partitions(&self, name: &str) -> u32 {
+        let is_assigned = |number: &u32| self.location(&partition_name(name, *number)).is_some();
+        (1..MAX_PARTITIONS).rev().find(is_assigned).map_or(1, |last| last.saturating_add(1))
     }
 
     /// The names that equal `name` if the case is ignored. Their queues or topics may not exist.
@@ -87,53 +134,95 @@ impl DirectoryMachine {
 
     fn assign_location(
         &mut self,
+        now: TimestampMs,
         command: &AssignLocation,
         rows: &mut Rows,
-    ) -> Result<QueueLocation, DirectoryRefusal> {
+    ) -> Result<Assignment, DirectoryRefusal> {
         if !is_storable_name(&command.name) {
             return Err(DirectoryRefusal::NameInvalid);
         }
-        if let Some(location) = self.location_of(command.kind, &command.name) {
-            return Ok(location);
-        }
-        let count_names = |group: &GroupId| {
-            self.locations.values().filter(|assigned| assigned.group == *group).count()
+        let token = self.row.last_epoch.saturating_add(1).max(now.0);
+        let location = match self.location_of(command.kind, &command.name) {
+            Some(location) => location,
+            None => QueueLocation { group: self.choose_group(command)?, epoch: token },
         };
-        let emptiest_group =
-            || command.groups.iter().min_by_key(|group| (count_names(group), group.0));
+        self.observe(location.group, token, rows);
+        let row = NameRow { location, token, check_at: Some(now.plus(NAME_CHECK_DELAY_MS)) };
+        self.put_name(command.kind, &command.name, row, rows);
+        Ok(Assignment { location, token })
+    }
+
+    fn choose_group(&self, command: &AssignLocation) -> Result<GroupId, DirectoryRefusal> {
+        let load = |group: &&GroupId| (self.counts.get(*group).copied().unwrap_or(0), group.0);
+        let emptiest_group = || command.groups.iter().min_by_key(load).copied();
         let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
-        let group =
-            colocate_with.or_else(|| emptiest_group().copied()).ok_or(DirectoryRefusal::NoGroup)?;
-        if self.locations.len() >= MAX_NAMES {
-            return Err(DirectoryRefusal::DirectoryFull);
+        let group = colocate_with.or_else(emptiest_group).ok_or(DirectoryRefusal::NoGroup)?;
+        if self.locations.len() < MAX_NAMES {
+            Ok(group)
+        } else {
+            Err(DirectoryRefusal::DirectoryFull)
         }
-        let location = QueueLocation { group, epoch: 1 };
-        self.put_location(command.kind, &command.name, location, rows);
-        Ok(location)
     }
 
-    fn put_location(
-        &mut self,
-        kind: NameKind,
-        name: &str,
-        location: QueueLocation,
-        rows: &mut Rows,
-    ) {
-        let name = stored_name(name).to_owned();
-        let key_prefix = match kind {
-            NameKind::Queue => QUEUE_ROW,
-            NameKind::Topic => TOPIC_ROW,
-        };
-        rows.put([&[key_prefix], name.as_bytes()].concat().into(), location.to_bytes());
-        self.insert(kind, name, location);
+    /// Records that a group has a name with this token or epoch.
+    fn observe(&mut self, group: GroupId, epoch: u64, rows: &mut Rows) {
+        self.row.last_epoch = self.row.last_epoch.max(epoch);
+        if !self.row.groups.contains(&group) {
+            self.row.groups.push(group);
+        }
+        rows.put(Key::from_static(&[DIRECTORY_ROW]), self.row.to_bytes());
     }
 
-    fn insert(&mut self, kind: NameKind, name: String, location: QueueLocation) {
+    fn put_name(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
+        let name = stored_name(name);
+        rows.put(name_key(kind, name), row.to_bytes());
+        self.remove(kind, name);
+        self.insert(kind, name.to_owned(), row);
+    }
+
+    fn insert(&mut self, kind: NameKind, name: String, row: NameRow) {
         let lower = name.to_ascii_lowercase();
         if lower != name {
             self.mixed_case.insert((kind, lower, name.clone()));
         }
-        self.locations.insert((kind, name), location);
+        self.checks.extend(row.check_at.map(|at| (at, kind, name.clone())));
+        let count = self.counts.entry(row.location.group).or_default();
+        *count = count.saturating_add(1);
+        self.locations.insert((kind, name), row);
+    }
+
+    fn remove(&mut self, kind: NameKind, name: &str) {
+        let Some(row) = self.locations.remove(&(kind, name.to_owned())) else { return };
+        self.mixed_case.remove(&(kind, name.to_ascii_lowercase(), name.to_owned()));
+        if let Some(at) = row.check_at {
+            self.checks.remove(&(at, kind, name.to_owned()));
+        }
+        let group = row.location.group;
+        if let Some(count @ 2..) = self.counts.remove(&group) {
+            self.counts.insert(group, count.saturating_sub(1));
+        }
+    }
+
+    /// Asks the groups about the names that are due.
+    fn tick(&mut self, now: TimestampMs, rows: &mut Rows) {
+        let due = self.checks.iter().take_while(|(at, ..)| *at <= now).take(MAX_TICK_NAME_CHECKS);
+        for (_, kind, name) in due.cloned().collect::<Vec<_>>() {
+            let Some(row) = self.name(kind, &name) else { continue };
+            self.put_name(kind, &name, NameRow { check_at: None, ..row }, rows);
+            FromDirectory::Check { kind, name, token: row.token }.post(row.location.group, rows);
+        }
+    }
+
+    fn free(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
+        rows.delete(name_key(kind, name));
+        self.remove(kind, name);
+        if kind == NameKind::Queue {
+            self.partitions.set(&SetPartitions { name: name.to_owned(), partitions: 0 }, rows);
+            let (token, epoch) = (row.token, row.location.epoch);
+            for group in self.row.groups.iter().filter(|group| **group != row.location.group) {
+                FromDirectory::Freed { name: name.to_owned(), token, epoch }.post(*group, rows);
+            }
+        }
     }
 
     fn set_partitions(
@@ -151,6 +240,10 @@ impl DirectoryMachine {
     }
 }
 
+fn name_key(kind: NameKind, name: &str) -> Key {
+    keys::with_name(if kind == NameKind::Queue { QUEUE_ROW } else { TOPIC_ROW }, name)
+}
+
 impl Machine for DirectoryMachine {
     type Command = DirectoryCommand;
     type Reply = DirectoryReply;
@@ -160,10 +253,14 @@ impl Machine for DirectoryMachine {
         let mut directory = Self { partitions, keys, ..Self::default() };
         for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
             scan(rows, key_prefix, &mut |key, value| {
-                directory.insert(kind, read_name(key)?, QueueLocation::from_bytes(value)?);
+                directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
                 Ok(())
             })?;
         }
+        scan(rows, DIRECTORY_ROW, &mut |key, value| {
+            directory.row = DirectoryRow::from_bytes(value)?;
+            key.end()
+        })?;
         Ok(directory)
     }
 
@@ -177,7 +274,11 @@ impl Machine for DirectoryMachine {
     ) -> DirectoryReply {
         match command {
             DirectoryCommand::AssignLocation(command) => {
-                DirectoryReply::Location(self.assign_location(&command, rows))
+                DirectoryReply::Location(self.assign_location(context.now, &command, rows))
+            }
+            DirectoryCommand::Tick => {
+                self.tick(context.now, rows);
+                DirectoryReply::Ticked
             }
             DirectoryCommand::Key(command) => {
                 DirectoryReply::KeyDone(self.keys.apply(context.now, command, rows))
@@ -193,21 +294,50 @@ impl Machine for DirectoryMachine {
 
     fn save(&mut self, _rows: &mut Rows) {}
 
-    /// Stores the location of a migrated queue, unless the directory has one from a later
-    /// migration.
     fn deliver(
         &mut self,
-        _context: &Context,
-        _source: GroupId,
+        context: &Context,
+        source: GroupId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
-        let update = LocationUpdate::from_bytes(record).map_err(|error| error.to_string())?;
-        let current = self.location(&update.name);
-        if current.is_some_and(|current| current.epoch < update.location.epoch) {
-            self.put_location(NameKind::Queue, &update.name, update.location, rows);
+        match ToDirectory::from_bytes(record).map_err(|error| error.to_string())? {
+            ToDirectory::Migrated { name, location } => {
+                self.observe(location.group, location.epoch, rows);
+                let row = self.name(NameKind::Queue, &name);
+                if let Some(row) = row.filter(|row| row.location.epoch < location.epoch) {
+                    self.put_name(NameKind::Queue, &name, NameRow { location, ..row }, rows);
+                }
+            }
+            ToDirectory::Deleted { kind, name } => {
+                if let Some(row) = self.name(kind, &name) {
+                    let check_at = Some(context.now.plus(NAME_CHECK_DELAY_MS));
+                    self.put_name(kind, &name, NameRow { check_at, ..row }, rows);
+                }
+            }
+            ToDirectory::Unused { kind, name, token } => {
+                // After a later assignment, the queue or topic may have been created.
+                let is_latest = |row: &NameRow| row.token == token && row.location.group == source;
+                if let Some(row) = self.name(kind, &name).filter(is_latest) {
+                    self.free(kind, &name, row, rows);
+                }
+            }
+            ToDirectory::Locate { name } => {
+                let group = self.location(&name).map(|location| location.group);
+                if let Some(group) = group.filter(|group| *group != source) {
+                    FromDirectory::Located { name, group }.post(source, rows);
+                }
+            }
         }
         Ok(())
+    }
+
+    fn due(
+        &self,
+        _rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Option<DirectoryCommand>, StoreFailure> {
+        Ok(self.checks.first().filter(|(at, ..)| *at <= now).map(|_| DirectoryCommand::Tick))
     }
 }
 
@@ -281,7 +411,7 @@ mod tests {
             let DirectoryReply::Location(location) = reply else {
                 panic!("unexpected reply to {command:?}")
             };
-            assert_eq!(location.map(|location| location.group.0), expected, "{command:?}");
+            assert_eq!(location.map(|assigned| assigned.location.group.0), expected, "{command:?}");
             let reloaded =
                 store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
@@ -385,6 +515,7 @@ mod tests {
                 "0400000005414b49446100000001000000017101",
             ),
             (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "0500000005414b494461"),
+            (DirectoryCommand::Tick, "07"),
         ];
         for (command, golden) in commands {
             assert_eq!(hex(&command.to_bytes()), golden.replace(' ', ""), "{command:?}");
@@ -392,8 +523,11 @@ mod tests {
         }
         let replies = [
             (
-                DirectoryReply::Location(Ok(QueueLocation { group: GroupId(3), epoch: 1 })),
-                "0101000000030000000000000001",
+                DirectoryReply::Location(Ok(Assignment {
+                    location: QueueLocation { group: GroupId(3), epoch: 1 },
+                    token: 2,
+                })),
+                "01010000000300000000000000010000000000000002",
             ),
             (DirectoryReply::Location(Err(DirectoryRefusal::NoGroup)), "010002"),
             (DirectoryReply::KeyDone(Err(KeyRefusal::KeyMissing)), "020006"),

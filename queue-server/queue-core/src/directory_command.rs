@@ -28,7 +28,18 @@ pub struct QueueLocation {
     pub epoch: u64,
 }
 
-/// Looks up the location of a name, and assigns one if it has none.
+/// The permission to create a queue or topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub struct Assignment {
+    /// Where it may be created.
+    pub location: QueueLocation,
+    /// The fencing token for the create. It is valid only in that group, and until the group has
+    /// told the directory that the name is unused.
+    pub token: u64,
+}
+
+/// Looks up the location of a name, and assigns one if it has none. The name is freed again unless
+/// its queue or topic exists [`crate::limits::NAME_CHECK_DELAY_MS`] later.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct AssignLocation {
     /// What the name belongs to.
@@ -66,6 +77,9 @@ pub enum DirectoryCommand {
     /// `Location` reply.
     #[layout(tag = 6)]
     SetPartitions(SetPartitions),
+    /// Asks the groups about the names that may be unused. The leader proposes it. Reply: `Ticked`.
+    #[layout(tag = 7)]
+    Tick,
     /// Manages key pairs. Reply: `KeyDone`.
     #[layout(flatten)]
     Key(KeyCommand),
@@ -76,11 +90,14 @@ pub enum DirectoryCommand {
 pub enum DirectoryReply {
     /// The location of a name.
     #[layout(tag = 1)]
-    Location(Result<QueueLocation, DirectoryRefusal>),
+    Location(Result<Assignment, DirectoryRefusal>),
     /// The result of a key command.
     #[layout(tag = 2)]
     KeyDone(Result<(), KeyRefusal>),
     /// The number of partitions that the queue has now.
     #[layout(tag = 3)]
     Partitions(u32),
+    /// The tick was applied.
+    #[layout(tag = 4)]
+    Ticked,
 }

@@ -55,7 +55,7 @@ impl QueueMachine {
         if !is_due || is_expired || !queue.is_visible(seq) {
             return WorkOutcome::NotDue;
         }
-        match self.route(&address.target(), &row, body.as_ref()) {
+        match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
                 let cause = TransferCause::Forward;

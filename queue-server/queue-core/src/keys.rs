@@ -6,7 +6,7 @@
 //! key, which is the kind of the row, then the rest of the key, and the contents of the row.
 //!
 //! ```text
-//!  0x10                              machine    last assigned id
+//!  0x10                              machine    last assigned id, fenced tokens
 //!  0x11 queue                        definition name, attributes, times
 //!  0x12 queue                        counters   next numbers, watermarks, totals
 //!  0x13 queue seq                    message    visible, leased or retained
@@ -35,6 +35,7 @@
 //!  0x2c name                         outgoing   migration to another group
 //!  0x2d queue                        incoming   migration from another group
 //!  0x2e queue                        redrives   the earlier ones of this queue
+//!  0x2f name                         located    the group of a queue that is not here
 //! ```
 //!
 //! Queue, topic and epoch are u32, all other numbers u64. They are big-endian, so keys sort as
@@ -79,6 +80,7 @@ pub(crate) const TOPIC_COUNTERS: u8 = 0x2b;
 pub(crate) const OUTGOING_MIGRATION: u8 = 0x2c;
 pub(crate) const INCOMING_MIGRATION: u8 = 0x2d;
 pub(crate) const EARLIER_REDRIVES: u8 = 0x2e;
+pub(crate) const LOCATED: u8 = 0x2f;
 
 /// The pack of a position or delivery.
 pub(crate) const fn pack_of(number: u64) -> u64 {
@@ -175,8 +177,16 @@ pub(crate) fn topic_counters(topic: TopicId) -> Key {
 }
 
 pub(crate) fn outgoing_migration(name: &str) -> Key {
+    with_name(OUTGOING_MIGRATION, name)
+}
+
+pub(crate) fn located(name: &str) -> Key {
+    with_name(LOCATED, name)
+}
+
+pub(crate) fn with_name(kind: u8, name: &str) -> Key {
     let mut key = Writer::with_capacity(name.len().saturating_add(1));
-    key.u8(OUTGOING_MIGRATION);
+    key.u8(kind);
     key.raw(name.as_bytes());
     key.finish()
 }

@@ -82,7 +82,6 @@ mod lanes;
 mod leases;
 pub mod limits;
 mod load;
-mod location_update;
 mod message;
 mod message_attributes;
 mod message_index;
@@ -93,6 +92,8 @@ mod migration_batch;
 mod migration_messages;
 mod migration_source;
 mod migration_target;
+mod name_records;
+mod name_release;
 mod names;
 mod outbox_record;
 mod packed_messages;
@@ -142,7 +143,8 @@ pub use blocked::BlockedMessages;
 pub use command::{Command, NewMessage, SettleAction, Settlement};
 pub use directory::DirectoryMachine;
 pub use directory_command::{
-    AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind, QueueLocation,
+    AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
+    QueueLocation,
 };
 pub use due_work::{DueWork, RedriveBatch, RedriveCandidate};
 pub use event::{EventKind, QueueEvent};

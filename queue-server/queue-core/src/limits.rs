@@ -5,6 +5,13 @@
 //! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
 //! documentation defines the terms lane, position, tick, unsettled and half message.
 
+/// Names of queues, partitions and topics in the directory: about 200 bytes of memory each.
+pub const MAX_NAMES: usize = 100_000;
+/// How long after its assignment, or after its queue or topic was deleted, a name is checked and
+/// freed if it is unused. Until then, a retry of the call still finds the group with its reply.
+pub const NAME_CHECK_DELAY_MS: u64 = 60_000;
+/// Names that one tick of the directory checks.
+pub const MAX_TICK_NAME_CHECKS: usize = 256;
 /// Queues of one replication group: a queue takes about 4 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
 /// Topics of one replication group (CMQ: 1000 per account).
@@ -155,7 +162,7 @@ pub const REDRIVE_POLL_MS: u64 = 1_000;
 /// Delay after which a redrive tries again if its target is missing or full.
 pub const REDRIVE_RETRY_MS: u64 = 5_000;
 /// Outgoing migrations of one replication group, about 150 bytes each. Finished ones count, since
-/// they stay as redirects to the new group.
+/// they stay as redirects to the new group until their queues are deleted.
 pub const MAX_MIGRATIONS: usize = 10_000;
 /// Messages that one step of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;

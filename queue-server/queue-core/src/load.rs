@@ -5,7 +5,9 @@
 //! are ready and one with the message ids (see `message_index`). `keys` lists all kinds of rows.
 
 use bytes::Bytes;
-use machine::{DecodeError, Key, Layout, LoadError, Reader, RowSource, StoreFailure, prefix_end};
+use machine::{
+    DecodeError, GroupId, Key, Layout, LoadError, Reader, RowSource, StoreFailure, prefix_end,
+};
 
 use crate::attempts::AttemptsRow;
 use crate::delays::DelaySpanRow;
@@ -30,8 +32,7 @@ use crate::topic::{Topic, TopicCounters, TopicDefinition};
 
 /// Errors: the store failed, or a row is damaged or was written by a newer release.
 pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
-    let mut machine =
-        QueueMachine { last_queue: machine_row(rows)?.last_queue, ..QueueMachine::default() };
+    let mut machine = QueueMachine { row: machine_row(rows)?, ..QueueMachine::default() };
     load_topics_and_redrives(&mut machine, rows)?;
     load_migrations(&mut machine, rows)?;
     load_queues(&mut machine, rows)?;
@@ -186,6 +187,10 @@ fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(
     scan(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
         let migration = OutgoingMigration::from_bytes(value)?;
         machine.outgoing.insert(migration.name.clone(), migration);
+        Ok(())
+    })?;
+    scan(rows, keys::LOCATED, &mut |key, value| {
+        machine.located.insert(read_name(key)?, GroupId::from_bytes(value)?);
         Ok(())
     })?;
     scan(rows, keys::INCOMING_MIGRATION, &mut |mut key, value| {

@@ -10,7 +10,7 @@
 //!
 //! The *cutover* is the point at which the source stops serving the queue and the migration can no
 //! longer be cancelled. A finished migration stays as a redirect to the new group, until a queue
-//! with this name is migrated back.
+//! with this name is migrated back, or the name is freed.
 
 use machine::{GroupId, Layout, TimestampMs};
 
@@ -92,6 +92,11 @@ pub struct OutgoingMigration {
     /// The sort key of the last deduplication id that was sent. The ids are sent in the order in
     /// which they expire.
     pub(crate) cursor: DedupWindow,
+    /// At least the epoch of the queue's location here, and less than that at the target.
+    pub epoch: u64,
+    /// Whether the queue was deleted and its name freed. The row is then deleted when the migration
+    /// ends.
+    pub(crate) is_name_freed: bool,
 }
 
 /// A migration from another replication group, and its row. It is deleted when all messages have
@@ -105,8 +110,8 @@ pub struct IncomingMigration {
     pub is_open: bool,
     /// Messages that have not arrived yet. Known once the queue is open.
     pub left: u64,
-    /// When the source requested the migration.
-    pub(crate) requested: TimestampMs,
+    /// See [`OutgoingMigration::epoch`].
+    pub(crate) epoch: u64,
     /// Whether the queue was purged during the migration. If so, messages that still arrive are
     /// dropped, unless they are leased.
     pub(crate) is_purged: bool,

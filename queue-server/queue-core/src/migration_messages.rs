@@ -24,7 +24,7 @@ use crate::refusal::Refusal;
 use crate::rows::DedupSummary;
 use crate::totals::QueueTotals;
 
-/// A record between the two replication groups. Tags 1, 10 and 11 are used by
+/// A record between the two replication groups. Tags 1 and 10 to 12 are used by
 /// [`crate::outbox_record::OutboxRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum MigrationMessage {
@@ -62,8 +62,8 @@ pub(crate) struct NewQueueRequest {
     pub(crate) name: String,
     pub(crate) attributes: Attributes,
     pub(crate) created: TimestampMs,
-    /// When the migration was requested.
-    pub(crate) requested: TimestampMs,
+    /// See [`crate::OutgoingMigration::epoch`].
+    pub(crate) epoch: u64,
     /// The number of lanes (see `lanes`) that the target must have capacity for.
     pub(crate) lanes: u64,
     /// The number of unacked deliveries and half messages that the target must have capacity for.

@@ -70,13 +70,15 @@ impl QueueMachine {
             number: self.next_migration_number(context),
             step: 0,
             cursor: (TimestampMs(0), 0),
+            epoch: self.row.last_epoch.max(context.now.0),
+            is_name_freed: false,
         };
         let request = NewQueueRequest {
             number: migration.number,
             name: migration.name.clone(),
             attributes,
             created: queue.definition.created,
-            requested: context.now,
+            epoch: migration.epoch,
             lanes: queue.lanes.count(),
             unsettled: queue.unsettled(),
         };
@@ -134,16 +136,19 @@ impl QueueMachine {
             .any(|migration| migration.queue == id && migration.phase.is_running())
     }
 
-    fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
+    pub(crate) fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
         if let Some(queue) = self.queues.get_mut(&migration.queue) {
             queue.dedup_copy_target = migration.dedup_copy_target();
+        }
+        if migration.is_name_freed && !migration.phase.is_running() {
+            return self.remove_redirect(&migration.name, rows);
         }
         let key = migration.name.clone();
         rows.put(keys::outgoing_migration(&key), migration.to_bytes());
         self.outgoing.insert(key, migration);
     }
 
-    /// Removes the redirect when a queue with this name was migrated here.
+    /// Removes the record of the last migration of the queue `name`.
     pub(crate) fn remove_redirect(&mut self, name: &str, rows: &mut Rows) {
         if self.outgoing.remove(stored_name(name)).is_some() {
             rows.delete(keys::outgoing_migration(stored_name(name)));

@@ -15,13 +15,13 @@ use crate::ids::QueueId;
 use crate::keys;
 use crate::leases::Lease;
 use crate::limits::{MAX_LANES, MAX_LANES_PER_QUEUE, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
-use crate::location_update::LocationUpdate;
 use crate::message::MessageRow;
 use crate::migration::IncomingMigration;
 use crate::migration_messages::{
     MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
     OpenQueueRequest,
 };
+use crate::name_records::ToDirectory;
 use crate::names::stored_name;
 use crate::outbox_record::OutboxRecord;
 use crate::queue::Queue;
@@ -94,21 +94,22 @@ impl QueueMachine {
         Refusal::TooManyQueues.unless(has_capacity)?;
         Refusal::TooManyLeased
             .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
-        Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
+        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         let lanes_fit =
             request.lanes <= self.free_lanes() && request.lanes <= MAX_LANES_PER_QUEUE / 2;
         Refusal::TooManyLanes.unless(lanes_fit)?;
         let id = self.assign_id(rows)?;
         let attributes = request.attributes.relative_to(context.group);
+        self.forget_located(&request.name, rows);
         self.add_queue(context, id, request.name, attributes, rows);
         self.change_queue(id, |queue| {
             queue.definition.created = request.created;
             rows.put(keys::definition(id), queue.definition.to_bytes());
             queue.lanes.begin_arrival();
         });
-        let requested = request.requested;
+        let epoch = request.epoch;
         let migration =
-            IncomingMigration { from, is_open: false, left: 0, requested, is_purged: false };
+            IncomingMigration { from, is_open: false, left: 0, epoch, is_purged: false };
         self.put_incoming(id, migration, rows);
         Ok(id)
     }
@@ -234,10 +235,10 @@ impl QueueMachine {
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
         // The epoch is the version of the location. It must be later than the start of the
         // migration, even if the clock of this group is behind that of the source.
-        let epoch = context.now.max(migration.requested.plus(1)).0;
-        let to = Destination { group: GroupId::DIRECTORY, stream: outbox_stream(&name) };
+        let epoch = context.now.0.max(migration.epoch.saturating_add(1));
+        self.observe_epoch(epoch, rows);
         let location = QueueLocation { group: context.group, epoch };
-        rows.post(to, LocationUpdate { name, location }.to_bytes());
+        ToDirectory::Migrated { name, location }.post(rows);
     }
 }
 

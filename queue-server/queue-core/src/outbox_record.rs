@@ -9,6 +9,7 @@ use crate::address::BlockedReason;
 use crate::ids::QueueId;
 use crate::message::MessageRow;
 use crate::migration_messages::MigrationMessage;
+use crate::name_records::FromDirectory;
 use crate::remote_transfer::TransferSource;
 
 /// The tag of [`OutboxRecord::Accepted`].
@@ -30,6 +31,9 @@ pub(crate) enum OutboxRecord {
     /// A record of the migration of a whole queue.
     #[layout(flatten)]
     Migration(MigrationMessage),
+    /// A record from the directory.
+    #[layout(tag = 12)]
+    Directory(FromDirectory),
 }
 
 /// A message on its way to another replication group.

@@ -6,16 +6,18 @@
 use machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::attributes::{AttributeChanges, Attributes};
+use crate::directory_command::NameKind;
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{MAX_METADATA_BYTES, MAX_QUEUE_SLOTS, MAX_QUEUES};
+use crate::name_records::ToDirectory;
 use crate::names::{is_queue_name, stored_name};
 use crate::partition::{first_delivery, is_storable_name};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
-use crate::rows::{MachineRow, QueueDefinition};
+use crate::rows::QueueDefinition;
 
 impl QueueMachine {
     /// For the refusals, see [`crate::Command::CreateQueue`].
@@ -24,6 +26,7 @@ impl QueueMachine {
         context: &Context,
         name: String,
         attributes: Attributes,
+        token: u64,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_storable_name(&name))?;
@@ -34,11 +37,14 @@ impl QueueMachine {
         self.check_dead_letter_queue(&name, &attributes)?;
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_capacity)?;
-        Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
+        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         attributes.check_policies()?;
         self.check_metadata_capacity(0, &attributes)?;
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
+        self.check_token(token)?;
         let id = self.assign_id(rows)?;
+        self.observe_epoch(token, rows);
+        self.forget_located(&name, rows);
         self.names.insert(name.clone(), id);
         self.add_queue(context, id, name, attributes, rows);
         Ok(Reply::Created { queue: id })
@@ -47,9 +53,8 @@ impl QueueMachine {
     /// Assigns the next id. Queues and topics share one counter, so the ids of their messages never
     /// collide.
     pub(crate) fn assign_id(&mut self, rows: &mut Rows) -> Result<QueueId, Refusal> {
-        let id = self.last_queue.next().ok_or(Refusal::NumbersExhausted)?;
-        self.last_queue = id;
-        rows.put(keys::machine(), MachineRow { last_queue: id }.to_bytes());
+        let id = self.row.last_queue.next().ok_or(Refusal::NumbersExhausted)?;
+        self.change_row(rows, |row| row.last_queue = id);
         Ok(id)
     }
 
@@ -124,6 +129,7 @@ impl QueueMachine {
         self.names.remove(stored_name(name));
         self.cancel_migration_of(now, id, rows);
         self.remove_queue(now, id, rows);
+        ToDirectory::Deleted { kind: NameKind::Queue, name: name.to_owned() }.post(rows);
         Ok(Reply::Done)
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine::TimestampMs;
+use machine::{GroupId, TimestampMs};
 
 use crate::ids::{QueueId, TopicId};
 use crate::limits::MAX_LANES;
@@ -12,6 +12,7 @@ use crate::names::stored_name;
 use crate::queue::Queue;
 use crate::redrive::RedriveJob;
 use crate::refusal::Refusal;
+use crate::rows::MachineRow;
 use crate::subscription::Subscription;
 use crate::topic::Topic;
 
@@ -25,8 +26,9 @@ pub struct QueueMachine {
     pub(crate) queues: BTreeMap<QueueId, Queue>,
     /// Live queues by name.
     pub(crate) names: BTreeMap<String, QueueId>,
-    /// The last id that was assigned to a queue or topic.
-    pub(crate) last_queue: QueueId,
+    pub(crate) row: MachineRow,
+    /// The groups of queues that were looked for here, see `name_release`.
+    pub(crate) located: BTreeMap<String, GroupId>,
     /// The number of unacked deliveries and half messages of all queues, see `Queue::unsettled`.
     pub(crate) unsettled: u64,
     pub(crate) topics: Topics,

@@ -142,18 +142,15 @@ impl QueueMachine {
         self.live_queue(queue).map(|queue| &queue.definition.attributes)
     }
 
-    /// The local queues that have the queue `name` in `group` as their dead-letter queue, sorted by
-    /// name. `home` is this replication group.
+    /// The local queues that have the queue `name` as their dead-letter queue, sorted by name.
     #[must_use]
-    pub fn dead_letter_sources(&self, home: GroupId, group: GroupId, name: &str) -> Vec<QueueId> {
+    pub fn dead_letter_sources(&self, name: &str) -> Vec<QueueId> {
         let target = stored_name(name);
         let is_source = |id: &&QueueId| {
             let policy = self
                 .live_queue(**id)
                 .and_then(|queue| queue.definition.attributes.dead_letter.as_ref());
-            policy.is_some_and(|policy| {
-                policy.group.unwrap_or(home) == group && stored_name(&policy.queue) == target
-            })
+            policy.is_some_and(|policy| stored_name(&policy.queue) == target)
         };
         self.names.values().filter(is_source).copied().collect()
     }

@@ -354,7 +354,7 @@ impl QueueMachine {
         let redriven = origin.redriven.saturating_add(1);
         let origin = Some(Origin { redriven, is_redriven: true, ..origin });
         let row = MessageRow { origin, ..row.clone() };
-        let route = match self.route(&target, &row, candidate.body.as_ref()) {
+        let route = match self.route(&target, &row, candidate.body.as_ref(), rows) {
             Ok(Some(route)) => route,
             Ok(None) => return CandidateOutcome::Wait(None),
             Err(reason) if job.options.to.is_none() => return CandidateOutcome::Blocked(reason),

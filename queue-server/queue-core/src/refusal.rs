@@ -106,6 +106,7 @@ refusals! {
     MigrationToSameGroup = 82, "the queue is already in this replication group";
     MigrationMissing = 83, "the queue is not being migrated";
     MigrationCutOver = 84, "the migration cannot be cancelled after the cutover";
+    TokenFenced = 85, "the creation took too long, and the name was freed meanwhile: try again";
 }
 
 impl Refusal {

@@ -16,6 +16,10 @@ use crate::totals::QueueTotals;
 pub(crate) struct MachineRow {
     /// The last assigned id of a queue or topic.
     pub(crate) last_queue: QueueId,
+    /// A create with a lower fencing token is refused, see `name_records`.
+    pub(crate) min_token: u64,
+    /// The greatest token or epoch that this group has seen.
+    pub(crate) last_epoch: u64,
 }
 
 /// The state of a queue that only management commands change.

@@ -32,7 +32,7 @@ impl QueueMachine {
         Refusal::NameInvalid.unless(is_queue_name(topic_name) && is_queue_name(&name))?;
         let attributes = attributes.relative_to(context.group);
         self.check_dead_letter_address(attributes.dead_letter.as_ref())?;
-        Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
+        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         attributes.check_groups()?;
         let topic_id = self.topic_id(topic_name).ok_or(Refusal::TopicMissing)?;
         let topic = self.topics.by_id.get(&topic_id).ok_or(Refusal::TopicMissing)?;

@@ -3,9 +3,11 @@
 
 use machine::{Context, Layout, Rows};
 
+use crate::directory_command::NameKind;
 use crate::ids::TopicId;
 use crate::keys;
 use crate::limits::MAX_TOPICS;
+use crate::name_records::ToDirectory;
 use crate::names::is_queue_name;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
@@ -22,8 +24,8 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         match command {
-            TopicCommand::Create { name, attributes } => {
-                self.create_topic(context, name, attributes, rows)
+            TopicCommand::Create { name, attributes, token } => {
+                self.create_topic(context, name, attributes, token, rows)
             }
             TopicCommand::Set { name, changes } => self.set_topic(context, &name, changes, rows),
             TopicCommand::Delete { name } => self.delete_topic(&name, rows),
@@ -54,13 +56,15 @@ impl QueueMachine {
         context: &Context,
         name: String,
         attributes: TopicAttributes,
+        token: u64,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(&name))?;
         attributes.check()?;
-        Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
+        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         Refusal::TopicExists.unless(self.topic_id(&name).is_none())?;
         Refusal::TooManyTopics.unless(self.topics.by_id.len() < MAX_TOPICS)?;
+        self.check_token(token)?;
         let id = TopicId(self.assign_id(rows)?.0);
         self.topics.names.insert(name.clone(), id);
         let definition =
@@ -108,6 +112,7 @@ impl QueueMachine {
         self.topics.by_id.remove(&id);
         rows.delete(keys::topic(id));
         rows.delete(keys::topic_counters(id));
+        ToDirectory::Deleted { kind: NameKind::Topic, name: name.to_owned() }.post(rows);
         Ok(Reply::Done)
     }
 }

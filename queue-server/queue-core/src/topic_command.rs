@@ -19,13 +19,15 @@ pub enum TopicCommand {
     /// Creates a topic. Reply: `TopicCreated`.
     ///
     /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`,
-    /// `NumbersExhausted`, `TopicExists`, `TooManyTopics`.
+    /// `NumbersExhausted`, `TopicExists`, `TooManyTopics`, `TokenFenced`.
     #[layout(tag = 20)]
     Create {
         /// Its name. A queue may have the same name.
         name: String,
         /// Its attributes.
         attributes: TopicAttributes,
+        /// The fencing token from the directory, see [`crate::Assignment`].
+        token: u64,
     },
     /// Changes attributes of a topic. Reply: `Done`. A new retention applies to waiting messages,
     /// too.

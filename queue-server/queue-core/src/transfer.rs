@@ -20,6 +20,7 @@ use crate::due_work::WorkOutcome;
 use crate::event::{EventKind, NewEvent};
 use crate::ids::{DeliveryNumber, QueueId};
 use crate::message::MessageRow;
+use crate::name_records::ToDirectory;
 use crate::names::stored_name;
 use crate::outbox_record::{OutboxRecord, TransferRecord};
 use crate::queue::Queue;
@@ -73,26 +74,31 @@ impl QueueMachine {
         self.live_queue(target.id).map(|queue| queue.id).or_else(|| self.queue_id(target.name))
     }
 
-    /// The local queue that a target refers to, if it accepts a message now.
+    /// The local queue that a target refers to, if it accepts a message now. If there is none, the
+    /// directory is asked for it, so that a later attempt can find it in another group.
     fn accepting_queue(
         &self,
         target: &TransferTarget,
         row: &MessageRow,
+        rows: &mut Rows,
     ) -> Result<QueueId, BlockedReason> {
-        let id = self.local_queue(target).ok_or(BlockedReason::QueueMissing)?;
+        let Some(id) = self.local_queue(target) else {
+            ToDirectory::Locate { name: stored_name(target.name).to_owned() }.post(rows);
+            return Err(BlockedReason::QueueMissing);
+        };
         let queue = self.live_queue(id).ok_or(BlockedReason::QueueMissing)?;
         let has_capacity = queue.count() < queue.definition.attributes.max_messages
             && queue.has_lane_for(row, self.free_lanes());
         if has_capacity { Ok(id) } else { Err(BlockedReason::QueueFull) }
     }
 
-    /// The target, or the group to which its queue was migrated.
+    /// The target, or the group in which its queue is now.
     fn follow_redirect<'a>(&self, target: TransferTarget<'a>) -> TransferTarget<'a> {
         if target.group.is_some() || self.local_queue(&target).is_some() {
             return target;
         }
-        self.redirect(target.name).map_or(target, |migration| TransferTarget {
-            group: Some(migration.to),
+        self.next_hop(target.name).map_or(target, |group| TransferTarget {
+            group: Some(group),
             id: QueueId::default(),
             ..target
         })
@@ -109,10 +115,11 @@ impl QueueMachine {
         target: &TransferTarget,
         row: &MessageRow,
         body: Option<&Bytes>,
+        rows: &mut Rows,
     ) -> Result<Option<TransferRoute>, BlockedReason> {
         let target = &self.follow_redirect(*target);
         let Some(group) = target.group else {
-            return self.accepting_queue(target, row).map(TransferRoute::Local).map(Some);
+            return self.accepting_queue(target, row, rows).map(TransferRoute::Local).map(Some);
         };
         let has_expected_size = |body: &&Bytes| u32::try_from(body.len()) == Ok(row.body_bytes);
         let to = Destination { group, stream: outbox_stream(target.name) };
@@ -189,8 +196,8 @@ impl QueueMachine {
     ) {
         let target = TransferTarget { group: None, id: record.id, name: &record.name };
         let local = self.local_queue(&target);
-        if let Some(migration) = self.redirect(&record.name).filter(|_| local.is_none()) {
-            let to = Destination { group: migration.to, stream: outbox_stream(&record.name) };
+        if let Some(group) = self.next_hop(&record.name).filter(|_| local.is_none()) {
+            let to = Destination { group, stream: outbox_stream(&record.name) };
             // The id is not valid in the other replication group.
             let record = TransferRecord { id: QueueId::default(), ..record };
             rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
@@ -200,7 +207,7 @@ impl QueueMachine {
             (Some(id), _) if self.accepts_from_migration_source(from, id, &record.row) => Ok(id),
             (None, Some(id)) if self.accepts_before_opening(from, id, &record.row) => Ok(id),
             (None, Some(_)) => Err(BlockedReason::QueueFull),
-            _ => self.accepting_queue(&target, &record.row),
+            _ => self.accepting_queue(&target, &record.row, rows),
         };
         let TransferRecord { source, name, row, body, .. } = record;
         match admission {

@@ -60,7 +60,11 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
             .run(&mut host, LogIndex(index), TimestampMs(1_700_000_000_000), command)
             .expect("it is applied");
     };
-    run(&Command::CreateQueue { name: "q".to_owned(), attributes: Attributes::default() });
+    run(&Command::CreateQueue {
+        name: "q".to_owned(),
+        attributes: Attributes::default(),
+        token: 0,
+    });
     let mut left = count;
     while left > 0 {
         let batch = left.min(MAX_BATCH);
@@ -88,7 +92,7 @@ fn bytes_of_queues() -> usize {
     let mut host: Host<QueueMachine> = store.host(GroupId(7)).expect("empty store");
     for index in (1..).take(MAX_QUEUES) {
         let name = format!("celery-worker-{index}-pidbox");
-        let create = Command::CreateQueue { name, attributes: Attributes::default() };
+        let create = Command::CreateQueue { name, attributes: Attributes::default(), token: 0 };
         store.run(&mut host, LogIndex(index), TimestampMs(1), &create).expect("it is applied");
     }
     drop(host);

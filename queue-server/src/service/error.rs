@@ -151,6 +151,13 @@ impl ServiceError {
         matches!(self, Self::Refused { number, .. } if *number == refusal.number())
     }
 
+    /// Whether the directory or a state machine has reported a missing queue or topic.
+    pub(crate) fn is_missing(&self) -> bool {
+        let missing = [Refusal::QueueMissing, Refusal::TopicMissing].map(Refusal::number);
+        self.is(ServiceRefusal::QueueNotFound)
+            || matches!(self, Self::Refused { number, .. } if missing.contains(number))
+    }
+
     /// Converts the error of a call that was already partly applied: "not applied" is no longer
     /// true, so it becomes "unknown". A refusal is kept, because a retry would be refused too.
     pub(crate) fn after_change(self) -> Self {
@@ -351,6 +358,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::QueueMigrating
         | Refusal::MigrationToSameGroup
         | Refusal::MigrationMissing
+        | Refusal::TokenFenced
         | Refusal::MigrationCutOver => Code::FailedPrecondition,
         _ => Code::InvalidArgument,
     }

@@ -31,8 +31,9 @@ use tracing::Instrument as _;
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::partitions::IsRepeatRequest;
-use super::queues::GetAttributesRequest;
+use super::queues::{FencedCreateQueue, GetAttributesRequest};
 use super::receive::{FindReceiveRequest, ReturnMessagesRequest};
+use super::topics::FencedCreateTopic;
 use super::{QueueService, ServiceState};
 
 /// How long a call waits for a leader.
@@ -127,7 +128,7 @@ macro_rules! leader_calls {
 }
 
 leader_calls! {
-    CreateQueueRequest -> CreateQueueReply: create_queue_in, id request;
+    FencedCreateQueue -> CreateQueueReply: create_queue_in;
     GetQueueRequest -> GetQueueReply: get_queue_in on Queue queue;
     GetAttributesRequest -> QueueAttributes: get_attributes_in on Queue queue;
     SetQueueAttributesRequest -> SetQueueAttributesReply: set_queue_in on Queue queue, id request;
@@ -166,7 +167,7 @@ leader_calls! {
     CancelMigrationRequest -> CancelMigrationReply: cancel_migration_in on Queue queue, id request;
     GetMigrationRequest -> GetMigrationReply: get_migration_in;
 
-    CreateTopicRequest -> CreateTopicReply: create_topic_in, id request;
+    FencedCreateTopic -> CreateTopicReply: create_topic_in;
     ListTopicsRequest -> ListTopicsReply: list_topics_in;
     GetTopicRequest -> GetTopicReply: get_topic_in on Topic topic;
     SetTopicAttributesRequest -> SetTopicAttributesReply: set_topic_in on Topic topic, id request;
@@ -196,7 +197,13 @@ impl QueueService {
                 Some(group) => self.router().group(GroupId(group))?,
                 None => self.group_of(&call).await?,
             };
-            let error = match self.at_leader_of(&group, &call).await {
+            let answer = match self.at_leader_of(&group, &call).await {
+                Err(error) if error.is_missing() => {
+                    Err(self.confirm_missing(group.id(), &call, error).await)
+                }
+                answer => answer,
+            };
+            let error = match answer {
                 Err(error) if is_misrouted(&error, call.request_id()) => error,
                 answer => return answer,
             };
@@ -433,14 +440,38 @@ impl QueueService {
             Ok((None, true)) => return ServiceError::Migrated { group: None },
             Ok((None, false)) => {}
         }
-        match self.router().resolve(NameKind::Queue, name).await {
+        match self.router().resolve_fresh(NameKind::Queue, name).await {
             Ok(route) if route.group.id() == group.id() => ServiceRefusal::QueueNotFound.into(),
-            Ok(route) if request == RequestId::NONE => {
-                ServiceError::Migrated { group: Some(route.group.id().0) }
-            }
-            Ok(route) => ServiceError::other_group(route.group.id().0),
+            Ok(route) => moved_to(route.group.id(), request != RequestId::NONE),
             Err(error) => error,
         }
+    }
+
+    /// Returns `missing`, the refusal of a call by `group`, unless the route was stale: the name
+    /// was freed, and belongs to another group now.
+    pub(super) async fn confirm_missing(
+        &self,
+        group: GroupId,
+        call: &impl NamedCall,
+        missing: ServiceError,
+    ) -> ServiceError {
+        let (kind, name) = call.target();
+        match self.router().resolve_fresh(kind, name).await {
+            Ok(route) if route.group.id() != group => {
+                moved_to(route.group.id(), call.request_id().is_some())
+            }
+            Err(error) if !error.is_missing() => error,
+            Ok(_) | Err(_) => missing,
+        }
+    }
+}
+
+/// The error for a call that belongs in `group`. A call with a request id needs a new id there.
+fn moved_to(group: GroupId, has_request_id: bool) -> ServiceError {
+    if has_request_id {
+        ServiceError::other_group(group.0)
+    } else {
+        ServiceError::Migrated { group: Some(group.0) }
     }
 }
 

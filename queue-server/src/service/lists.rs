@@ -117,9 +117,9 @@ impl QueueService {
         call: ListDeadLetterSourcesRequest,
     ) -> ServiceResult<ListDeadLetterSourcesReply> {
         let limit = page_limit(call.limit)?;
-        let target = self.router().resolve(NameKind::Queue, &call.queue).await?.group.id();
+        self.router().resolve(NameKind::Queue, &call.queue).await?;
         let read_sources = group.read(|view| {
-            let sources = view.machine.dead_letter_sources(group.id(), target, &call.queue);
+            let sources = view.machine.dead_letter_sources(&call.queue);
             let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
             sources.into_iter().filter_map(with_name).collect()
         });

@@ -26,7 +26,7 @@ impl QueueService {
         }
         let current_spellings =
             directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
-        // The directory keeps the names of deleted queues and topics.
+        // The directory keeps the names of deleted queues and topics for a minute.
         let mut existing = Vec::new();
         for spelling in current_spellings.map_err(ServiceError::not_applied)? {
             let exists = match kind {

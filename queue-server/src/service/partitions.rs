@@ -24,7 +24,8 @@ use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::*;
 use queue_core::limits::{MAX_PARTITIONS, MAX_QUEUE_ID};
 use queue_core::{
-    NameKind, QueueMachine, Refusal, partition_address, partition_name, split_partition_name,
+    Assignment, NameKind, QueueLocation, QueueMachine, Refusal, partition_address, partition_name,
+    split_partition_name,
 };
 use replica::Group;
 use tokio::sync::watch;
@@ -33,6 +34,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{NamedCall, request_id};
+use super::queues::FencedCreateQueue;
 
 /// At this interval a waiting receive looks up the partitions again. It then also tries a partition
 /// that has no replica on this node, because new messages there cannot wake it.
@@ -288,13 +290,14 @@ impl QueueService {
         other_groups: &[GroupId],
         attributes: &QueueAttributes,
     ) -> ServiceResult<GroupId> {
-        let group = self.router().place_partition(queue, partition, other_groups).await?.group.id();
-        let create = CreateQueueRequest {
+        let Assignment { location: QueueLocation { group, .. }, token } =
+            self.router().place_partition(queue, partition, other_groups).await?;
+        let call = CreateQueueRequest {
             queue: partition_name(queue, partition),
             attributes: Some(attributes.clone()),
             ..CreateQueueRequest::default()
         };
-        match self.in_group(group, &create).await {
+        match self.in_group(group, &FencedCreateQueue { call, token }).await {
             Ok(_) => {}
             Err(error) if error == Refusal::QueueExists.into() => {
                 self.set_partition_attributes(queue, partition, attributes).await?;
@@ -326,7 +329,7 @@ impl QueueService {
                 DeleteQueueRequest { request: None, queue: partition_name(queue, partition) };
             match self.at_leader(call).await {
                 Ok(_) => {}
-                Err(error) if is_missing(&error) => {}
+                Err(error) if error.is_missing() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -341,7 +344,7 @@ impl QueueService {
         }
         match self.at_leader(GetQueueRequest { queue: partition_name(queue, 1) }).await {
             Ok(_) => Ok(()),
-            Err(error) if is_missing(&error) => self.router().set_partitions(queue, 0).await,
+            Err(error) if error.is_missing() => self.router().set_partitions(queue, 0).await,
             Err(error) => Err(error),
         }
     }
@@ -410,11 +413,6 @@ impl QueueService {
 pub(super) fn check_partitions(partitions: u32) -> ServiceResult<()> {
     let is_valid = (1..=MAX_PARTITIONS).contains(&partitions);
     if is_valid { Ok(()) } else { Err(ServiceRefusal::PartitionsOutOfRange.into()) }
-}
-
-/// Whether the directory or the state machine reported a missing queue.
-fn is_missing(error: &ServiceError) -> bool {
-    error.is(ServiceRefusal::QueueNotFound) || *error == Refusal::QueueMissing.into()
 }
 
 /// Fills in empty dead-letter and transaction policies, so that applying the attributes to a

@@ -6,8 +6,8 @@
 use machine::{GroupId, RequestId};
 use proto::queue::v1::*;
 use queue_core::{
-    AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine, Refusal, Reply,
-    is_fifo, is_queue_name, split_partition_name, stored_name,
+    Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
+    Refusal, Reply, is_fifo, is_queue_name, split_partition_name, stored_name,
 };
 use replica::Group;
 
@@ -27,6 +27,16 @@ pub(super) struct GetAttributesRequest {
     pub(super) queue: String,
 }
 
+/// Creates a queue in the group that the directory has assigned. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct FencedCreateQueue {
+    #[prost(message, required, tag = "1")]
+    pub(super) call: CreateQueueRequest,
+    /// See [`queue_core::Assignment::token`].
+    #[prost(uint64, tag = "2")]
+    pub(super) token: u64,
+}
+
 impl QueueService {
     pub(super) async fn locate(&self, call: LocateRequest) -> ServiceResult<LocateReply> {
         let (kind, name) = match call.topic.as_str() {
@@ -43,7 +53,7 @@ impl QueueService {
     }
 
     /// First assigns the name to a group in the directory, and then creates the queue in that
-    /// group. If the creation fails, the directory keeps a name without a queue, which is harmless.
+    /// group. If the creation fails, the directory frees the name again.
     pub(super) async fn create_queue(
         &self,
         call: CreateQueueRequest,
@@ -53,13 +63,17 @@ impl QueueService {
             return Err(Refusal::NameInvalid.into());
         }
         let (queue, partitions) = (call.queue.clone(), call.partitions);
+        let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
+        let attributes = default_attributes(&queue).changed(changes);
+        attributes.check().and_then(|()| attributes.check_policies())?;
         let policy =
             call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
         let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
-        let group = self.router().place(NameKind::Queue, &queue, colocate_with).await?.group.id();
+        let Assignment { location, token } =
+            self.router().place(NameKind::Queue, &queue, colocate_with).await?;
         // Fails early if the request id belongs to another group.
-        request_id(call.request, group)?;
-        let created = self.in_group(group, &call).await?;
+        request_id(call.request, location.group)?;
+        let created = self.in_group(location.group, &FencedCreateQueue { call, token }).await?;
         if partitions > 1 {
             self.grow_partitions(&queue, partitions).await.map_err(ServiceError::after_change)?;
         } else {
@@ -71,12 +85,18 @@ impl QueueService {
     pub(super) async fn create_queue_in(
         &self,
         group: &Group<QueueMachine>,
-        call: CreateQueueRequest,
+        FencedCreateQueue { call, token }: FencedCreateQueue,
     ) -> ServiceResult<CreateQueueReply> {
         let request = request_id(call.request, group.id())?;
+        // The token is not valid at the target of a migration. The directory will soon name that.
+        let has_migrated =
+            group.with_machine(|machine| machine.migrated_to(&call.queue).is_some())?;
+        if has_migrated && group.is_new(request) {
+            return Err(ServiceError::Migrated { group: None });
+        }
         let changes = self.attribute_changes(call.attributes.as_ref()).await?;
         let attributes = default_attributes(&call.queue).changed(changes);
-        let command = Command::CreateQueue { name: call.queue, attributes };
+        let command = Command::CreateQueue { name: call.queue, attributes, token };
         match propose(group, request, &command).await?.reply {
             Reply::Created { queue } => {
                 Ok(CreateQueueReply { queue_id: queue.0, group: group.id().0 })
@@ -234,7 +254,8 @@ impl QueueService {
         }
         let queue = call.queue.clone();
         let route = self.router().resolve_fresh(NameKind::Queue, &queue).await?;
-        if route.partitions == 1 {
+        let partitions = route.partitions.max(self.router().assigned_partitions(&queue)?);
+        if partitions == 1 {
             return self.at_leader(call).await;
         }
         if self.is_repeat(&call).await? {
@@ -244,7 +265,7 @@ impl QueueService {
             return Ok(deleted);
         }
         let deletion = async {
-            self.delete_partitions(&queue, route.partitions).await?;
+            self.delete_partitions(&queue, partitions).await?;
             let deleted = self.at_leader(call).await?;
             self.router().set_partitions(&queue, 0).await?;
             Ok::<_, ServiceError>(deleted)

@@ -2,15 +2,16 @@
 //!
 //! The directory is the Raft group that maps names to groups. Every node has a copy of it, so
 //! routing is a local lookup. The directory is updated last when a queue migrates; until then the
-//! old group redirects to the new one.
+//! old group redirects to the new one. A name that was freed may be assigned to another group, so
+//! only a fresh lookup can show that a queue does not exist.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use machine::{GroupId, RequestId};
 use queue_core::{
-    AssignLocation, DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind, QueueLocation,
-    QueueMachine, SetPartitions, partition_name,
+    AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind,
+    QueueLocation, QueueMachine, SetPartitions, partition_name,
 };
 use replica::Group;
 
@@ -85,12 +86,17 @@ impl Router {
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
             let group = self.group(location.group)?;
-            let migrated_to =
-                group.with_machine(|machine| machine.migrated_to(name)).ok().flatten();
-            match migrated_to.filter(|_| kind == NameKind::Queue) {
-                Some(to) => {
-                    location = QueueLocation { group: to, epoch: location.epoch.saturating_add(1) };
-                }
+            // A migration with an earlier epoch is that of an earlier queue with this name.
+            let redirect = group.with_machine(|machine| {
+                let epoch = machine.outgoing_migration(name)?.epoch;
+                let next = QueueLocation {
+                    group: machine.migrated_to(name)?,
+                    epoch: epoch.saturating_add(1),
+                };
+                (kind == NameKind::Queue && epoch >= location.epoch).then_some(next)
+            });
+            match redirect.ok().flatten() {
+                Some(next) => location = next,
                 None => return Ok(Route { group, epoch: location.epoch, partitions }),
             }
         }
@@ -120,7 +126,7 @@ impl Router {
         kind: NameKind,
         name: &str,
         colocate_with: &str,
-    ) -> ServiceResult<Route> {
+    ) -> ServiceResult<Assignment> {
         let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
         self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), colocate_with }).await
     }
@@ -132,7 +138,7 @@ impl Router {
         queue: &str,
         partition: u32,
         others: &[GroupId],
-    ) -> ServiceResult<Route> {
+    ) -> ServiceResult<Assignment> {
         let partitions_in = |group: &GroupId| others.iter().filter(|other| *other == group).count();
         let mut groups = self.0.group_ids();
         let fewest = groups.iter().map(partitions_in).min().unwrap_or(0);
@@ -142,12 +148,17 @@ impl Router {
         self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
     }
 
-    async fn assign(&self, assignment: AssignLocation) -> ServiceResult<Route> {
-        let (kind, name) = (assignment.kind, assignment.name.clone());
-        match self.propose(DirectoryCommand::AssignLocation(assignment)).await? {
-            DirectoryReply::Location(location) => self.route(kind, &name, (location?, 1)),
+    async fn assign(&self, command: AssignLocation) -> ServiceResult<Assignment> {
+        match self.propose(DirectoryCommand::AssignLocation(command)).await? {
+            DirectoryReply::Location(assignment) => Ok(assignment?),
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    /// The number of partitions that a queue may have, including those of an interrupted call. Call
+    /// it after [`Self::resolve_fresh`].
+    pub(super) fn assigned_partitions(&self, queue: &str) -> ServiceResult<u32> {
+        Ok(self.directory()?.with_machine(|directory| directory.assigned_partitions(queue))?)
     }
 
     /// Sets the number of partitions of a queue. Pass 0 when the queue was deleted.

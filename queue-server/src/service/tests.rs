@@ -420,3 +420,48 @@ async fn a_new_request_id_of_the_old_group_is_refused_after_the_first_partition_
     let reply = node.service.call(&Caller::keyless("test"), purge).await;
     assert_eq!(reply, Err(Refusal::QueueMigrated.into()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_queue_or_topic_takes_no_name() {
+    let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+    let attributes = Some(QueueAttributes { retention_s: Some(1), ..Default::default() });
+    let queue = CreateQueueRequest { queue: "q".to_owned(), attributes, ..Default::default() };
+    let attributes = Some(TopicAttributes { retention_s: Some(1), ..Default::default() });
+    let topic = CreateTopicRequest { topic: "t".to_owned(), attributes, ..Default::default() };
+    let refused = Some(Refusal::RetentionOutOfRange.into());
+    assert_eq!(node.service.call(&caller, queue).await.err(), refused);
+    assert_eq!(node.service.call(&caller, topic).await.err(), refused);
+    let directory = node.service.router().directory().expect("the node has started");
+    assert_eq!(directory.with_machine(queue_core::DirectoryMachine::name_count), Ok(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
+    let node = TestNode::start_with_groups(2).await;
+    let (queue, topic) = (|| "q".to_owned(), || "t".to_owned());
+    let create_queue = CreateQueueRequest { queue: queue(), ..Default::default() };
+    let create_topic = CreateTopicRequest { topic: topic(), ..Default::default() };
+    let groups = [node.run(create_queue).await.group, node.run(create_topic).await.group];
+    let [not_of_queue, not_of_topic] = groups.map(|group| {
+        node.service.router().group(machine::GroupId(3 - group)).expect("there are two groups")
+    });
+    let send = SendRequest { queue: queue(), ..Default::default() };
+    let publish = PublishRequest { topic: topic(), ..Default::default() };
+    let errors = [
+        node.service.in_group(not_of_queue.id(), &send).await.err(),
+        node.service.in_group(not_of_topic.id(), &publish).await.err(),
+    ];
+    let moved = |group| Some(super::ServiceError::Migrated { group: Some(group) });
+    assert_eq!(errors, groups.map(moved));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_includes_the_partitions_of_an_interrupted_scaling() {
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default(), 3).await;
+    // As if the node had died before it counted the partitions.
+    node.service.router().set_partitions("q", 0).await.expect("the directory serves");
+    node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
+    let group = node.service.router().group(machine::GroupId(1)).expect("it exists");
+    assert_eq!(group.with_machine(|machine| machine.queue_names().count()), Ok(0));
+}

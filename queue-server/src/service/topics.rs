@@ -4,8 +4,8 @@
 
 use proto::queue::v1::*;
 use queue_core::{
-    Command, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionStatus,
-    TopicAttributes as Attributes, TopicCommand, matches_search,
+    Assignment, Command, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionStatus,
+    TopicAttributes as Attributes, TopicCommand, is_queue_name, matches_search,
 };
 use replica::Group;
 
@@ -18,27 +18,40 @@ use super::messages::durability;
 use super::request_counters::CountedRequest;
 use crate::push::generate_secret;
 
+/// Creates a topic in the group that the directory has assigned. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct FencedCreateTopic {
+    #[prost(message, required, tag = "1")]
+    call: CreateTopicRequest,
+    /// See [`queue_core::Assignment::token`].
+    #[prost(uint64, tag = "2")]
+    token: u64,
+}
+
 impl QueueService {
     pub(super) async fn create_topic(
         &self,
         call: CreateTopicRequest,
     ) -> ServiceResult<CreateTopicReply> {
-        let group = self.router().place(NameKind::Topic, &call.topic, "").await?.group.id();
+        if !is_queue_name(&call.topic) {
+            return Err(Refusal::NameInvalid.into());
+        }
+        requested_attributes(&call).check()?;
+        let Assignment { location, token } =
+            self.router().place(NameKind::Topic, &call.topic, "").await?;
         // Fails early if the request id belongs to another group.
-        request_id(call.request, group)?;
-        self.in_group(group, &call).await
+        request_id(call.request, location.group)?;
+        self.in_group(location.group, &FencedCreateTopic { call, token }).await
     }
 
     pub(super) async fn create_topic_in(
         &self,
         group: &Group<QueueMachine>,
-        call: CreateTopicRequest,
+        FencedCreateTopic { call, token }: FencedCreateTopic,
     ) -> ServiceResult<CreateTopicReply> {
         let request = request_id(call.request, group.id())?;
-        let changes = call.attributes.as_ref().map(convert::topic_changes).unwrap_or_default();
-        let filter = convert::filter_kind(call.filter());
-        let attributes = Attributes { filter, ..Attributes::default() }.changed(changes);
-        let command = TopicCommand::Create { name: call.topic, attributes };
+        let attributes = requested_attributes(&call);
+        let command = TopicCommand::Create { name: call.topic, attributes, token };
         match propose(group, request, &Command::Topic(command)).await?.reply {
             Reply::TopicCreated { topic } => {
                 Ok(CreateTopicReply { topic_id: topic.0, group: group.id().0 })
@@ -184,10 +197,13 @@ impl QueueService {
         let topic = match group.with_machine(|machine| machine.topic_id(&call.topic))? {
             Some(topic) => topic,
             // A new leader may not have applied the creation of the topic yet.
-            None => group
-                .read(|view| view.machine.topic_id(&call.topic))
-                .await?
-                .ok_or_else(ServiceError::topic_not_found)?,
+            None => match group.read(|view| view.machine.topic_id(&call.topic)).await? {
+                Some(topic) => topic,
+                None => {
+                    let missing = ServiceError::topic_not_found();
+                    return Err(self.confirm_missing(group.id(), &call, missing).await);
+                }
+            },
         };
         self.node().check_disk_space().map_err(ServiceError::not_applied)?;
         let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
@@ -208,6 +224,12 @@ impl QueueService {
             other => Err(other.into()),
         }
     }
+}
+
+fn requested_attributes(call: &CreateTopicRequest) -> Attributes {
+    let changes = call.attributes.as_ref().map(convert::topic_changes).unwrap_or_default();
+    let filter = convert::filter_kind(call.filter());
+    Attributes { filter, ..Attributes::default() }.changed(changes)
 }
 
 /// Replaces the state machine's `TopicMissing` by the error that routing returns for an unknown

@@ -160,7 +160,8 @@ impl QueueRun {
                 dedup_window_s: if test_queue == TestQueue::Standard { 600 } else { 0 },
                 ..Attributes::default()
             };
-            let command = Command::CreateQueue { name: test_queue.name().to_owned(), attributes };
+            let command =
+                Command::CreateQueue { name: test_queue.name().to_owned(), attributes, token: 0 };
             match client.call(self, &command).await.map(|response| response.reply) {
                 Some(Reply::Created { queue }) => self.queues.lock().push((test_queue, queue)),
                 other => self.report(format!("unexpected reply to a queue creation: {other:?}")),

@@ -262,10 +262,7 @@ fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
     let remove_policy = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes: remove_policy });
     assert_eq!(
-        (
-            test.status(queue).dead_letter_blocked,
-            test.machine().dead_letter_sources(GROUP, GROUP, "dead")
-        ),
+        (test.status(queue).dead_letter_blocked, test.machine().dead_letter_sources("dead")),
         (None, vec![])
     );
     test.advance_ms(DEAD_LETTER_RETRY_MS);
@@ -276,7 +273,7 @@ fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
         ..AttributeChanges::default()
     };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes: again });
-    assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [queue]);
+    assert_eq!(test.machine().dead_letter_sources("dead"), [queue]);
     let enlarge = AttributeChanges { max_messages: Some(1_000), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "dead".to_owned(), changes: enlarge });
     test.tick();

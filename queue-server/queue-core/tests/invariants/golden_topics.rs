@@ -73,7 +73,7 @@ fn format_of_topic_commands_is_stable() {
         routing_key: "r".to_owned(),
     };
     check(&[
-        (TopicCommand::Create { name: name(), attributes }, "140000000174 00010000 00015180 02 01"),
+        (TopicCommand::Create { name: name(), attributes, token: 0 }, "140000000174 00010000 00015180 02 01 0000000000000000"),
         (TopicCommand::Set { name: name(), changes }, "150000000174 00 010000003c 0100"),
         (TopicCommand::Delete { name: name() }, "160000000174"),
         (

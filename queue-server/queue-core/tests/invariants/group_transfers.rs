@@ -67,7 +67,9 @@ fn waiting_streams(from: &TestGroup, to: GroupId) -> Vec<OutboxStatus> {
 }
 
 fn in_transit(test: &TestGroup) -> u64 {
-    test.host.outbox_status().iter().map(|status| status.waiting).sum()
+    let streams = test.host.outbox_status();
+    let to_queues = streams.iter().filter(|status| status.target.group != GroupId::DIRECTORY);
+    to_queues.map(|status| status.waiting).sum()
 }
 
 /// Delivers records in both directions until none are left.

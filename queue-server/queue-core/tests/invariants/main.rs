@@ -17,6 +17,7 @@ mod leases;
 mod message_attributes;
 mod message_traces;
 mod migrations;
+mod name_lifetime;
 mod ordering;
 mod partitions;
 mod queue_admin;

@@ -217,7 +217,11 @@ fn source_redirects_after_the_cutover() {
         Command::Ack { queue, receipts: vec![receipt] },
         Command::Purge { queue },
         Command::DeleteQueue { name: "orders".to_owned() },
-        Command::CreateQueue { name: "orders".to_owned(), attributes: Attributes::default() },
+        Command::CreateQueue {
+            name: "orders".to_owned(),
+            attributes: Attributes::default(),
+            token: 0,
+        },
         Command::MigrateQueue { name: "orders".to_owned(), to: REMOTE },
     ];
     for command in &commands {
@@ -684,7 +688,7 @@ fn format_of_migration_records_and_rows_is_stable() {
     let now = "0000018bcfe56800";
     let outgoing = format!(
         "2c6f7264657273 01000000 0100000006 6f7264657273 00000009 01 {now} {now} 0000000000000000 00000000
-         0000000000000004 0000000000000000 0000000000000000 0000000000000000"
+         0000000000000004 0000000000000000 0000000000000000 0000000000000000 {now} 00"
     );
     assert_eq!(
         row(&local, 0x2c).map(|row| without_whitespace(&row)),

@@ -56,8 +56,11 @@ fn recreated_partition_rejects_old_receipts() {
 fn name_of_a_partition_ends_with_its_number() {
     let mut test = TestGroup::new();
     for name in ["orders.0", "orders.64", "orders.x", "a b.1", ".1"] {
-        let command =
-            Command::CreateQueue { name: name.to_owned(), attributes: Attributes::default() };
+        let command = Command::CreateQueue {
+            name: name.to_owned(),
+            attributes: Attributes::default(),
+            token: 0,
+        };
         assert_eq!(test.run(&command), Reply::Refused(Refusal::NameInvalid), "{name}");
     }
 }

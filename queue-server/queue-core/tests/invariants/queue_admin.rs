@@ -136,8 +136,11 @@ fn metadata_is_limited_for_a_queue_and_for_its_replication_group() {
     }
     let attributes = Attributes::default().changed(metadata(&[("k", Some(&value))]));
     for number in 0..MAX_METADATA_BYTES / MAX_METADATA_BYTES_PER_QUEUE {
-        let create =
-            Command::CreateQueue { name: number.to_string(), attributes: attributes.clone() };
+        let create = Command::CreateQueue {
+            name: number.to_string(),
+            attributes: attributes.clone(),
+            token: 0,
+        };
         assert!(matches!(test.run_without_reload(&create), Reply::Created { .. }));
     }
     assert_eq!(

@@ -54,8 +54,11 @@ impl History {
             topic,
         };
         let attributes = TopicAttributes { retention_s: 60, ..TopicAttributes::default() };
-        let reply = history
-            .run(Command::Topic(TopicCommand::Create { name: "news".to_owned(), attributes }));
+        let reply = history.run(Command::Topic(TopicCommand::Create {
+            name: "news".to_owned(),
+            attributes,
+            token: 0,
+        }));
         let Reply::TopicCreated { topic } = reply else { panic!("unexpected reply {reply:?}") };
         assert_eq!(history.model.reserve_topic_id(), topic.0);
         history.topic = topic;
@@ -335,8 +338,11 @@ impl History {
             ..attributes
         };
         let id = self.test.create(NAMES[name], attributes.clone());
-        let command =
-            Command::CreateQueue { name: NAMES[name].to_owned(), attributes: attributes.clone() };
+        let command = Command::CreateQueue {
+            name: NAMES[name].to_owned(),
+            attributes: attributes.clone(),
+            token: 0,
+        };
         self.commands.push((self.test.now, command));
         assert_eq!(self.model.create(NAMES[name], attributes), id);
     }

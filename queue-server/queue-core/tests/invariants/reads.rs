@@ -7,7 +7,7 @@ use queue_core::{
     SearchCandidates, SearchFilter, matches_search,
 };
 
-use crate::test_group::{GROUP, START, TestGroup, message, with_dead_letter_queue};
+use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
 
 fn peek(test: &TestGroup, queue: QueueId, state: PeekState) -> Vec<(String, Option<TimestampMs>)> {
     let peeked = test.peek(queue, state);
@@ -102,8 +102,8 @@ fn dead_letter_queue_lists_its_sources() {
     test.create("dead", Attributes::default());
     let second = test.create("b", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let first = test.create("a", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
-    assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [first, second]);
-    assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "a"), []);
+    assert_eq!(test.machine().dead_letter_sources("dead"), [first, second]);
+    assert_eq!(test.machine().dead_letter_sources("a"), []);
     let remote_policy = queue_core::DeadLetterPolicy {
         group: Some(machine::GroupId(8)),
         queue: "dead".to_owned(),
@@ -112,8 +112,7 @@ fn dead_letter_queue_lists_its_sources() {
     };
     let far = test
         .create("far", Attributes { dead_letter: Some(remote_policy), ..Attributes::default() });
-    assert_eq!(test.machine().dead_letter_sources(GROUP, machine::GroupId(8), "dead"), [far]);
-    assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [first, second]);
+    assert_eq!(test.machine().dead_letter_sources("dead"), [first, second, far]);
 }
 
 #[test]

@@ -104,6 +104,7 @@ fn create_refusals_are_checked_in_order() {
     let create = |name: &str, attributes: Attributes| Command::CreateQueue {
         name: name.to_owned(),
         attributes,
+        token: 0,
     };
     let most_invalid = invalid_attributes("new").swap_remove(0).0;
     assert_refused(&mut test, &create("1 bad name", most_invalid.clone()), Refusal::NameInvalid);
@@ -118,7 +119,10 @@ fn create_refusals_are_checked_in_order() {
     }
     let most_invalid =
         Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
-    test.insert_rows([(vec![0x10], [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec()].concat())]);
+    test.insert_rows([(
+        vec![0x10],
+        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 16]].concat(),
+    )]);
     assert_refused(&mut test, &create("new", most_invalid.clone()), Refusal::NumbersExhausted);
 
     let mut test = TestGroup::new();

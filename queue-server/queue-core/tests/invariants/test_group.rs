@@ -128,7 +128,7 @@ impl TestGroup {
     }
 
     pub(crate) fn create(&mut self, name: &str, attributes: Attributes) -> QueueId {
-        let reply = self.run(&Command::CreateQueue { name: name.to_owned(), attributes });
+        let reply = self.run(&Command::CreateQueue { name: name.to_owned(), attributes, token: 0 });
         let Reply::Created { queue } = reply else { panic!("{name} is created, not {reply:?}") };
         queue
     }

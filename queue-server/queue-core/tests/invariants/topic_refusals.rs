@@ -33,7 +33,10 @@ fn in_directory_group(queue: &str) -> QueueAddress {
 }
 
 fn use_up_ids(test: &mut TestGroup) {
-    test.insert_rows([(vec![0x10], [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec()].concat())]);
+    test.insert_rows([(
+        vec![0x10],
+        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 16]].concat(),
+    )]);
 }
 
 #[test]
@@ -47,7 +50,8 @@ fn create_topic_refusals_are_checked_in_order() {
     };
     let bad_retention = TopicAttributes { max_message_bytes: 1_048_576, ..bad };
     let good = TopicAttributes { retention_s: 86_400, ..bad_retention };
-    let create = |text: &str, attributes| TopicCommand::Create { name: name(text), attributes };
+    let create =
+        |text: &str, attributes| TopicCommand::Create { name: name(text), attributes, token: 0 };
     assert_refused(&mut test, create("a b", bad), Refusal::NameInvalid);
     assert_refused(&mut test, create("news", bad), Refusal::MaxMessageBytesOutOfRange);
     assert_refused(&mut test, create("news", bad_retention), Refusal::RetentionOutOfRange);
@@ -397,7 +401,7 @@ fn dead_letter_group_must_be_able_to_hold_queues() {
         (with(255, "orders"), None),
     ];
     for (attributes, refusal) in table {
-        let reply = test.run(&Command::CreateQueue { name: name("orders"), attributes });
+        let reply = test.run(&Command::CreateQueue { name: name("orders"), attributes, token: 0 });
         match refusal {
             Some(refusal) => assert_eq!(reply, queue_core::Reply::Refused(refusal)),
             None => assert!(matches!(reply, queue_core::Reply::Created { .. })),

@@ -55,7 +55,8 @@ pub(crate) fn create_topic(
     name: &str,
     attributes: TopicAttributes,
 ) -> TopicId {
-    let reply = test.run_topic(TopicCommand::Create { name: name.to_owned(), attributes });
+    let reply =
+        test.run_topic(TopicCommand::Create { name: name.to_owned(), attributes, token: 0 });
     let Reply::TopicCreated { topic } = reply else { panic!("{name} is created, not {reply:?}") };
     topic
 }

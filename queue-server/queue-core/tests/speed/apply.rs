@@ -42,8 +42,11 @@ impl BenchGroup {
         let store = MemoryStore::default();
         let host = store.host(GroupId(1)).expect("empty store");
         let mut group = Self { store, host, index: 0 };
-        let create =
-            Command::CreateQueue { name: "q".to_owned(), attributes: Attributes::default() };
+        let create = Command::CreateQueue {
+            name: "q".to_owned(),
+            attributes: Attributes::default(),
+            token: 0,
+        };
         group.apply(&create, &mut Cost::default());
         group
     }

@@ -61,7 +61,7 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::QueueMissing | Refusal::DeadLetterQueueMissing | Refusal::EndpointQueueMissing => {
             codes::QUEUE_MISSING.into()
         }
-        Refusal::QueueMigrated | Refusal::QueueMigrating => {
+        Refusal::QueueMigrated | Refusal::QueueMigrating | Refusal::TokenFenced => {
             codes::THROTTLED.because(&refusal.to_string())
         }
         Refusal::QueueExists => codes::QUEUE_EXISTS.into(),

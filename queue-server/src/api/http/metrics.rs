@@ -3,7 +3,11 @@
 //! The number of series is bounded by the limits on queues and topics.
 
 use machine::GroupId;
-use queue_core::{QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus, split_partition_name};
+use queue_core::limits::MAX_NAMES;
+use queue_core::{
+    DirectoryMachine, QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus,
+    split_partition_name,
+};
 use replica::Group;
 use telemetry::{Labels, MetricsPage, group_label, seconds};
 
@@ -31,6 +35,10 @@ pub(super) fn render(service: &QueueService) -> String {
     page.gauge("disk_sends_refused", help, u64::from(node.check_disk_space().is_err()));
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
+    let names =
+        node.directory().and_then(|group| group.with_machine(DirectoryMachine::name_count).ok());
+    page.gauge("names", "Names of queues, partitions and topics in use", names.unwrap_or(0) as u64);
+    page.gauge("names_limit", "The most names that a cluster can have", MAX_NAMES as u64);
     let groups = node.groups();
     let queues: Vec<_> = groups.iter().flat_map(|group| read_queues(node, group)).collect();
     let topics: Vec<_> = groups.iter().flat_map(|group| read_topics(node, group)).collect();

@@ -180,7 +180,9 @@ impl From<ServiceError> for SqsError {
             _ if error.is(ServiceRefusal::SeveralPartitions) => Kind::UnsupportedOperation,
             ServiceError::Refused { number, .. } => match refusal_of((*number).into()) {
                 Some(Refusal::QueueMissing | Refusal::TopicMissing) => return Self::no_queue(),
-                Some(Refusal::QueueMigrated | Refusal::QueueMigrating) => Kind::ServiceUnavailable,
+                Some(Refusal::QueueMigrated | Refusal::QueueMigrating | Refusal::TokenFenced) => {
+                    Kind::ServiceUnavailable
+                }
                 Some(Refusal::QueueExists) => Kind::QueueNameExists,
                 Some(Refusal::SubscriptionMissing) => Kind::ResourceNotFound,
                 Some(

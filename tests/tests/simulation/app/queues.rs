@@ -70,8 +70,11 @@ impl QueueCluster {
 
     pub(crate) async fn create_queues(env: &Environment, client: &mut AppClient) {
         for (work_queue, name) in QUEUE_NAMES {
-            let command =
-                Command::CreateQueue { name: name.to_owned(), attributes: Attributes::default() };
+            let command = Command::CreateQueue {
+                name: name.to_owned(),
+                attributes: Attributes::default(),
+                token: 0,
+            };
             match client
                 .call(env, &env.queues.harness, &command)
                 .await
