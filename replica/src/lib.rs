@@ -24,6 +24,7 @@ mod hostile_tests;
 mod identity;
 pub mod limits;
 mod log;
+mod memory_only;
 mod net;
 mod node;
 mod raft_runtime;

@@ -86,6 +86,13 @@ pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;
 /// How long a task waits inline for the state machine's lock before it uses `block_in_place`.
 pub const MAX_APPLY_LOCK_WAIT: Duration = Duration::from_micros(50);
+/// Attempts of a read from memory. A read that still lacks rows needs more of them than the block
+/// cache holds, and reads the disk under the group's lock.
+pub const MAX_READ_ATTEMPTS: u32 = 64;
+/// Lookups and scans that one attempt of a read collects for loading from the disk.
+pub const MAX_READ_MISSES: usize = 2_048;
+/// Bytes of bodies after which a read stops loading, and makes its next attempt.
+pub const READ_AHEAD_BODY_BYTES: usize = 8 * 1024 * 1024;
 /// How long the leader delays sending a new commit index to a follower, so that the next entry can
 /// carry it.
 pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);

@@ -74,7 +74,7 @@ pub enum SearchCursor {
 }
 
 /// The messages that a search looks at, before their bodies are read.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SearchCandidates {
     /// Each message with its cursor. The message is `None` if its row no longer exists, or if it
     /// does not match the filter.

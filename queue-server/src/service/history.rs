@@ -8,11 +8,11 @@
 //! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`).
 
 use bytes::Bytes;
-use machine::{Layout as _, RequestId, StoreFailure, TimestampMs};
+use machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
 use proto::queue::v1::*;
 use queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use queue_core::{
-    Command, MessageId, QueueMachine, Refusal, Reply, SearchCandidates, SearchPage, TopicCommand,
+    Command, MessageId, QueueMachine, Refusal, Reply, SearchCandidates, TopicCommand,
 };
 use replica::{Group, View};
 use tokio::time::{Instant, timeout_at};
@@ -70,20 +70,22 @@ impl QueueService {
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
         let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
-        let mut candidates = SearchCandidates::default();
-        let mut scan_step = |view: &View<'_, QueueMachine>| {
-            let selection = (peek_state, &filter);
-            view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut candidates)
+        let scan_step = |view: &View<'_, QueueMachine>, earlier: &SearchCandidates| {
+            let (selection, mut found) = ((peek_state, &filter), earlier.clone());
+            let has_more =
+                view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut found);
+            has_more.map(|has_more| (found, has_more))
         };
         // The scan runs in steps, so that it does not delay writes. Log entries can be applied
         // between two steps, and while the bodies are read.
-        let mut has_more = group.read(&mut scan_step).await??;
+        let first_step = group.read(|view| scan_step(view, &SearchCandidates::default()));
+        let (mut candidates, mut has_more) = first_step.await??;
         while has_more {
             tokio::task::yield_now().await;
-            has_more = group.read_stale(&mut scan_step)??;
+            (candidates, has_more) = group.read_stale(|view| scan_step(view, &candidates))??;
         }
-        let rows = group.rows();
-        let read_bodies = |page: SearchPage| -> Result<SearchReply, StoreFailure> {
+        let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
+            let page = candidates.search(rows, &filter, limit)?;
             let mut messages = Vec::with_capacity(page.messages.len());
             for peeked in page.messages {
                 if let Some(body) = rows.body(peeked.message.id.body())? {
@@ -93,7 +95,7 @@ impl QueueService {
             let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
             Ok(SearchReply { messages, next })
         };
-        Ok(candidates.search(rows, &filter, limit).and_then(read_bodies)?)
+        Ok(group.read_bodies(read_bodies)?)
     }
 
     /// Returns the reply of the partition that has a record of the message.

@@ -178,7 +178,7 @@ impl<M: Machine> Group<M> {
     pub async fn read_via_leader<T>(
         &self,
         deadline: Duration,
-        read: impl FnOnce(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
         let get_read_index = Box::pin(async {
             loop {

@@ -15,7 +15,7 @@ use machine::{
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLockReadGuard};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -26,6 +26,7 @@ use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, ProposalResult, bytes_of};
 use super::write_pause::InFlightSlots;
+use crate::blocking::run_in_place;
 use crate::clock::MachineClock;
 use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
 use crate::log::GroupLog;
@@ -34,6 +35,9 @@ use crate::raft_types::{Config, LogId};
 use crate::rng;
 use crate::state::{self, ApplyLoop, ChangeListener};
 use crate::ticker::Ticker;
+
+/// How often a scan checks whether the running flush has ended.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The error for writes to a recovered group that has not been checked yet.
 pub(super) const READ_ONLY: &str =
@@ -350,7 +354,7 @@ impl<M: Machine> Group<M> {
 
     /// A linearizable read on the leader: it sees every write that was acknowledged before the
     /// call.
-    pub async fn read<T>(&self, read: impl FnOnce(&View<'_, M>) -> T) -> Result<T, ReadError> {
+    pub async fn read<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
         if let Some(reason) = self.halted() {
             return Err(ReadError::Stopped(reason));
         }
@@ -386,12 +390,16 @@ impl<M: Machine> Group<M> {
     }
 
     /// Reads this replica's state, which may lack acknowledged writes. Fails on a non-member.
-    pub fn read_stale<T>(&self, read: impl FnOnce(&View<'_, M>) -> T) -> Result<T, ReadError> {
+    ///
+    /// `read` runs under the group's lock, and never waits for the disk there. If it needs rows
+    /// that are not in memory, it sees them as missing, and runs again when they are loaded. So it
+    /// must have no side effects. This holds for all reads with a [`View`].
+    pub fn read_stale<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
         self.check_readable()?;
-        let host = self.0.state.read_host();
-        let now = self.now(&host);
-        let index = *self.0.state.applied_index.borrow();
-        Ok(read(&View { machine: host.machine(), rows: &*self.0.state.rows, now, index }))
+        Ok(self.with_host(|host, rows| {
+            let index = *self.0.state.applied_index.borrow();
+            read(&View { machine: host.machine(), rows, now: self.now(host), index })
+        }))
     }
 
     /// As [`Self::read_stale`], for long scans. It reads a snapshot of the rows, so later entries
@@ -401,7 +409,11 @@ impl<M: Machine> Group<M> {
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
     ) -> Result<T, ReadError> {
         self.check_readable()?;
-        let host = self.0.state.read_host();
+        let mut host = self.0.state.read_host();
+        // The snapshot begins with a flush, which must not wait for the previous one under the lock.
+        while self.0.state.rows.is_flushing() {
+            RwLockReadGuard::unlocked(&mut host, || std::thread::sleep(FLUSH_POLL_INTERVAL));
+        }
         let now = self.now(&host);
         // `read_snapshot` takes `FnMut` closures, so what they consume is wrapped in `Option`. The
         // lock on the host is released as soon as the snapshot exists.
@@ -416,10 +428,15 @@ impl<M: Machine> Group<M> {
         scanned.ok_or_else(|| ReadError::Stopped(failure.to_string()))
     }
 
-    /// The live rows, without a lock. They may be newer than the result of an earlier read.
-    #[must_use]
-    pub fn rows(&self) -> &dyn RowSource {
-        &*self.0.state.rows
+    /// Reads bodies without the group's lock. They may be newer than the result of an earlier read.
+    /// Other tasks continue on another thread meanwhile.
+    pub fn read_bodies<T>(&self, read: impl FnOnce(&dyn RowSource) -> T) -> T {
+        run_in_place(|| read(&*self.0.state.rows))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &state::AppliedState<M> {
+        &self.0.state
     }
 
     /// The time of the state machine. On the leader it is the current time; on other members it is
@@ -520,14 +537,13 @@ impl<M: Machine> Group<M> {
         &self,
         stream: OutboxStream,
     ) -> Result<Vec<PendingRecord>, StoreFailure> {
-        let host = self.0.state.read_host();
         let target = Destination { group: GroupId::OUTSIDE, stream };
-        host.outbox_records(target, MAX_OUTBOX_DELIVERY_BYTES, &*self.0.state.rows)
+        self.with_host(|host, rows| host.outbox_records(target, MAX_OUTBOX_DELIVERY_BYTES, rows))
     }
 
-    pub(super) fn with_host<T>(&self, read: impl FnOnce(&Host<M>, &dyn RowSource) -> T) -> T {
-        let host = self.0.state.read_host();
-        read(&host, &*self.0.state.rows)
+    /// As [`Self::read_stale`], with the host.
+    pub(super) fn with_host<T>(&self, read: impl Fn(&Host<M>, &dyn RowSource) -> T) -> T {
+        self.0.state.read(read)
     }
 
     /// Runs a background task until it ends or the group closes.

@@ -94,7 +94,7 @@ impl<M: Machine> RpcHandler<M> {
             Request::ReadIndex => Ok(self.group.read_index().await.map_err(error_text)?.to_bytes()),
             Request::Body { body } => {
                 // If the body is damaged on this replica too, the response reports it as missing.
-                Ok(self.group.0.state.rows.body(body).ok().flatten().to_bytes())
+                Ok(self.group.read_bodies(|rows| rows.body(body)).ok().flatten().to_bytes())
             }
             Request::Entry { index } => {
                 // Only committed entries are equal on all members. The commit index is taken from

@@ -125,6 +125,13 @@ impl GroupLog {
             _ => None,
         };
         let Some(payload) = cached else {
+            if crate::memory_only::is_on() {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            #[cfg(test)]
+            if let Some(wait) = crate::memory_only::BEFORE_DISK_READ.take() {
+                wait();
+            }
             return self.engine.read_slice(self.group, location, &self.read_buffer);
         };
         let from = location.offset as usize;

@@ -363,7 +363,7 @@ impl<M: Machine> SimulatedCluster<M> {
     pub async fn read<T>(
         &self,
         node: u64,
-        read: impl FnOnce(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
         let group =
             self.group(node).ok_or_else(|| ReadError::Stopped("the node is down".to_owned()))?;

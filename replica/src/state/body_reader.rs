@@ -13,7 +13,7 @@ use super::body_index;
 use super::body_relocation::read_log_body;
 use super::memtable::BodyState;
 use super::rocks::RocksRows;
-use super::tables::{BODIES, failed, family};
+use super::tables::{BODIES, failed, family, read_options};
 
 impl RocksRows {
     /// The index entry of a body. Returns `None` if the body is not in the log.
@@ -54,8 +54,8 @@ impl RocksRows {
             Some(BodyState::InLog(_)) | None => {}
         }
         let db = self.db();
-        let bytes = db.get_cf(family(&db, BODIES)?, body.0.to_be_bytes()).map_err(failed)?;
-        Ok(bytes.map(Bytes::from))
+        let bytes = db.get_cf_opt(family(&db, BODIES)?, body.0.to_be_bytes(), &read_options());
+        Ok(bytes.map_err(failed)?.map(Bytes::from))
     }
 
     /// Reads a body. Calls `quarantine` before it returns an error that a repair can remove.

@@ -66,6 +66,16 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
         position: &Position,
     ) -> Result<(), StoreFailure>;
 
+    /// Brings the first `rows` stored rows of a range into memory. Commits do not wait for it.
+    fn prefetch(&self, _range: machine::ScanRange<'_>, _rows: usize) -> Result<(), StoreFailure> {
+        Ok(())
+    }
+
+    /// Whether [`Self::read_snapshot`] would have to wait for the disk before it takes its view.
+    fn is_flushing(&self) -> bool {
+        false
+    }
+
     /// The position of the last commit.
     fn position(&self) -> Result<Position, StoreFailure>;
 

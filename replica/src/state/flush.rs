@@ -161,6 +161,13 @@ impl Flusher {
         if waits_for_log { Ok(()) } else { self.start_next(&mut last).map(drop) }
     }
 
+    /// Whether [`Self::start`] would have to wait.
+    pub(super) fn is_running(&self) -> bool {
+        self.last.try_lock().is_none_or(
+            |last| matches!(&*last, LastFlush::Running { thread, .. } if !thread.is_finished()),
+        )
+    }
+
     /// Freezes the active memtable and begins to flush it. Waits for the previous flush first.
     /// Returns the memtable, or `None` if there are no changes.
     pub(super) fn start(&self) -> Result<Option<Arc<Memtable>>, StoreFailure> {

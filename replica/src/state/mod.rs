@@ -40,6 +40,7 @@ mod snapshot_bodies;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod two_phase_read;
 
 pub(crate) use applied_state::{AppliedState, Applier};
 pub(crate) use apply_loop::ApplyLoop;

@@ -92,7 +92,7 @@ impl<'db> PackedRows<'db> {
     }
 
     fn read_options(&self) -> ReadOptions {
-        let mut options = ReadOptions::default();
+        let mut options = super::tables::read_options();
         if let Some(snapshot) = self.snapshot {
             options.set_snapshot(snapshot);
         }
@@ -230,6 +230,7 @@ impl<'db> PackedRows<'db> {
         let options = |lower_bound: &dyn Fn(&[u8]) -> Vec<u8>| {
             let mut options = self.read_options();
             options.fill_cache(!is_one_time);
+            range.into_iter().for_each(crate::memory_only::record_scan);
             if let Some((from, to)) = range {
                 options.set_iterate_lower_bound(lower_bound(from));
                 options.set_iterate_upper_bound(to);

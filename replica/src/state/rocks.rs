@@ -203,6 +203,10 @@ impl RocksRows {
         body: BodyRef,
         quarantine: impl Fn(BodyIndexEntry, &StoreFailure),
     ) -> Result<Option<Bytes>, StoreFailure> {
+        if crate::memory_only::is_on() {
+            // An error means only that the disk is needed.
+            return self.read_body(body, |_, _| {});
+        }
         // A repair can remove the body from the quarantine at any time, so it is not looked up.
         let is_repairable = Cell::new(false);
         let result = self.store.read(|_| {
@@ -230,7 +234,8 @@ impl RowSource for RocksRows {
         if self.is_dense(key) {
             return PackedRows::of_rows(&db, self.store.dense)?.get(key);
         }
-        Ok(db.get_cf(family(&db, ROWS)?, key).map_err(failed)?.map(Bytes::from))
+        let row = db.get_cf_opt(family(&db, ROWS)?, key, &super::tables::read_options());
+        Ok(row.map_err(failed)?.map(Bytes::from))
     }
 
     fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
@@ -246,6 +251,11 @@ impl RowSource for RocksRows {
             let mut flushed = rows.get_many(flushed.iter().map(AsRef::as_ref))?.into_iter();
             let row = |newest: Option<_>| newest.unwrap_or_else(|| flushed.next().flatten());
             return Ok(in_memtables.into_iter().map(row).collect());
+        }
+        if crate::memory_only::is_on() {
+            // A multi-get does not report which rows need the disk.
+            let row = |(key, newest): (&Key, Option<_>)| newest.map_or_else(|| self.get(key), Ok);
+            return keys.iter().zip(in_memtables).map(row).collect();
         }
         // RocksDB misses existing rows if unsorted keys are passed as sorted.
         let is_sorted = flushed.is_sorted();
@@ -319,6 +329,19 @@ impl RowEngine for RocksRows {
         let is_full = self.store.memtables.commit(rows, bodies, position.clone());
         self.live_bytes.commit(added, dropped);
         if is_full { self.flusher.start_if_idle() } else { Ok(()) }
+    }
+
+    fn prefetch(&self, range: ScanRange<'_>, rows: usize) -> Result<(), StoreFailure> {
+        self.store.read(|db| {
+            let (stored, is_one_time) = (PackedRows::of_rows(db, self.store.dense)?, false);
+            let stored =
+                stored.scan(Some((range.from, range.to)), range.is_descending, is_one_time);
+            stored.take(rows).try_for_each(|row| row.map(drop))
+        })
+    }
+
+    fn is_flushing(&self) -> bool {
+        self.flusher.is_running()
     }
 
     fn position(&self) -> Result<Position, StoreFailure> {

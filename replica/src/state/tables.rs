@@ -243,6 +243,17 @@ pub(super) fn flush_families(db: &DB) -> Result<(), StoreFailure> {
     db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(failed)
 }
 
+/// Options for reads, which honour [`crate::memory_only`].
+///
+/// Not for a multi-get: that reports a row outside the block cache as an empty row.
+pub(super) fn read_options() -> rocksdb::ReadOptions {
+    let mut options = rocksdb::ReadOptions::default();
+    if crate::memory_only::is_on() {
+        options.set_read_tier(rocksdb::ReadTier::BlockCache);
+    }
+    options
+}
+
 /// Options for writes without a write-ahead log.
 pub(super) fn no_wal() -> WriteOptions {
     let mut options = WriteOptions::default();

@@ -33,7 +33,7 @@ pub(crate) struct FinalState {
 /// Makes a linearizable read. Returns `None` if there is no leader or the read fails.
 pub(crate) async fn read_from_leader<M: Machine, T>(
     harness: &ClusterHarness<M>,
-    read: impl FnOnce(&View<'_, M>) -> T,
+    read: impl Fn(&View<'_, M>) -> T,
 ) -> Option<T> {
     let leader = harness.cluster.leader()?;
     tokio::time::timeout(READ_TIMEOUT, harness.cluster.read(leader, read)).await.ok()?.ok()
