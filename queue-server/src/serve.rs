@@ -32,8 +32,12 @@ use crate::tls_listeners::TlsListeners;
 const STOP_GRACE: Duration = Duration::from_millis(200);
 
 /// The only node of `tercet dev` has no followers, so slow timers cost nothing and keep it idle.
-const DEV_TIMERS: RaftTimers =
-    RaftTimers { heartbeat_ms: 1000, min_election_ms: 3000, max_election_ms: 3100 };
+const DEV_TIMERS: RaftTimers = RaftTimers {
+    heartbeat_ms: 1000,
+    response_ms: 1000,
+    min_election_ms: 3000,
+    max_election_ms: 3100,
+};
 
 /// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]

@@ -4,7 +4,7 @@
 //! ```text
 //!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
 //!  STORE_IDS         the store ids of this node and of its peers (see `store_id`)
-//!  LOCK              locked while the process runs
+//!  LOCK              locked while the process runs, and written to probe the disk
 //!  DRAINED           marker: an operator has drained this node, so it must lead no group
 //!  RESTORING         marker: the restore of a backup is under way, or was interrupted
 //!  RESTORED          marker: a backup was restored

@@ -59,6 +59,7 @@ fn valid_messages() -> Vec<Bytes> {
         Request::Entry { index: 7 },
         Request::FetchSnapshot { node: 2 },
         Request::ClaimLeadership { node: 2 },
+        Request::Health { node: 2, disk: crate::DiskHealth::Slow },
     ];
     let mut messages: Vec<Bytes> =
         requests.iter().map(|request| request.encode(GroupId(1))).collect();

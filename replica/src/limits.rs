@@ -112,6 +112,23 @@ pub const CATCH_UP_MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a starting node waits for the leader's answer in its rejoin check, which verifies that
 /// the node still has all entries that it acknowledged.
 pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two probes of a healthy disk. A probe begins at the next tick after it.
+pub const DISK_PROBE_PAUSE: Duration = Duration::from_millis(670);
+/// A disk that was slow counts as slow until it has been fast for this many times the duration
+/// after which a write hangs: about ten seconds.
+pub const DISK_RECOVERY_FACTOR: u32 = 5;
+/// While new data arrives, the free space is read this often. The data of one interval must fit
+/// into the reserve of the smallest volume.
+pub const DISK_SPACE_INTERVAL: Duration = Duration::from_millis(100);
+/// The largest reserve of a volume. With less free space than its reserve it is nearly full.
+pub const MAX_RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
+/// The reserve of a small volume is its size divided by this.
+pub const RESERVE_DIVISOR: u64 = 4;
+/// A node stays ready while at most this many committed entries of a group are not applied. Under
+/// load there are often a few.
+pub const MAX_READY_LAG_ENTRIES: u64 = 1000;
+/// The largest factor by which Raft's timeouts can be scaled.
+pub const MAX_TIMER_SCALE: u64 = 20;
 /// Peers for which a node remembers the store id, which identifies their data directory.
 pub const MAX_STORE_IDS: usize = 1024;
 /// Rows are flushed, and the log is purged, after this many applied log bytes.

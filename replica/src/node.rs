@@ -26,6 +26,7 @@ use crate::data_dir::{
     DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, group_dir,
     lock_data_dir, read_only_marker, remove_marker,
 };
+use crate::disk_monitor::{DiskHealth, DiskMonitor, data_dir_probe};
 use crate::errors::StartError;
 use crate::group::{
     ExportStream, Group, GroupControl, GroupSetup, GroupStatus, Leader, MemberChange, MemberError,
@@ -105,6 +106,7 @@ pub struct RaftNode {
     router: Arc<GroupRouter>,
     pub(crate) log: Arc<dyn LogEngine>,
     fsync_histogram: Arc<FsyncHistogram>,
+    disk_monitor: Arc<DiskMonitor>,
     /// The memory that the row stores of all groups share.
     pub(crate) budget: RocksBudget,
     groups: Arc<Groups>,
@@ -192,14 +194,20 @@ impl RaftNode {
             schedule: config.scrub,
             wall,
         });
+        let (started, timers) = (Instant::now(), config.timers);
+        // Opened again, because a clone of `lock` would hold the lock while a probe hangs.
+        let probed = File::options().write(true).open(config.data_dir.join(LOCK))?;
+        let probe = data_dir_probe(probed, Arc::downgrade(&log));
+        let disk_monitor = DiskMonitor::start(timers, Ticker::new(started, timers), volume, probe);
         Ok(Self {
+            disk_monitor,
             router: Arc::new(GroupRouter::new(Arc::clone(&epoch_guard))),
             metadata: NodeMetadata {
                 feature_level: config.max_feature_level,
                 record_level: identity.level_recorder(),
                 epoch_guard,
                 store_ids,
-                started: Instant::now(),
+                started,
                 volume,
             },
             config,
@@ -319,6 +327,7 @@ impl RaftNode {
             linger: self.config.linger,
             log,
             rows,
+            disk: Arc::clone(&self.disk_monitor),
             transport: Arc::clone(&self.transport),
             catch_up: Arc::clone(&self.catch_up),
             router: Arc::clone(&self.router),
@@ -390,16 +399,33 @@ impl RaftNode {
         Fsyncs(Arc::clone(&self.fsync_histogram))
     }
 
-    /// Free and total bytes of the disk with the data directory. Both are 0 if they are unknown.
+    /// Free and total bytes of the disk with the data directory, as of the last probe. Both are 0
+    /// if they are unknown.
     #[must_use]
     pub fn disk(&self) -> (u64, u64) {
-        self.metadata.volume.read()
+        let VolumeSpace { free_bytes, total_bytes, .. } = self.disk_monitor.space();
+        if total_bytes == u64::MAX { (0, 0) } else { (free_bytes, total_bytes) }
     }
 
-    /// Reads the space of the volume with the data directory.
+    /// The health of the disk with the data directory. This does not touch the disk.
     #[must_use]
-    pub fn volume_space(&self) -> VolumeSpace {
-        self.metadata.volume.space()
+    pub fn disk_health(&self) -> DiskHealth {
+        self.disk_monitor.health()
+    }
+
+    /// The ids and addresses of the nodes of the cluster: the members of all groups, or the initial
+    /// members until a group has some.
+    #[must_use]
+    pub fn nodes(&self) -> BTreeMap<u64, String> {
+        let members = self.status().into_iter().flat_map(|status| status.members);
+        let nodes: BTreeMap<_, _> = members.map(|(node, address, _)| (node, address)).collect();
+        if nodes.is_empty() { self.config.members.clone() } else { nodes }
+    }
+
+    /// The time since the node was opened.
+    #[must_use]
+    pub fn uptime(&self) -> Duration {
+        self.metadata.started.elapsed()
     }
 
     /// The applied index of a group, and the hash of all its rows at that index.

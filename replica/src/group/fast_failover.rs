@@ -126,7 +126,7 @@ async fn campaign<M: Machine>(
         if let Ok(is_raft_running) = timeout(pause, wait_for_change(metrics, leader)).await {
             return is_raft_running;
         }
-        if !group.0.leadership.is_drained() && raft.trigger().elect(pre_vote).await.is_err() {
+        if group.0.leadership.may_lead() && raft.trigger().elect(pre_vote).await.is_err() {
             return false;
         }
         (pause, next_pause) = (next_pause, (next_pause * 2).min(MAX_RETRY_PAUSE));

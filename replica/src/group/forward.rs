@@ -102,7 +102,7 @@ impl<M: Machine> Group<M> {
     async fn pause_for_leader(&self, pause: Duration) {
         let current_leader = match self.0.leadership.non_member_info() {
             Some(info) => info.leader,
-            None => self.0.raft.server_metrics().borrow_watched().current_leader,
+            None => self.current_leader(),
         };
         // Both results lead to a retry.
         let _ = tokio::time::timeout(pause, self.wait_for_new_leader(current_leader)).await;
@@ -114,12 +114,23 @@ impl<M: Machine> Group<M> {
             return self.0.leadership.wait_for_new_leader(leader).await;
         }
         let mut metrics = self.0.raft.server_metrics();
-        while metrics.borrow_and_update().current_leader == leader {
-            if metrics.changed().await.is_err() {
-                // Raft has stopped.
+        let mut reported = self.0.leadership.watch_reported_leader();
+        while self.current_leader() == leader {
+            let has_stopped = tokio::select! {
+                biased;
+                changed = metrics.changed() => changed.is_err(),
+                changed = reported.changed() => changed.is_err(),
+            };
+            if has_stopped {
                 return std::future::pending().await;
             }
         }
+    }
+
+    /// The leader that this member knows, even if it is gone or cut off.
+    fn current_leader(&self) -> Option<u64> {
+        let reported = self.0.leadership.reported_leader().map(|leader| leader.node);
+        reported.or_else(|| self.0.raft.server_metrics().borrow_watched().current_leader)
     }
 
     /// Runs `work`, a request to `leader`. Gives up with `None` shortly after this node sees that

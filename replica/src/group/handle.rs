@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::admission::{AdmissionController, GroupAdmission, NO_PRIORITY};
 use super::errors::{Leader, ProposeError, ReadError};
+use super::health::HealthState;
 use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, ProposalResult, bytes_of};
@@ -92,6 +93,7 @@ pub(super) struct GroupInner<M: Machine> {
     pub log: GroupLog,
     pub clock: Arc<MachineClock>,
     pub leadership: Arc<Leadership>,
+    pub health: HealthState,
     pub ticker: Ticker,
     pub transport: Arc<dyn Transport>,
     pub proposals: mpsc::Sender<Proposal>,
@@ -499,6 +501,13 @@ impl<M: Machine> Group<M> {
             .nodes()
             .map(|(node, member)| (*node, member.addr.clone()))
             .collect()
+    }
+
+    /// The ids of the members that vote.
+    pub(super) fn voters(&self) -> Vec<u64> {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().collect()
     }
 
     /// Whether this node leads, has applied all entries of earlier terms, and accepts writes.

@@ -39,8 +39,10 @@ enum BalanceStep {
 
 fn next_step(status: &GroupStatus, node: u64, last_leader: Option<u64>) -> BalanceStep {
     let is_preferred = preferred_leader(status.group, &status.voters) == Some(node);
-    let is_healthy =
-        status.halted.is_none() && status.repairing.is_none() && status.applied >= status.committed;
+    let is_healthy = !status.health.has_healthier_peer
+        && status.halted.is_none()
+        && status.repairing.is_none()
+        && status.applied >= status.committed;
     if status.is_non_member || matches!(status.role, Role::Leader | Role::Stopped) {
         BalanceStep::Done
     } else if status.leader.is_none() || status.leader != last_leader {
@@ -122,6 +124,9 @@ mod tests {
                 ..GroupStatus::default()
             };
             assert_eq!(next_step(&status, node, last_leader), expected, "{status:?} {node}");
+            let mut sick = status.clone();
+            sick.health.has_healthier_peer = true;
+            assert_ne!(next_step(&sick, node, last_leader), Request, "a sick replica");
             let damaged = GroupStatus { repairing: Some("a body".to_owned()), ..status };
             assert_ne!(next_step(&damaged, node, last_leader), Request, "a damaged replica");
         }

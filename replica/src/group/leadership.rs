@@ -48,6 +48,10 @@ pub(super) struct Leadership {
     refresh: Notify,
     /// An operator has drained this node, so it must not become the leader.
     is_drained: AtomicBool,
+    /// This replica is sick, and leaves the leadership to healthier ones (see `health`).
+    has_stepped_aside: AtomicBool,
+    /// The leader that peers report while this replica's Raft cannot store the new term.
+    reported_leader: watch::Sender<Option<Leader>>,
     /// The group was recovered, and has not been checked yet.
     is_read_only: AtomicBool,
     /// The first failure of any group of the process.
@@ -74,6 +78,8 @@ impl Leadership {
             non_member_info: watch::Sender::new(None),
             refresh: Notify::new(),
             is_drained: AtomicBool::new(false),
+            has_stepped_aside: AtomicBool::new(false),
+            reported_leader: watch::Sender::new(None),
             is_read_only: AtomicBool::new(false),
             failed,
         }
@@ -85,6 +91,9 @@ impl Leadership {
             return info
                 .leader_address()
                 .map(|(node, address)| Leader { node, address: address.to_owned() });
+        }
+        if let Some(leader) = self.reported_leader() {
+            return Some(leader);
         }
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -100,7 +109,24 @@ impl Leadership {
 
     /// Whether this node leads and is not cut off.
     pub(super) fn is_leader(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
-        raft.is_leader() && !self.is_cut_off()
+        raft.is_leader() && !self.is_cut_off() && self.reported_leader.borrow().is_none()
+    }
+
+    /// The leader that peers report, if Raft on this node is behind them.
+    pub(super) fn reported_leader(&self) -> Option<Leader> {
+        self.reported_leader.borrow().clone()
+    }
+
+    pub(super) fn set_reported_leader(&self, leader: Option<Leader>) {
+        self.reported_leader.send_if_modified(|current| {
+            let differs = *current != leader;
+            *current = leader;
+            differs
+        });
+    }
+
+    pub(super) fn watch_reported_leader(&self) -> watch::Receiver<Option<Leader>> {
+        self.reported_leader.subscribe()
     }
 
     /// The reported membership, if this node is not in it.
@@ -157,6 +183,21 @@ impl Leadership {
         self.is_drained.store(is_drained, Ordering::Relaxed);
     }
 
+    /// Returns whether the value has changed.
+    pub(super) fn set_stepped_aside(&self, has_stepped_aside: bool) -> bool {
+        self.has_stepped_aside.swap(has_stepped_aside, Ordering::Relaxed) != has_stepped_aside
+    }
+
+    /// Whether this node is neither drained nor has stepped aside.
+    pub(super) fn may_lead(&self) -> bool {
+        !self.is_drained() && !self.has_stepped_aside.load(Ordering::Relaxed)
+    }
+
+    /// Lets Raft campaign only if this node is a member that may lead.
+    pub(super) fn update_elections(&self, raft: &Raft<Config, ApplyLoop>) {
+        raft.runtime_config().elect(self.may_lead() && self.non_member_info.borrow().is_none());
+    }
+
     /// Whether the group refuses writes.
     pub(super) fn is_read_only(&self) -> bool {
         self.is_read_only.load(Ordering::Relaxed)
@@ -179,6 +220,12 @@ impl Leadership {
     /// is due for at least one more lease.
     pub(super) fn has_heard_leader(&self) -> bool {
         self.leader_heard_at.lock().is_some_and(|at| at.elapsed() < self.min_election_timeout)
+    }
+
+    /// Whether no leader was heard for as long as it takes a leader to be cut off.
+    pub(super) fn is_leader_silent(&self) -> bool {
+        let limit = self.lease.saturating_mul(CUT_OFF_AFTER_LEASES);
+        self.leader_heard_at.lock().is_none_or(|at| at.elapsed() > limit)
     }
 
     /// Records that the process of the leader with this vote has exited.

@@ -362,10 +362,12 @@ pub(super) fn is_sending_snapshot<M: Machine>(group: &Group<M>, purged: u64) -> 
 }
 
 /// The default target of a leader transfer: the first successor that answers and is not drained.
-/// Returns `None` if there is none, or if this node does not lead.
+/// Sick ones come last. Returns `None` if there is none, or if this node does not lead.
 pub(super) async fn best_successor<M: Machine>(group: &Group<M>) -> Option<u64> {
     let progress = member_progress(group).ok()?;
-    for node in progress.successors() {
+    let mut successors = progress.successors();
+    successors.sort_by_cached_key(|node| group.0.health.of_peer(*node));
+    for node in successors {
         let address = progress.addresses.get(&node)?;
         if hello_at(group, address).await.is_some_and(|hello| !hello.is_drained) {
             return Some(node);

@@ -161,7 +161,7 @@ fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
     if group.0.leadership.set_non_member_info(is_non_member.then_some(reported)) {
         tracing::info!(group = group.0.id.0, is_non_member, "this node's membership has changed");
         group.0.state.notify_reset();
-        group.0.raft.runtime_config().elect(!is_non_member && !group.0.leadership.is_drained());
+        group.0.leadership.update_elections(&group.0.raft);
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::admission::GroupAdmission;
 use super::handle::{Group, GroupInner};
+use super::health::{self, HealthState};
 use super::leader_balance::preferred_leader;
 use super::leadership::Leadership;
 use super::outbox_relay::{OutboxBackoffs, OutboxSink};
@@ -28,6 +29,7 @@ use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, non_member, outbox_relay, repair,
 };
 use crate::clock::{MachineClock, WallClock};
+use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
 use crate::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
@@ -54,6 +56,7 @@ pub(crate) struct GroupSetup {
     pub linger: Duration,
     pub log: GroupLog,
     pub rows: Arc<dyn RowEngine>,
+    pub disk: Arc<DiskMonitor>,
     pub transport: Arc<dyn Transport>,
     pub catch_up: Arc<CatchUpThrottle>,
     pub router: Arc<GroupRouter>,
@@ -116,6 +119,7 @@ impl GroupSetup {
             log,
             clock,
             leadership,
+            health: HealthState::new(Arc::clone(&self.disk), self.timers),
             ticker: Ticker::new(self.metadata.started, self.timers),
             transport: Arc::clone(&self.transport),
             proposals,
@@ -139,10 +143,11 @@ impl GroupSetup {
         Ok(group)
     }
 
-    fn spawn_tasks<M: Machine>(&self, group: &Group<M>) -> [tokio::task::JoinHandle<()>; 8] {
+    fn spawn_tasks<M: Machine>(&self, group: &Group<M>) -> [tokio::task::JoinHandle<()>; 9] {
         let sink = || Arc::clone(&self.outbox_sink);
         [
             tokio::spawn(heartbeat::run(group.clone())),
+            tokio::spawn(health::run(group.clone())),
             tokio::spawn(maintenance::run(group.clone())),
             tokio::spawn(fast_failover::run(group.clone())),
             tokio::spawn(repair::run(group.clone())),
@@ -165,8 +170,15 @@ impl GroupSetup {
         let (transport, catch_up) = (Arc::clone(&self.transport), Arc::clone(&self.catch_up));
         let (last_index, purge_limit, heartbeat_acks) =
             (log.last_index(), log.purge_limit(), leadership.heartbeat_acks());
-        let peers =
-            Peers { group: self.id, transport, last_index, purge_limit, catch_up, heartbeat_acks };
+        let peers = Peers {
+            group: self.id,
+            transport,
+            last_index,
+            purge_limit,
+            catch_up,
+            heartbeat_acks,
+            heartbeat_timeout: self.timers.response_timeout(),
+        };
         let (node, config, log) = (self.node, self.raft_config(), log.clone());
         Box::pin(async move {
             let (config, apply_loop) = (Arc::new(config?), ApplyLoop::new(state, log.clone()));
@@ -180,7 +192,8 @@ impl GroupSetup {
     fn raft_config(&self) -> Result<RaftConfig, StartError> {
         let config = RaftConfig {
             cluster_name: format!("group-{}", self.id.0),
-            heartbeat_interval: self.timers.heartbeat_ms,
+            // openraft sends no heartbeats, but uses this interval as their timeout.
+            heartbeat_interval: self.timers.response_ms,
             election_timeout_min: self.timers.min_election_ms,
             election_timeout_max: self.timers.max_election_ms,
             install_snapshot_timeout: 10_000,

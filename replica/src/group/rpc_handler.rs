@@ -55,7 +55,7 @@ impl<M: Machine> RpcHandler<M> {
         let raft = &self.group.0.raft;
         match request {
             Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer) => {
-                Err("this node is drained".to_owned())
+                Err("this node is drained, or its disk is sick".to_owned())
             }
             Request::Vote(_) | Request::PreVote(_) | Request::TransferLeader(_) => {
                 call_raft(raft, request).await
@@ -91,6 +91,7 @@ impl<M: Machine> RpcHandler<M> {
                 Ok(propose_response(&self.group, answer).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
+            Request::Health { node, disk } => Ok(self.group.exchange_health(node, disk).to_bytes()),
             Request::ReadIndex => Ok(self.group.read_index().await.map_err(error_text)?.to_bytes()),
             Request::Body { body } => {
                 // If the body is damaged on this replica too, the response reports it as missing.
@@ -120,10 +121,10 @@ impl<M: Machine> RpcHandler<M> {
         }
     }
 
-    /// A drained node, which an operator has barred from leading, refuses a transfer to itself. It
-    /// must still accept the announcement of a transfer to another node.
+    /// A node that is drained or has stepped aside refuses a transfer to itself. It must still
+    /// accept the announcement of a transfer to another node.
     fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
-        *transfer.to_node_id() != self.group.0.node || !self.group.0.leadership.is_drained()
+        *transfer.to_node_id() != self.group.0.node || self.group.0.leadership.may_lead()
     }
 
     /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.

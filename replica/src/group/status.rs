@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::export::ExportStream;
 use super::handle::Group;
+use super::health::ReplicaHealth;
 use super::leader_balance;
 use super::membership::{self, MemberChange, MemberError};
 use super::outbox_relay::{OutboxSink, deliver_to};
@@ -88,6 +89,8 @@ pub struct GroupStatus {
     pub halted: Option<String>,
     /// What is damaged and being repaired, if anything. The group serves meanwhile.
     pub repairing: Option<String>,
+    /// Whether the replica works.
+    pub health: ReplicaHealth,
 }
 
 /// The operations on a group, without the type of its state machine, so that a node can keep all
@@ -170,9 +173,12 @@ impl<M: Machine> Group<M> {
         let non_member_info = self.0.leadership.non_member_info();
         let members =
             metrics.membership_config.membership().nodes().filter(|_| non_member_info.is_none());
-        GroupStatus {
+        let reported_leader = self.0.leadership.reported_leader().map(|leader| leader.node);
+        let leader = reported_leader.or(metrics.current_leader);
+        let status = GroupStatus {
             group: self.0.id,
             role: match metrics.state {
+                ServerState::Leader if reported_leader.is_some() => Role::Follower,
                 ServerState::Leader => Role::Leader,
                 ServerState::Follower => Role::Follower,
                 ServerState::Candidate => Role::Candidate,
@@ -186,7 +192,7 @@ impl<M: Machine> Group<M> {
             applied: *self.0.state.applied_index.borrow(),
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),
-            leader: non_member_info.as_ref().map_or(metrics.current_leader, |info| info.leader),
+            leader: non_member_info.as_ref().map_or(leader, |info| info.leader),
             is_non_member: non_member_info.is_some(),
             members: members
                 .map(|(node, member)| (*node, member.addr.clone(), acknowledged(node)))
@@ -201,7 +207,9 @@ impl<M: Machine> Group<M> {
             is_read_only: self.is_read_only(),
             halted,
             repairing,
-        }
+            health: ReplicaHealth::default(),
+        };
+        GroupStatus { health: self.replica_health(&status), ..status }
     }
 }
 
@@ -239,6 +247,9 @@ impl<M: Machine> GroupControl for Group<M> {
             if !status.voters.contains(&to) {
                 return Err(format!("node {to} is not a voter of the group"));
             }
+            if self.0.health.of_peer(to) > self.0.health.own() {
+                return Err(format!("the disk of node {to} hangs, is slow or is nearly full"));
+            }
             self.0.raft.trigger().transfer_leader(to).await.map_err(|error| error.to_string())
         })
     }
@@ -253,7 +264,7 @@ impl<M: Machine> GroupControl for Group<M> {
 
     fn drain(&self, is_drained: bool) {
         self.0.leadership.set_drained(is_drained);
-        self.0.raft.runtime_config().elect(!is_drained && !self.is_non_member());
+        self.0.leadership.update_elections(&self.0.raft);
     }
 
     fn reclaim_leadership(&self) {

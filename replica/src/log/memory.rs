@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use machine::GroupId;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::engine::{BodyLocation, GroupLogState, LogEngine, LogJob, LogOp, purged_id};
 use super::read_buffer::ReadBuffer;
@@ -62,9 +62,21 @@ pub(crate) struct MemoryDisk {
     power_failures: AtomicU64,
     /// Entries that are damaged when they are read.
     damaged: Mutex<BTreeSet<(GroupId, u64)>>,
+    is_hanging: watch::Sender<bool>,
 }
 
 impl MemoryDisk {
+    /// Makes writes of the log wait, or lets them continue.
+    pub(crate) fn set_hanging(&self, is_hanging: bool) {
+        self.is_hanging.send_replace(is_hanging);
+    }
+
+    /// Completes when the disk does not hang.
+    pub(crate) async fn wait_while_hanging(&self) {
+        // Cannot fail: `self` has the sender.
+        let _ = self.is_hanging.subscribe().wait_for(|is_hanging| !is_hanging).await;
+    }
+
     /// Simulates a power failure: unsynced changes are lost.
     pub(crate) fn cut_power(&self) {
         self.power_failures.fetch_add(1, Ordering::Relaxed);
@@ -216,6 +228,7 @@ impl MemoryLog {
                 }
                 writer_disk.begin_write(failures_at_open, &batch);
                 tokio::time::sleep(fsync_duration()).await;
+                writer_disk.wait_while_hanging().await;
                 let synced =
                     writer_disk.sync(failures_at_open, &batch).map_err(|error| error.to_string());
                 for done in batch.into_iter().filter_map(|job| job.done) {

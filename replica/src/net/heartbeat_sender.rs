@@ -24,8 +24,6 @@ use super::transport::{ConnectionClass, ResponseStream, Transport, TransportErro
 use super::vectored::VectoredMessage;
 use crate::raft_types::Config;
 
-/// A response to a heartbeat that takes longer than this is useless.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stream is used. The call that follows it refreshes the store ids.
 const STREAM_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -34,6 +32,8 @@ pub(super) struct HeartbeatSender {
     group: GroupId,
     address: String,
     transport: Arc<dyn Transport>,
+    /// A response that takes longer than this is useless.
+    time_limit: Duration,
     /// A stream that has no heartbeat in flight.
     idle_stream: Mutex<Option<HeartbeatStream>>,
 }
@@ -53,8 +53,13 @@ impl HeartbeatStream {
 }
 
 impl HeartbeatSender {
-    pub(super) fn new(group: GroupId, address: String, transport: Arc<dyn Transport>) -> Self {
-        Self { group, address, transport, idle_stream: Mutex::default() }
+    pub(super) fn new(
+        group: GroupId,
+        address: String,
+        transport: Arc<dyn Transport>,
+        time_limit: Duration,
+    ) -> Self {
+        Self { group, address, transport, time_limit, idle_stream: Mutex::default() }
     }
 
     /// Sends a heartbeat and returns the follower's response. Fails if none arrives in time.
@@ -63,7 +68,7 @@ impl HeartbeatSender {
         heartbeat: AppendEntriesRequest<Config>,
     ) -> Result<AppendResult, TransportError> {
         let message = Request::Append(heartbeat).encode_vectored(self.group);
-        let outcome = timeout(HEARTBEAT_TIMEOUT, self.exchange(message)).await;
+        let outcome = timeout(self.time_limit, self.exchange(message)).await;
         let (body, stream) =
             outcome.map_err(|_| self.broken_error("no response to a heartbeat"))??;
         let result = read_append_result(body).map_err(|error| self.broken_error(error))?;
@@ -122,6 +127,7 @@ mod tests {
     use super::*;
     use crate::raft_types::Vote;
 
+    const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
     const VOTE: Vote = Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: true };
 
     /// What the follower does with a heartbeat.
@@ -202,7 +208,12 @@ mod tests {
             (1, &[Accept], &["call"], true),
         ];
         let follower = Follower::default();
-        let sender = HeartbeatSender::new(GroupId(1), "2".to_owned(), Arc::new(follower.clone()));
+        let sender = HeartbeatSender::new(
+            GroupId(1),
+            "2".to_owned(),
+            Arc::new(follower.clone()),
+            HEARTBEAT_TIMEOUT,
+        );
         for (row, (pause_secs, script, arrivals, is_accepted)) in table.into_iter().enumerate() {
             sleep(Duration::from_secs(pause_secs)).await;
             follower.script.lock().extend(script);

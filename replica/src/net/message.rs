@@ -17,6 +17,7 @@ use openraft::raft::{
 use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
+use crate::disk_monitor::DiskHealth;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
 use crate::state::SnapshotFile;
 
@@ -46,6 +47,7 @@ mod kind {
     pub(super) const ENTRY: u8 = 14;
     pub(super) const FETCH_SNAPSHOT: u8 = 15;
     pub(super) const CLAIM_LEADERSHIP: u8 = 16;
+    pub(super) const HEALTH: u8 = 17;
 }
 
 /// A request from one node to another.
@@ -105,6 +107,12 @@ pub(crate) enum Request {
     ClaimLeadership {
         node: u64,
     },
+    /// Reports the health of the sender `node`, and requests that of the receiver as a
+    /// [`PeerHealth`].
+    Health {
+        node: u64,
+        disk: DiskHealth,
+    },
     /// A call that one process forwards to another. It is opaque to this crate.
     ForwardedCall {
         payload: Bytes,
@@ -130,6 +138,17 @@ pub(crate) struct Hello {
     pub applied: u64,
     /// The responding node's cluster epoch.
     pub cluster_epoch: ClusterEpoch,
+}
+
+/// The response to [`Request::Health`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub(crate) struct PeerHealth {
+    pub disk: DiskHealth,
+    pub is_drained: bool,
+    pub is_halted: bool,
+    pub term: u64,
+    /// The leader, if the responding node is in contact with it.
+    pub leader: Option<u64>,
 }
 
 /// The response to [`Request::Propose`].
@@ -239,6 +258,11 @@ impl Request {
                 out.u8(kind::CLAIM_LEADERSHIP);
                 out.u64(*node);
             }
+            Self::Health { node, disk } => {
+                out.u8(kind::HEALTH);
+                out.u64(*node);
+                disk.encode(out);
+            }
             Self::ForwardedCall { payload } => {
                 out.u8(kind::FORWARDED_CALL);
                 out.bytes(payload);
@@ -313,6 +337,9 @@ impl Request {
             kind::ENTRY => Self::Entry { index: input.u64()? },
             kind::FETCH_SNAPSHOT => Self::FetchSnapshot { node: input.u64()? },
             kind::CLAIM_LEADERSHIP => Self::ClaimLeadership { node: input.u64()? },
+            kind::HEALTH => {
+                Self::Health { node: input.u64()?, disk: DiskHealth::decode(&mut input)? }
+            }
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
         input.end()?;
@@ -584,6 +611,10 @@ mod tests {
             request_row(&Request::Entry { index: 8 }, &format!("0e {EIGHT}")),
             request_row(&Request::FetchSnapshot { node: 8 }, &format!("0f {EIGHT}")),
             request_row(&Request::ClaimLeadership { node: 8 }, &format!("10 {EIGHT}")),
+            request_row(
+                &Request::Health { node: 8, disk: DiskHealth::Hanging },
+                &format!("11 {EIGHT} 03"),
+            ),
         ]
     }
 
@@ -640,7 +671,15 @@ mod tests {
             cluster_epoch: ClusterEpoch::NONE.next(0xbeef),
             ..hello
         };
+        let health = PeerHealth {
+            disk: DiskHealth::NearlyFull,
+            is_drained: true,
+            is_halted: false,
+            term: 8,
+            leader: Some(9),
+        };
         vec![
+            layout_row(&health, &format!("02 01 00 {EIGHT} 01 {NINE}")),
             status_row(Ok(Bytes::new()), "00"),
             status_row(Ok(hi()), "00 6869"),
             status_row(Err("hi".to_owned()), "01 6869"),

@@ -28,7 +28,7 @@ pub use grpc::{GrpcTransport, NodeTls};
 pub(crate) use heartbeat_acks::{HeartbeatAcks, TermLeader};
 pub(crate) use membership_info::MembershipInfo;
 pub(crate) use message::{
-    AppendResult, Hello, ProposeResponse, Request, read_response, write_append_result,
+    AppendResult, Hello, PeerHealth, ProposeResponse, Request, read_response, write_append_result,
     write_install_response, write_vote_response,
 };
 pub(crate) use peer::Peers;

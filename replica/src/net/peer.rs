@@ -47,13 +47,18 @@ pub(crate) struct Peers {
     pub purge_limit: Arc<AtomicU64>,
     pub catch_up: Arc<CatchUpThrottle>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
+    pub heartbeat_timeout: Duration,
 }
 
 impl Peers {
     fn peer(&self, class: ConnectionClass, target: u64, node: &BasicNode) -> Peer {
         self.transport.register_peer(target, &node.addr);
-        let heartbeat_sender =
-            HeartbeatSender::new(self.group, node.addr.clone(), Arc::clone(&self.transport));
+        let heartbeat_sender = HeartbeatSender::new(
+            self.group,
+            node.addr.clone(),
+            Arc::clone(&self.transport),
+            self.heartbeat_timeout,
+        );
         Peer {
             group: self.group,
             class,
@@ -371,6 +376,7 @@ mod tests {
             purge_limit: Arc::default(),
             catch_up: Arc::default(),
             heartbeat_acks: Arc::default(),
+            heartbeat_timeout: RETRY_PAUSE,
         };
         let mut peer = peers.peer(ConnectionClass::Log, 2, &BasicNode::default());
         // Five empty requests after entry 7. They are commit notifications, unless later entries

@@ -50,6 +50,7 @@ fn claimed_sender(request: &Request) -> Option<u64> {
         Request::Append(append) => Some(append.vote.leader_id.node_id),
         Request::SnapshotInstall { vote, .. } => Some(vote.leader_id.node_id),
         Request::Hello { node }
+        | Request::Health { node, .. }
         | Request::FetchSnapshot { node }
         | Request::ClaimLeadership { node } => Some(*node),
         // These requests name no sender. Commands come from clients, the group itself checks the
@@ -89,6 +90,7 @@ mod tests {
             Request::Append(append),
             Request::SnapshotInstall { id: 1, vote, meta: SnapshotMeta::default() },
             Request::Hello { node: 2 },
+            Request::Health { node: 2, disk: crate::DiskHealth::Slow },
             Request::FetchSnapshot { node: 2 },
             Request::ClaimLeadership { node: 2 },
         ];

@@ -15,6 +15,7 @@ use super::failing_storage::{FailingLog, FailingRows};
 use super::network::{SimulatedNetwork, SimulatedTransport};
 use super::outbox_network::OutboxNetwork;
 use crate::clock::WallClock;
+use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::group::{
     Applied, Group, GroupControl as _, GroupSetup, MemberChange, MemberError, OutboxSink,
@@ -25,7 +26,9 @@ use crate::log::{GroupLog, MemoryDisk, MemoryLog, RowsFile};
 use crate::net::GroupRouter;
 use crate::rng;
 use crate::state::MemoryRows;
+use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
+use crate::volume::Volume;
 
 /// The wall time at the start of a simulation, in milliseconds since the Unix epoch.
 const START_WALL_MS: i64 = 1_700_000_000_000;
@@ -56,6 +59,8 @@ pub struct SimulatedCluster<M: Machine> {
 
 struct SimulatedNode<M: Machine> {
     disk: Arc<MemoryDisk>,
+    is_disk_nearly_full: Arc<AtomicBool>,
+    timers: Mutex<RaftTimers>,
     is_log_failing: Arc<AtomicBool>,
     are_rows_failing: Arc<AtomicBool>,
     panics_on_write: Arc<AtomicBool>,
@@ -91,6 +96,8 @@ impl<M: Machine> SimulatedCluster<M> {
         rng::seed_thread(spec.seed);
         let node = || SimulatedNode {
             disk: Arc::default(),
+            is_disk_nearly_full: Arc::default(),
+            timers: Mutex::default(),
             is_log_failing: Arc::default(),
             are_rows_failing: Arc::default(),
             panics_on_write: Arc::default(),
@@ -160,9 +167,32 @@ impl<M: Machine> SimulatedCluster<M> {
         let Some(state) = self.nodes.get(&node) else { return };
         let Some(group) = state.running.lock().take() else { return };
         cut_power(&state.disk);
+        state.disk.set_hanging(false);
         self.outbox_network.unregister(self.group, node);
         self.network.disconnect(node, scope == CrashScope::Host);
         group.shutdown().await;
+    }
+
+    /// Makes every fsync of a running node wait until [`Self::repair_disk`], or until the node is
+    /// killed.
+    pub fn hang_disk(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node).filter(|node| node.running.lock().is_some()) {
+            node.disk.set_hanging(true);
+        }
+    }
+
+    /// Makes a node's disk nearly full until [`Self::repair_disk`]. Writes still succeed.
+    pub fn fill_disk(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.is_disk_nearly_full.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the timers with which a node starts from now on.
+    pub fn set_timers(&self, node: u64, timers: RaftTimers) {
+        if let Some(node) = self.nodes.get(&node) {
+            *node.timers.lock() = timers;
+        }
     }
 
     /// Makes every fsync of a node's log fail until [`Self::repair_disk`].
@@ -191,6 +221,8 @@ impl<M: Machine> SimulatedCluster<M> {
         if let Some(node) = self.nodes.get(&node) {
             node.is_log_failing.store(false, Ordering::Relaxed);
             node.are_rows_failing.store(false, Ordering::Relaxed);
+            node.is_disk_nearly_full.store(false, Ordering::Relaxed);
+            node.disk.set_hanging(false);
             node.disk.repair();
         }
     }
@@ -230,6 +262,26 @@ impl<M: Machine> SimulatedCluster<M> {
         }
     }
 
+    fn monitor_disk(&self, node: u64, state: &SimulatedNode<M>) -> Arc<DiskMonitor> {
+        let (network, disk) = (Arc::clone(&self.network), Arc::clone(&state.disk));
+        let is_nearly_full = Arc::clone(&state.is_disk_nearly_full);
+        let volume = Volume::from_fn(move || {
+            let total_bytes = 1 << 40;
+            (if is_nearly_full.load(Ordering::Relaxed) { 0 } else { total_bytes }, total_bytes)
+        });
+        let timers = *state.timers.lock();
+        let probe = move || {
+            let (delay, disk) = (network.fsync_delay(node), Arc::clone(&disk));
+            futures::FutureExt::boxed(async move {
+                tokio::time::sleep(delay).await;
+                disk.wait_while_hanging().await;
+                Ok(())
+            })
+        };
+        let ticker = Ticker::new(Instant::now(), timers);
+        DiskMonitor::start(timers, ticker, volume, Box::new(probe))
+    }
+
     /// Starts a node from its disk. Does nothing if the node is running.
     pub async fn restart(&self, node: u64) -> Result<(), StartError> {
         let Some(state) = self.nodes.get(&node).filter(|state| state.running.lock().is_none())
@@ -251,12 +303,14 @@ impl<M: Machine> SimulatedCluster<M> {
             .map_err(|error| StartError::damaged(self.group, &error))?;
         let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.group))
             .map_err(|error| StartError::damaged(self.group, &error))?;
+        let timers = *state.timers.lock();
         let setup = GroupSetup {
             id: self.group,
             node,
             nodes: (1..=self.members).map(|node| (node, node.to_string())).collect(),
             initial_members: (1..=self.members).collect(),
-            timers: RaftTimers::default(),
+            timers,
+            disk: self.monitor_disk(node, state),
             linger: Duration::ZERO,
             log,
             rows: Arc::new(FailingRows {

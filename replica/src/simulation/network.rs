@@ -148,6 +148,11 @@ impl SimulatedNetwork {
         Duration::from_micros(state.rng.random_range(range)) + extra.unwrap_or_default()
     }
 
+    /// The time that [`Self::slow_disk`] adds to each fsync of a node.
+    pub(super) fn fsync_delay(&self, node: u64) -> Duration {
+        self.state.lock().slow_disks.get(&node).copied().unwrap_or_default()
+    }
+
     pub(super) fn connect(&self, node: u64, router: Arc<GroupRouter>) {
         self.update(|state| {
             state.down_hosts.remove(&node);

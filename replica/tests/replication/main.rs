@@ -20,6 +20,7 @@ mod register;
 mod rejoin_check;
 mod replacement;
 mod scrub;
+mod sick_disks;
 mod simulation;
 mod skipped_entries;
 mod three_nodes;
