@@ -9,6 +9,7 @@
 //! Clients create spans too, so the macros for spans are in [`proto::traces`].
 
 mod exporter;
+mod log_writer;
 mod metrics_access;
 mod metrics_page;
 mod node_metrics;

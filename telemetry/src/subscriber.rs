@@ -17,6 +17,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::exporter::{SCOPE, tracer_provider};
+use crate::log_writer::LogWriter;
 
 /// Used if `RUST_LOG` is not set, empty or invalid.
 const DEFAULT_FILTER: &str = "info,openraft=error";
@@ -83,7 +84,8 @@ impl TelemetryArgs {
             .with_tracked_inactivity(false)
             .with_filter(own_spans.with_max_level_hint(LevelFilter::INFO));
         opentelemetry::global::set_tracer_provider(provider);
-        let log = log_layer(self.log, std::io::stderr).with_filter(log_filter());
+        let log =
+            log_layer(self.log, LogWriter::start(std::io::stderr())).with_filter(log_filter());
         tracing_subscriber::registry().with(traces).with(log).init();
         Ok(())
     }
@@ -91,7 +93,7 @@ impl TelemetryArgs {
 
 /// Starts the log without traces. Call it once.
 pub fn start_log(format: LogFormat) {
-    let log = log_layer(format, std::io::stderr);
+    let log = log_layer(format, LogWriter::start(std::io::stderr()));
     tracing_subscriber::registry().with(log).with(log_filter()).init();
 }
 
