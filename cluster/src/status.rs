@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use proto::admin::v1::{GroupKind, GroupStatus, QueueOverview, QueuesRequest, Role, StatusReply};
-use proto::health::HealthReport;
+use proto::health::{HealthReport, disk_problem};
 use proto::partitions::sum_partitions;
 use proto::placement::{GroupMembers, Placement};
 use serde_json::{Value, json};
@@ -61,7 +61,8 @@ impl ClusterView {
             health.add_nodes(kind, &states);
         }
         let queues = sum_partitions(queues).into_iter().map(|queue| (queue.queue.clone(), queue));
-        let nodes = queue.into_iter().chain(app).collect();
+        let nodes: Vec<NodeView> = queue.into_iter().chain(app).collect();
+        health.warnings.extend(warnings(&nodes));
         Self { health, nodes, queues: queues.collect(), fetched_at: Instant::now() }
     }
 
@@ -77,8 +78,7 @@ impl ClusterView {
             (false, true) => BAD,
         };
         let reasons = self.health.reasons.iter().map(|reason| format!("  {reason}"));
-        let warnings = warnings(&self.nodes);
-        let warnings = warnings.iter().map(|warning| format!("  warning: {warning}"));
+        let warnings = self.health.warnings.iter().map(|warning| format!("  warning: {warning}"));
         let word = format!("{colour}{}{colour:#}", self.health.summary());
         std::iter::once(word).chain(reasons).chain(warnings).collect()
     }
@@ -221,7 +221,7 @@ impl ClusterView {
         json!({
             "health": self.health.summary(),
             "reasons": self.health.reasons,
-            "warnings": warnings(&self.nodes),
+            "warnings": self.health.warnings,
             "nodes": nodes.collect::<Vec<_>>(),
             "placement": groups.iter().map(placement).collect::<Vec<_>>(),
             "queues": self.queue_records(None).iter().map(Record::json).collect::<Vec<_>>(),
@@ -310,7 +310,8 @@ fn problems(view: &NodeView) -> Vec<String> {
         status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
     let group_problems = status.groups.iter().flat_map(|group| [&group.halted, &group.repairing]);
     let drained = status.drained.then(|| "drained".to_owned());
-    let problems = std::iter::once(status.quarantined.clone()).chain(certificate).chain(drained);
+    let problems =
+        disk_problem(status).map(str::to_owned).into_iter().chain(certificate).chain(drained);
     problems.chain(group_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
 }
 
@@ -434,7 +435,7 @@ pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bo
     let record = Record::default()
         .with("health", view.health.summary())
         .with("reasons", view.health.reasons.clone())
-        .with("warnings", warnings(&view.nodes));
+        .with("warnings", view.health.warnings.clone());
     options.output.result(&view.summary().join("\n"), &record);
     Ok(view.is_healthy())
 }
@@ -487,7 +488,10 @@ pub(crate) mod tests {
     fn the_json_has_the_fields_that_scripts_use() {
         let json = cluster(100, 50).json();
         assert_eq!(json["health"], "degraded");
-        assert_eq!(json["reasons"][0], "node 3 is down: cannot be reached");
+        assert_eq!(
+            json["reasons"][0],
+            "node 3 is down: cannot be reached; start it, or replace it"
+        );
         let group = &json["nodes"][1]["groups"][0];
         let fields = ["group", "role", "term", "committed", "applied", "behind", "halted"];
         let expected = json!([1, "follower", 4, 90, 90, 10, ""]);

@@ -12,8 +12,6 @@ use crate::units::SECONDS_PER_DAY;
 const MAX_CLOCK_SKEW_MS: u64 = 5_000;
 /// A certificate that expires within this many days should be renewed.
 const MIN_CERTIFICATE_DAYS: u64 = 30;
-/// Percentage of a disk that should be free.
-const MIN_DISK_FREE_PERCENT: u64 = 10;
 
 /// The warnings about all nodes that respond.
 pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
@@ -32,11 +30,6 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
                     lines.push(format!("node {node}: the {what} expires in {days} days"));
                 }
             }
-        }
-        let free_percent =
-            status.disk_free_bytes.saturating_mul(100).checked_div(status.disk_bytes);
-        if let Some(percent) = free_percent.filter(|percent| *percent < MIN_DISK_FREE_PERCENT) {
-            lines.push(format!("node {node}: only {percent} % of the disk is free"));
         }
         lines.extend(status.blocked.iter().cloned());
         lines.extend(pending_replacements(&status.node_replacement, &responding));
@@ -105,8 +98,6 @@ mod tests {
             node: node.to_owned(),
             version: "1".to_owned(),
             wall_ms: NOW_MS,
-            disk_free_bytes: 50,
-            disk_bytes: 100,
             certificate: Some(CertificateStatus {
                 seconds_left: 100 * SECONDS_PER_DAY,
                 authority_seconds_left: 1000 * SECONDS_PER_DAY,
@@ -136,7 +127,6 @@ mod tests {
             |status| status.version = "2".to_owned(),
             &["the nodes run different versions: 1 on 1, 2; 2 on 3; finish the upgrade"],
         );
-        check(|status| status.disk_free_bytes = 9, &["node 3: only 9 % of the disk is free"]);
         let blocked =
             "queue orders: 3 messages wait for queue dead (7 min so far): the queue is full";
         check(|status| status.blocked = vec![blocked.to_owned()], &[blocked]);

@@ -22,6 +22,10 @@ pub const SESSION_WINDOW: usize = 1024;
 /// Entries that a replica may lag behind its leader and still count as up to date. Some lag is
 /// normal, because the statuses of the nodes are read at slightly different times.
 pub const MAX_LAG_ENTRIES: u64 = 256;
+/// How long a node waits for the status of another when it computes the health for its metrics.
+pub const HEALTH_STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(800);
+/// With a smaller share of a disk free, the health has a warning.
+pub const MIN_DISK_FREE_PERCENT: u64 = 10;
 
 // Leaves room for headers, receipts and framing.
 const _: () = assert!(MAX_BODY_BYTES_PER_CALL + 2 * 1024 * 1024 <= MAX_WIRE_BYTES);

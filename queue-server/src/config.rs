@@ -101,6 +101,10 @@ pub struct Config {
     /// lowest latency.
     #[arg(long, env = "TERCET_LINGER_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
+    /// Multiplies Raft's timeouts, and the times after which a disk counts as slow or hanging. For
+    /// slow disks and distant zones; a failover takes longer by the same factor.
+    #[arg(long, env = "TERCET_TIMER_SCALE", default_value_t = 1, value_name = "FACTOR", value_parser = clap::value_parser!(u64).range(1..=replica::limits::MAX_TIMER_SCALE))]
+    pub timer_scale: u64,
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,

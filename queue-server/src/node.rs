@@ -4,9 +4,8 @@
 //! node has a handle for every group, even if it has no replica of it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use machine::GroupId;
 use parking_lot::RwLock;
@@ -15,31 +14,23 @@ use replica::{Group, GroupStatus, RaftNode, Role, StartError};
 use tokio::time::sleep;
 
 use crate::config::Config;
-use crate::service::DiskGuard;
 use crate::service::request_counters::RequestCounters;
 use crate::tls_listeners::TlsListeners;
 
 /// Pause before the next attempt to reopen a group that this node has left.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
-/// A node that was ready stays ready while at most this many committed entries of a group are not
-/// applied. Under load there are often a few.
-const MAX_APPLY_LAG: u64 = 1000;
 
 /// One node of the queue.
 pub(crate) struct Node {
     name: String,
-    started: Instant,
     replica: Arc<RaftNode>,
     group_count: u32,
     request_counters: Arc<RequestCounters>,
-    disk: DiskGuard,
     tls_listeners: Arc<TlsListeners>,
     directory: OnceLock<Group<DirectoryMachine>>,
     queue_groups: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
     /// See [`Self::replacement_status`].
     replacement_status: RwLock<String>,
-    /// The node was found ready at least once since its start.
-    was_ready: AtomicBool,
 }
 
 impl Node {
@@ -50,16 +41,13 @@ impl Node {
     ) -> Self {
         Self {
             name: config.name(),
-            started: Instant::now(),
             replica,
             group_count: config.groups,
             request_counters: Arc::default(),
-            disk: DiskGuard::default(),
             tls_listeners,
             directory: OnceLock::new(),
             queue_groups: RwLock::default(),
             replacement_status: RwLock::default(),
-            was_ready: AtomicBool::new(false),
         }
     }
 
@@ -107,17 +95,8 @@ impl Node {
         &self.tls_listeners
     }
 
-    /// Fails if the disk is too full for new messages.
-    pub(crate) fn check_disk_space(&self) -> Result<(), String> {
-        self.disk.check(|| self.replica.volume_space())
-    }
-
     pub(crate) fn name(&self) -> &str {
         &self.name
-    }
-
-    pub(crate) fn uptime(&self) -> Duration {
-        self.started.elapsed()
     }
 
     /// The nodes that are down and when they are replaced, as text for operators. Empty unless this
@@ -148,8 +127,7 @@ impl Node {
         self.directory.get()
     }
 
-    /// Why this node is not ready: each group needs a leader, and the replicas on this node must
-    /// have applied all committed entries. After the first success, [`MAX_APPLY_LAG`] is allowed.
+    /// Why this node is not ready; see [`GroupStatus::not_ready_reason`].
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         let groups = self.replica.status();
@@ -157,9 +135,7 @@ impl Node {
         if groups.len() <= self.group_count as usize {
             reasons.push(format!("{} of {} groups are open", groups.len(), self.group_count + 1));
         }
-        let max_lag = if self.was_ready.load(Ordering::Relaxed) { MAX_APPLY_LAG } else { 0 };
-        reasons.extend(groups.iter().filter_map(|group| not_ready_reason(group, max_lag)));
-        self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
+        reasons.extend(groups.iter().filter_map(GroupStatus::not_ready_reason));
         reasons
     }
 
@@ -181,23 +157,6 @@ fn is_halted(group: &GroupStatus) -> bool {
     group.halted.is_some() && group.role != Role::Stopped
 }
 
-/// Why this node is not ready because of a group. A halted group does not count: it may be halted
-/// on every node while the other groups serve.
-fn not_ready_reason(group: &GroupStatus, max_lag: u64) -> Option<String> {
-    let id = group.group.0;
-    if is_halted(group) {
-        None
-    } else if group.is_non_member && group.group == GroupId::DIRECTORY {
-        Some("this node is not a member of the cluster".to_owned())
-    } else if group.role == Role::Stopped || group.leader.is_none() {
-        Some(format!("group {id} has no leader"))
-    } else if !group.is_non_member && group.committed.saturating_sub(group.applied) > max_lag {
-        Some(format!("group {id} has applied {} of {}", group.applied, group.committed))
-    } else {
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,41 +167,5 @@ mod tests {
         let group = GroupStatus { group: GroupId(1), halted, ..GroupStatus::default() };
         let notice = halt_notice(&group);
         assert_eq!(notice.as_deref(), Some("group 1 has halted; see: tercet cluster status"));
-    }
-
-    #[test]
-    fn a_node_stays_ready_while_a_group_is_repaired_or_halted() {
-        let serving = || GroupStatus {
-            group: GroupId(1),
-            leader: Some(1),
-            committed: 7,
-            applied: 7,
-            ..GroupStatus::default()
-        };
-        let reason = || Some("damage".to_owned());
-        let table = [
-            (serving(), None),
-            (GroupStatus { repairing: reason(), ..serving() }, None),
-            (GroupStatus { halted: reason(), applied: 6, ..serving() }, None),
-            (GroupStatus { leader: None, ..serving() }, Some("group 1 has no leader")),
-            (
-                GroupStatus { halted: reason(), role: Role::Stopped, ..serving() },
-                Some("group 1 has no leader"),
-            ),
-            (GroupStatus { applied: 6, ..serving() }, Some("group 1 has applied 6 of 7")),
-            (GroupStatus { applied: 0, is_non_member: true, ..serving() }, None),
-        ];
-        for (group, expected) in table {
-            assert_eq!(not_ready_reason(&group, 0).as_deref(), expected, "{group:?}");
-        }
-        let two_behind = GroupStatus { applied: 5, ..serving() };
-        assert_eq!(not_ready_reason(&two_behind, 2), None);
-        assert!(not_ready_reason(&two_behind, 1).is_some());
-        let removed_from_cluster =
-            GroupStatus { group: GroupId::DIRECTORY, is_non_member: true, ..serving() };
-        assert_eq!(
-            not_ready_reason(&removed_from_cluster, 0).as_deref(),
-            Some("this node is not a member of the cluster")
-        );
     }
 }

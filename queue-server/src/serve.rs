@@ -202,7 +202,7 @@ pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> R
         node: config.node,
         data_dir: config.data.clone(),
         members: config.members(),
-        timers: if config.is_dev { DEV_TIMERS } else { RaftTimers::default() },
+        timers: if config.is_dev { DEV_TIMERS } else { RaftTimers::scaled(config.timer_scale) },
         wall: system_wall_clock(),
         linger: Duration::from_millis(config.linger_ms),
         tls: NodeTls::of(&tls_listeners.identity),

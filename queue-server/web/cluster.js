@@ -27,8 +27,8 @@ const liveColumn = (title, cell) => ({
 
 function nodeState(node) {
   if (!node.is_up) return html`<${Badge} kind="bad">down<//>`;
-  return node.quarantined
-    ? html`<${Badge} kind="warn">quarantined<//>`
+  return node.disk_problem
+    ? html`<${Badge} kind="warn">sick disk<//>`
     : html`<${Badge} kind="good">up<//>`;
 }
 

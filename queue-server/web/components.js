@@ -104,6 +104,7 @@ export function HealthCard({ cluster }) {
   return html`<${Card} title="Health">
     <ul class="reasons">
       ${lines.map((line) => html`<li class=${kind}>${line}</li>`)}
+      ${cluster.warnings.map((line) => html`<li>warning: ${line}</li>`)}
     </ul>
   <//>`;
 }

@@ -8,7 +8,7 @@ use machine::{GroupId, TimestampMs};
 use packets::{PacketTerms, ResultCache, UserId};
 use parking_lot::Mutex;
 use queue_client::Error;
-use replica::{GroupStatus, RaftNode, Role};
+use replica::RaftNode;
 use tls::SharedBudget;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ use crate::audit::{self, check::FullAuditReport};
 use crate::config::Config;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    AUDIT_GRACE_MS, MAX_CACHED_TIME_AGE, MAX_FUND_FEN, MAX_READY_LAG, MAX_RECONCILIATION_BYTES,
+    AUDIT_GRACE_MS, MAX_CACHED_TIME_AGE, MAX_FUND_FEN, MAX_RECONCILIATION_BYTES,
     MAX_RECONCILIATION_MERCHANT_BYTES, MAX_STREAMS,
 };
 use crate::packet::change_counters::ChangeCounters;
@@ -83,7 +83,6 @@ pub(crate) struct App {
     pub(crate) streams: Arc<Semaphore>,
     /// Memory for the reconciliation files that are being sent, with a quota for each merchant.
     pub(crate) reconciliation_files: SharedBudget,
-    pub(crate) started: Instant,
     /// The result of [`ShardMap::now`] for checking sessions, and when it was read.
     cached_time: Mutex<Option<(TimestampMs, Instant)>>,
     /// The value of `--resend-after-ms`: how long a claimed share may stay unpaid before it is sent
@@ -188,7 +187,6 @@ impl App {
                 MAX_RECONCILIATION_BYTES,
                 MAX_RECONCILIATION_MERCHANT_BYTES,
             ),
-            started: Instant::now(),
             cached_time: Mutex::default(),
             resend_after_ms: config.resend_after_ms,
         })
@@ -290,40 +288,8 @@ impl App {
         Ok(time)
     }
 
-    /// The readiness check: whether every group of this node is serving or has halted.
+    /// The readiness check; see [`replica::GroupStatus::not_ready_reason`].
     pub(crate) fn is_ready(&self) -> bool {
-        self.replica.status().iter().all(is_ready)
-    }
-}
-
-/// Whether a group has a leader and has applied nearly all committed entries. A group that is
-/// repairing damaged files can be ready too. A halted group, which has stopped applying entries
-/// after an error, counts as ready: it may have halted on every node, and the other groups must
-/// stay reachable.
-fn is_ready(group: &GroupStatus) -> bool {
-    let is_halted = group.halted.is_some() && group.role != Role::Stopped;
-    let has_caught_up = group.committed <= group.applied + MAX_READY_LAG;
-    is_halted || group.leader.is_some() && has_caught_up
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn node_is_ready_while_a_group_is_repaired_or_halted() {
-        let serving =
-            || GroupStatus { leader: Some(1), committed: MAX_READY_LAG, ..GroupStatus::default() };
-        let reason = || Some("damage".to_owned());
-        let table = [
-            (serving(), true),
-            (GroupStatus { repairing: reason(), ..serving() }, true),
-            (GroupStatus { halted: reason(), committed: u64::MAX, ..serving() }, true),
-            (GroupStatus { leader: None, ..serving() }, false),
-            (GroupStatus { committed: MAX_READY_LAG + 1, ..serving() }, false),
-        ];
-        for (group, expected) in table {
-            assert_eq!(is_ready(&group), expected, "{group:?}");
-        }
+        self.replica.status().iter().all(|group| group.not_ready_reason().is_none())
     }
 }

@@ -82,6 +82,14 @@ pub struct Config {
     // between two flushes into one write. So the default is larger than the queue's.
     #[arg(long, env = "TERCET_ROW_STORE_MIB", default_value = "320", value_name = "MIB")]
     pub row_store_mib: RowStoreMemory,
+    /// Multiplies Raft's timeouts, and the times after which a disk counts as slow or hanging. For
+    /// slow disks and distant zones; a failover takes longer by the same factor.
+    #[arg(long, env = "TERCET_TIMER_SCALE", default_value_t = 1, value_name = "FACTOR", value_parser = clap::value_parser!(u64).range(1..=replica::limits::MAX_TIMER_SCALE))]
+    pub timer_scale: u64,
+    /// Refuse new accounts and payments when the disk has fewer free bytes. Opens, credits and
+    /// refunds continue. Default: a quarter of the disk, and at most 1 GiB.
+    #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES")]
+    pub min_disk_free_bytes: Option<u64>,
     /// Let everybody register with a funded wallet, and accept calls without a session token. For
     /// local clusters.
     #[arg(long)]

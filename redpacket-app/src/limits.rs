@@ -37,8 +37,6 @@ pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// the read then uses the old time.
 pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 const MIB: usize = 1024 * 1024;
-/// A node counts as ready while it has at most this many committed entries left to apply.
-pub(crate) const MAX_READY_LAG: u64 = 256;
 /// Maximum number of ledger shards, and of packet groups. Ledger shards are numbered from 1, and
 /// packet groups from 101.
 pub(crate) const MAX_GROUPS: u32 = 100;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use replica::{
-    NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, system_wall_clock,
+    NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
+    system_wall_clock,
 };
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -102,6 +103,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     if telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
+    api::health::serve_status(&replica, tls.identity.clone());
     let app_cell = AppCell::default();
     let grpc = listen(&config.grpc.to_string()).await?;
     let http = listen(&config.http.to_string()).await?;
@@ -160,17 +162,19 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
 
 /// Opens the data directory. Errors: it cannot be opened, or its groups do not match the flags.
 fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
-    let replica = RaftNode::open(RaftNodeConfig {
+    let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
+    let replica_config = RaftNodeConfig {
         node: config.node,
         data_dir: config.data.clone(),
         members: config.member_map(),
-        timers: RaftTimers::default(),
+        timers: RaftTimers::scaled(config.timer_scale),
         linger: Duration::from_millis(config.linger_ms),
         wall: system_wall_clock(),
         tls: NodeTls::of(&tls.identity),
         max_feature_level: config.supported_feature_level(),
         scrub: ScrubSchedule::default(),
-    })?;
+    };
+    let replica = RaftNode::open_on(volume, replica_config)?;
     match config.group_mismatch(&replica.stored_groups().map_err(StartError::from)?) {
         Some(problem) => Err(NodeError::Config(problem)),
         None => Ok(replica.with_row_store_memory(config.row_store_mib)),

@@ -120,10 +120,6 @@ pub const DISK_RECOVERY_FACTOR: u32 = 5;
 /// While new data arrives, the free space is read this often. The data of one interval must fit
 /// into the reserve of the smallest volume.
 pub const DISK_SPACE_INTERVAL: Duration = Duration::from_millis(100);
-/// The largest reserve of a volume. With less free space than its reserve it is nearly full.
-pub const MAX_RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
-/// The reserve of a small volume is its size divided by this.
-pub const RESERVE_DIVISOR: u64 = 4;
 /// A node stays ready while at most this many committed entries of a group are not applied. Under
 /// load there are often a few.
 pub const MAX_READY_LAG_ENTRIES: u64 = 1000;

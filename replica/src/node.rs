@@ -198,7 +198,8 @@ impl RaftNode {
         // Opened again, because a clone of `lock` would hold the lock while a probe hangs.
         let probed = File::options().write(true).open(config.data_dir.join(LOCK))?;
         let probe = data_dir_probe(probed, Arc::downgrade(&log));
-        let disk_monitor = DiskMonitor::start(timers, Ticker::new(started, timers), volume, probe);
+        let disk_monitor =
+            DiskMonitor::start(timers, Ticker::new(started, timers), volume.clone(), probe);
         Ok(Self {
             disk_monitor,
             router: Arc::new(GroupRouter::new(Arc::clone(&epoch_guard))),

@@ -1,4 +1,4 @@
-//! Logging, trace export and node metrics, shared by the queue server and the payment server.
+//! Logging, trace export, node status and node metrics, shared by the queue server and the payment server.
 //!
 //! ```text
 //!  events ──> RUST_LOG filter ──> stderr, as text or JSON
@@ -13,11 +13,13 @@ mod log_writer;
 mod metrics_access;
 mod metrics_page;
 mod node_metrics;
+mod node_status;
 mod proposal_spans;
 mod subscriber;
 
 pub use exporter::{SpanCounts, is_tracing, span_counts};
 pub use metrics_access::MetricsAccess;
 pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, group_label, seconds};
+pub use node_status::node_status;
 pub use proposal_spans::Proposal;
 pub use subscriber::{LogFormat, TelemetryArgs, TelemetryError, start_log};

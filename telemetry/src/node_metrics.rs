@@ -5,6 +5,7 @@ use std::fmt;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use proto::health::HealthReport;
 use replica::{FsyncDurations, GroupStatus, RaftNode, Role};
 use tls::{Acceptor, TlsIdentity};
 
@@ -29,6 +30,18 @@ impl MetricsPage {
             let help = "Spans lost because the queue was full or the export failed";
             self.counter("trace_spans_dropped", help, spans.dropped);
         }
+    }
+
+    /// Adds the health of the cluster, as this node sees it.
+    pub fn add_health(&mut self, report: &HealthReport) {
+        let level = u64::from(!report.is_healthy()) + u64::from(report.is_unavailable);
+        self.gauge("cluster_health", "0 healthy, 1 degraded, 2 unavailable", level);
+        let reasons = report.reasons.iter().map(|reason| (report.summary(), reason));
+        let lines = reasons.chain(report.warnings.iter().map(|warning| ("warning", warning)));
+        let series = lines.map(|(health, reason)| {
+            (vec![("health", health.to_owned()), ("reason", reason.clone())], 1_u64)
+        });
+        self.gauges("cluster_problem", "1 for each reason and warning of the health", series);
     }
 
     fn add_groups(&mut self, groups: &[GroupStatus]) {

@@ -74,6 +74,12 @@ pub struct DirectoryMachine {
 }
 
 impl DirectoryMachine {
+    /// Whether no further name can be assigned.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.locations.len() >= MAX_NAMES
+    }
+
     /// The location of a queue.
     #[must_use]
     pub fn location(&self, name: &str) -> Option<QueueLocation> {

@@ -11,9 +11,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use machine::GroupId;
 use proto::admin::v1::*;
+use proto::health::UNREACHABLE;
 use proto::outcome::Hint;
-use queue_core::QueueMachine;
-use replica::{Group, GroupStatus as ReplicaStatus, Leader, MemberChange, MemberError, ScrubStats};
+use queue_core::{DirectoryMachine, QueueMachine};
+use replica::{Group, Leader, MemberChange, MemberError};
 use tokio::time::timeout;
 
 use super::QueueService;
@@ -32,36 +33,35 @@ pub(crate) struct LedGroup {
 
 impl QueueService {
     pub(super) fn status(&self) -> StatusReply {
-        let (node, replica) = (self.node(), self.node().replica());
-        let (p50_us, p99_us, count) = replica.fsyncs();
-        let (disk_free_bytes, disk_bytes) = replica.disk();
-        let ScrubStats { bytes, damaged, passed_ms } = replica.scrub_stats();
-        let (remote_groups, groups): (Vec<_>, Vec<_>) =
-            replica.status().into_iter().partition(|status| status.is_non_member);
+        let node = self.node();
+        let kind = |group| match group {
+            GroupId::DIRECTORY => GroupKind::Directory,
+            _ => GroupKind::Queue,
+        };
+        let identity = &node.tls_listeners().identity;
+        let is_full = node.directory().map(|group| group.with_machine(DirectoryMachine::is_full));
         StatusReply {
-            node: node.name().to_owned(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            groups: groups.into_iter().map(group_status).collect(),
-            remote_groups: remote_groups.into_iter().map(|status| status.group.0).collect(),
             node_replacement: node.replacement_status(),
             blocked: overview::blocked(node),
-            fsync: Some(FsyncStatus { count, p50_us, p99_us }),
-            scrub: Some(ScrubStatus { bytes, damaged, passed_ms }),
-            disk_free_bytes,
-            disk_bytes,
-            uptime_ms: u64::try_from(node.uptime().as_millis()).unwrap_or(u64::MAX),
-            max_feature_level: replica.max_feature_level().0,
-            cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
-            quarantined: String::new(),
-            wall_ms: replica::system_wall_nanos() / 1_000_000,
-            drained: replica.is_drained(),
-            certificate: node.tls_listeners().identity.status().map(|status| CertificateStatus {
-                seconds_left: status.seconds_left,
-                authority_seconds_left: status.authority_seconds_left,
-                renewed: status.renewed,
-                reload_error: status.reload_error.unwrap_or_default(),
-            }),
+            directory_full: is_full == Some(Ok(true)),
+            ..telemetry::node_status(node.replica(), identity, |node| node.to_string(), kind)
         }
+    }
+
+    /// The status of every node of the cluster, or why there is none.
+    pub(crate) async fn statuses(
+        &self,
+        time_limit: Duration,
+    ) -> Vec<(Leader, Result<StatusReply, String>)> {
+        join_all(self.node().replica().nodes().into_iter().map(|(node, address)| async move {
+            let peer = Leader { node, address };
+            let status = self.status_of(&peer, time_limit).await.map_err(|error| {
+                tracing::debug!(node, %error, "a node does not report its status");
+                UNREACHABLE.to_owned()
+            });
+            (peer, status)
+        }))
+        .await
     }
 
     /// The groups that `node` leads, or `None` if that node does not respond in time.
@@ -311,38 +311,4 @@ fn outbox_backlogs(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {
         refused: backlog.refused.unwrap_or_default(),
     });
     backlogs.collect()
-}
-
-fn group_status(status: ReplicaStatus) -> GroupStatus {
-    let is_directory = status.group == GroupId::DIRECTORY;
-    let voters = status.voters;
-    let member = |(node, grpc, matched_index): (u64, String, Option<u64>)| Member {
-        node: node.to_string(),
-        grpc,
-        is_voter: voters.contains(&node),
-        matched_index,
-    };
-    GroupStatus {
-        group: status.group.0,
-        kind: (if is_directory { GroupKind::Directory } else { GroupKind::Queue }).into(),
-        role: match status.role {
-            replica::Role::Leader => Role::Leader,
-            replica::Role::Follower => Role::Follower,
-            replica::Role::Candidate => Role::Candidate,
-            replica::Role::Learner => Role::Learner,
-            replica::Role::Stopped => Role::Stopped,
-        }
-        .into(),
-        term: status.term,
-        last_index: status.last,
-        committed_index: status.committed,
-        applied_index: status.applied,
-        snapshot_index: status.snapshot,
-        leader: status.leader.map_or_else(String::new, |node| node.to_string()),
-        halted: status.halted.unwrap_or_default(),
-        repairing: status.repairing.unwrap_or_default(),
-        feature_level: status.feature_level,
-        read_only: status.is_read_only,
-        members: status.members.into_iter().map(member).collect(),
-    }
 }

@@ -114,7 +114,7 @@ impl QueueService {
         call: SendRequest,
     ) -> ServiceResult<SendReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        self.node().check_disk_space().map_err(ServiceError::not_applied)?;
+        group.check_disk_space().map_err(ServiceError::not_applied)?;
         let message_count = call.messages.len();
         self.node().request_counters().count(
             group.id(),

@@ -32,7 +32,6 @@ mod backups;
 mod caller;
 mod cluster;
 pub(crate) mod convert;
-mod disk_guard;
 mod error;
 mod forwarding;
 mod half_messages;
@@ -70,7 +69,6 @@ use futures::FutureExt as _;
 pub(crate) use self::audit_log::AuditEntry;
 pub(crate) use self::caller::Caller;
 pub(crate) use self::cluster::LedGroup;
-pub(crate) use self::disk_guard::DiskGuard;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult};
 pub(crate) use self::forwarding::ForwardedCalls;
 #[cfg(test)]

@@ -205,7 +205,7 @@ impl QueueService {
                 }
             },
         };
-        self.node().check_disk_space().map_err(ServiceError::not_applied)?;
+        group.check_disk_space().map_err(ServiceError::not_applied)?;
         let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
         let counters = self.node().request_counters();
         counters.count(group.id(), topic.0, CountedRequest::publish(call.messages.len()));

@@ -5,4 +5,5 @@
 //! The business rules for money and packets are not here, but in the services and state machines.
 
 pub(crate) mod grpc;
+pub(crate) mod health;
 pub(crate) mod http;

@@ -46,6 +46,23 @@ pub(crate) fn ledger_share(credit: &Credit) -> ShareId {
     ShareId { packet: ledger_packet(credit.packet), share: u32::from(credit.share) }
 }
 
+/// Whether an operation begins something. The others finish or undo what has begun, or protect an
+/// account, so they continue while disks are nearly full.
+const fn is_new_business(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::OpenAccount(_)
+            | Operation::Fund(_)
+            | Operation::Withdraw(_)
+            | Operation::Transfer(_)
+            | Operation::CrossShardTransfer(_)
+            | Operation::Hold(_)
+            | Operation::PayPacket(_)
+            | Operation::PlaceOrder(_)
+            | Operation::PayOrder(_)
+    )
+}
+
 /// Executes operations in the shards of the ledger.
 #[derive(Clone)]
 pub(crate) struct LedgerWriter {
@@ -169,7 +186,8 @@ impl LedgerWriter {
         if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 
-    /// Executes operations in a shard. Refuses: `GroupUnknown`.
+    /// Executes operations in a shard. Refuses: `GroupUnknown`. Errors: also `NotApplied` for new
+    /// business while disks are nearly full.
     pub(crate) async fn execute_batch(
         &self,
         group: GroupId,
@@ -178,6 +196,9 @@ impl LedgerWriter {
     ) -> Result<LedgerReply, Failure> {
         let batcher = self.batchers.get(&group).ok_or(RequestError::GroupUnknown)?;
         let shard = self.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
+        if items.iter().any(|item| is_new_business(&item.operation)) {
+            shard.group.check_disk_space().map_err(Failure::NotApplied)?;
+        }
         self.wait_for(shard, batcher.execute(items, timeout)).await
     }
 

@@ -40,7 +40,7 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
 /// Compares the replicas of every Raft group by their hashes. The result is empty if the comparison
 /// fails.
 async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
-    let members = console.connections.members(console.service.node()).into_iter();
+    let members = console.service.node().replica().nodes().into_iter();
     // A node with an invalid address is left out of the comparison.
     let nodes = members.filter_map(|(node, address)| {
         let channel = console.connections.connect(&address, console.credentials.as_ref()).ok()?;

@@ -4,10 +4,9 @@
 use std::time::Instant;
 
 use axum::{Extension, Json};
-use futures::future::join_all;
 use proto::admin::v1::{OutboxBacklog, QueueOverview};
+use proto::health::disk_problem;
 use proto::partitions::sum_partitions;
-use replica::Leader;
 use serde_json::{Value, json};
 
 use super::convert::{kind_name, role_name};
@@ -23,7 +22,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     {
         return Json(snapshot.clone());
     }
-    let views = poll_nodes(&console).await;
+    let views = node_view::poll_nodes(&console.service, PEER_TIMEOUT).await;
     let health = node_view::health_report(&views);
     let groups = node_view::groups(&views);
     let (_, outbox) = console.service.overview(PEER_TIMEOUT).await;
@@ -34,6 +33,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
         "now_ms": now_ms(&console),
         "health": health.summary(),
         "reasons": health.reasons,
+        "warnings": health.warnings,
         "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
         "groups": groups.into_iter().map(|id| group_json(&views, id)).collect::<Vec<_>>(),
         "outbox": backlogs,
@@ -49,20 +49,6 @@ pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     now.map_or_else(|| replica::system_wall_nanos() / 1_000_000, |now| now.0)
 }
 
-/// The status of every node.
-async fn poll_nodes(console: &ConsoleRequest) -> Vec<NodeView> {
-    let members = console.connections.members(console.service.node());
-    join_all(members.into_iter().map(|(node, address)| async move {
-        let target = Leader { node, address: address.clone() };
-        let status = console.service.status_of(&target, PEER_TIMEOUT).await.map_err(|error| {
-            tracing::debug!(node, %error, "a node does not respond to the console");
-            "cannot be reached".to_owned()
-        });
-        NodeView { node, grpc: address, status }
-    }))
-    .await
-}
-
 fn node_json(view: &NodeView) -> Value {
     let mut node =
         json!({"node": view.node.to_string(), "grpc": view.grpc, "is_up": view.status.is_ok()});
@@ -73,7 +59,7 @@ fn node_json(view: &NodeView) -> Value {
             json!({
                 "version": status.version,
                 "uptime_ms": status.uptime_ms,
-                "quarantined": status.quarantined,
+                "disk_problem": disk_problem(status),
                 "disk_free_bytes": status.disk_free_bytes,
                 "disk_bytes": status.disk_bytes,
                 "fsync": {"count": fsync.count, "p50_us": fsync.p50_us, "p99_us": fsync.p99_us},

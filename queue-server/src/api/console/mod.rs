@@ -32,6 +32,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 
+pub(crate) use self::node_view::cluster_health;
 pub(crate) use self::request::Console;
 use self::request::ConsoleRequest;
 use super::http::peer_ip;

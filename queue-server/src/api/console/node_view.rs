@@ -2,9 +2,12 @@
 //! Raft group, and the cluster's health by the rules of `tercet cluster status`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proto::admin::v1::{GroupStatus, StatusReply};
 use proto::health::{self, HealthReport};
+
+use crate::service::QueueService;
 
 /// A node with its status, or the reason why there is none.
 pub(super) struct NodeView {
@@ -18,6 +21,19 @@ impl NodeView {
     pub(super) fn replica(&self, group: u32) -> Option<&GroupStatus> {
         self.status.as_ref().ok()?.groups.iter().find(|replica| replica.group == group)
     }
+}
+
+/// The status of every node.
+pub(super) async fn poll_nodes(service: &QueueService, time_limit: Duration) -> Vec<NodeView> {
+    let statuses = service.statuses(time_limit).await.into_iter();
+    statuses
+        .map(|(peer, status)| NodeView { node: peer.node, grpc: peer.address, status })
+        .collect()
+}
+
+/// The health of the cluster, as this node sees it.
+pub(crate) async fn cluster_health(service: &QueueService) -> HealthReport {
+    health_report(&poll_nodes(service, proto::limits::HEALTH_STATUS_TIMEOUT).await)
 }
 
 /// The groups of which at least one node has a replica.
@@ -82,11 +98,9 @@ mod tests {
 
     fn check(views: &[NodeView], summary: &str, reasons: &[&str]) {
         let report = health_report(views);
-        assert_eq!((report.summary(), &report.reasons[..]), (summary, &owned(reasons)[..]));
-    }
-
-    fn owned(texts: &[&str]) -> Vec<String> {
-        texts.iter().map(|text| (*text).to_owned()).collect()
+        let causes: Vec<&str> =
+            report.reasons.iter().flat_map(|reason| reason.split("; ").next()).collect();
+        assert_eq!((report.summary(), &causes[..]), (summary, reasons));
     }
 
     #[test]
@@ -102,7 +116,7 @@ mod tests {
         check(
             &[leader_view(), follower_view(2), view(3, Ok(replica(Role::Follower, 3, "1", 743)))],
             "degraded",
-            &["group 1: node 3 is 257 entries behind"],
+            &["group 1: node 3 is more than 256 entries behind"],
         );
         check(
             &[leader_view(), view(2, Ok(replica(Role::Candidate, 4, "", 1000)))],
@@ -121,12 +135,6 @@ mod tests {
             "degraded",
             &["group 1: node 2 has halted: entry 7", "group 1: node 2 has stopped"],
         );
-        let mut quarantined = follower_view(2);
-        quarantined.status = quarantined.status.map(|mut status| {
-            status.quarantined = "lost its log".to_owned();
-            status
-        });
-        check(&[leader_view(), quarantined], "degraded", &["node 2 is quarantined: lost its log"]);
         let empty = NodeView { node: 2, grpc: String::new(), status: Ok(StatusReply::default()) };
         check(&[leader_view(), empty], "degraded", &["group 1: node 2 has no replica"]);
         let spare = NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use machine::GroupId;
 use parking_lot::Mutex;
 use proto::credentials::{Authorized, CallCredentials, Credentials};
 use proto::outcome::{Hint, not_applied};
@@ -13,19 +12,16 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use super::limits::PEER_TIMEOUT;
-use crate::node::Node;
 
 /// Connections to nodes, which all callers share.
 pub(super) struct NodeConnections {
-    /// The members that were configured when this node started.
-    initial_members: BTreeMap<u64, String>,
     connector: Connector,
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
 impl NodeConnections {
-    pub(super) fn new(initial_members: BTreeMap<u64, String>, connector: Connector) -> Self {
-        Self { initial_members, connector, channels: Mutex::default() }
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { connector, channels: Mutex::default() }
     }
 
     /// The cached connection to `address`, opened on first use. Fails if the address is invalid.
@@ -40,18 +36,6 @@ impl NodeConnections {
             self.connector.channel(&endpoint.tcp_nodelay(true).connect_timeout(PEER_TIMEOUT));
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
-    }
-
-    /// The nodes of the cluster, which are the members of the directory's group. Until that group
-    /// is open, the members from the command line are returned.
-    pub(super) fn members(&self, node: &Node) -> BTreeMap<u64, String> {
-        let directory =
-            node.replica().status().into_iter().find(|status| status.group == GroupId::DIRECTORY);
-        let members = directory.map(|status| status.members).unwrap_or_default();
-        if members.is_empty() {
-            return self.initial_members.clone();
-        }
-        members.into_iter().map(|(node, address, _)| (node, address)).collect()
     }
 
     /// A channel to `address` that sends the caller's credentials. Fails if the address is invalid.

@@ -61,7 +61,7 @@ impl Console {
         let is_keyless_loopback = is_loopback && config.keyless && config.operator_key.is_none();
         let listeners = service.node().tls_listeners();
         let is_encrypted = is_loopback || config.is_dev || !listeners.http.is_plain();
-        let connections = NodeConnections::new(config.members(), listeners.identity.connector());
+        let connections = NodeConnections::new(listeners.identity.connector());
         Self {
             access: AccessControl::new(is_keyless_loopback, is_encrypted, Arc::clone(&keys)),
             service,

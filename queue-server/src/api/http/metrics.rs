@@ -11,6 +11,7 @@ use queue_core::{
 use replica::Group;
 use telemetry::{Labels, MetricsPage, group_label, seconds};
 
+use crate::api::console::cluster_health;
 use crate::node::Node;
 use crate::service::QueueService;
 use crate::service::request_counters::{CountedRequest, RequestCounts};
@@ -26,13 +27,13 @@ struct Sample<S> {
 type QueueSample = Sample<(QueueStatus, u64)>;
 
 /// The page in Prometheus' text format.
-pub(super) fn render(service: &QueueService) -> String {
+pub(super) async fn render(service: &QueueService) -> String {
+    let health = cluster_health(service).await;
     let node = service.node();
     let tls = node.tls_listeners();
     let mut page = MetricsPage::new("tercet");
     page.add_node(node.replica(), &tls.identity, &[&tls.grpc, &tls.http, &tls.tcp]);
-    let help = "1 while sends are refused because the disk is nearly full";
-    page.gauge("disk_sends_refused", help, u64::from(node.check_disk_space().is_err()));
+    page.add_health(&health);
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
     let names =
@@ -204,7 +205,10 @@ mod tests {
         let name = "s".to_owned();
         run(&node, SubscribeRequest { request: None, topic: topic(), name, subscription }).await;
         run(&node, DeleteQueueRequest { request: None, queue: target() }).await;
-        assert!(!render(&node.service).contains("\ntercet_blocked_"), "nothing is blocked yet");
+        assert!(
+            !render(&node.service).await.contains("\ntercet_blocked_"),
+            "nothing is blocked yet"
+        );
 
         let messages = vec![NewPublication { body: "x".into(), ..Default::default() }; 2];
         run(&node, PublishRequest { topic: topic(), messages, ..Default::default() }).await;
@@ -221,7 +225,7 @@ mod tests {
             [(r#"queue="q",group="1""#, 1), (r#"topic="t",subscription="s",group="1""#, 2)]
         {
             let page = loop {
-                let page = render(&node.service);
+                let page = render(&node.service).await;
                 if value(&page, "tercet_blocked_age_seconds", labels) > 0.0 {
                     break page;
                 }

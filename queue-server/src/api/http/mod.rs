@@ -59,5 +59,5 @@ async fn metrics(
     {
         return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], text).into_response();
     }
-    ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service)).into_response()
+    ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service).await).into_response()
 }

@@ -263,7 +263,9 @@ impl Sqs {
     /// The error for an unknown key id. A node that has just started may not have the key pairs
     /// yet, and then returns 503, because SDKs retry after 503 but not after 403.
     fn unknown_key(&self) -> SqsError {
-        if self.service.node().not_ready_reasons().is_empty() {
+        let node = self.service.node();
+        let has_leader = node.directory().is_some_and(|directory| directory.leader().is_some());
+        if has_leader && node.not_ready_reasons().is_empty() {
             return SqsError::unknown_key();
         }
         SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")

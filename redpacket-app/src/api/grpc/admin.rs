@@ -6,22 +6,20 @@ use std::time::Duration;
 use machine::GroupId;
 use proto::admin::v1::admin_server::Admin;
 use proto::admin::v1::{
-    AuditItem, AuditReply, AuditRequest, CertificateStatus, FsyncStatus, GroupHash, GroupKind,
-    GroupStatus, Member, OutboxBacklog, OutboxStatusReply, OutboxStatusRequest, QueuesReply,
-    QueuesRequest, Role, ScrubStatus, StateHashReply, StateHashRequest, StatusReply, StatusRequest,
-    TransferLeaderReply, TransferLeaderRequest,
+    AuditItem, AuditReply, AuditRequest, GroupHash, OutboxBacklog, OutboxStatusReply,
+    OutboxStatusRequest, QueuesReply, QueuesRequest, StateHashReply, StateHashRequest, StatusReply,
+    StatusRequest, TransferLeaderReply, TransferLeaderRequest,
 };
 use proto::outcome::{Hint, not_applied, refused, unknown};
-use replica::ScrubStats;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
 use super::convert::packet_status;
 use super::service::ApiService;
+use crate::api::health::{self, node_name};
 use crate::app::App;
 use crate::audit::check::FullAuditReport;
 use crate::failure::RequestError;
-use crate::limits::PACKET_GROUPS_BASE;
 
 /// Longest wait for a new leader.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,30 +28,7 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 impl Admin for ApiService {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let app = self.app()?;
-        let (p50_us, p99_us, count) = app.replica.fsyncs();
-        let (disk_free_bytes, disk_bytes) = app.replica.disk();
-        let ScrubStats { bytes, damaged, passed_ms } = app.replica.scrub_stats();
-        Ok(Response::new(StatusReply {
-            node: node_name(app.replica.node()),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            groups: app.replica.status().iter().map(group_status).collect(),
-            max_feature_level: app.replica.max_feature_level().0,
-            drained: app.replica.is_drained(),
-            cluster_epoch: app.replica.cluster_epoch().unwrap_or_default(),
-            fsync: Some(FsyncStatus { count, p50_us, p99_us }),
-            scrub: Some(ScrubStatus { bytes, damaged, passed_ms }),
-            disk_free_bytes,
-            disk_bytes,
-            uptime_ms: u64::try_from(app.started.elapsed().as_millis()).unwrap_or(u64::MAX),
-            wall_ms: replica::system_wall_nanos() / 1_000_000,
-            certificate: app.tls.identity.status().map(|status| CertificateStatus {
-                seconds_left: status.seconds_left,
-                authority_seconds_left: status.authority_seconds_left,
-                renewed: status.renewed,
-                reload_error: status.reload_error.unwrap_or_default(),
-            }),
-            ..StatusReply::default()
-        }))
+        Ok(Response::new(health::status(&app.replica, &app.tls.identity)))
     }
 
     async fn transfer_leader(
@@ -179,45 +154,6 @@ fn bad_node() -> Status {
     )
 }
 
-/// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
-pub(super) fn node_name(node: u64) -> String {
-    format!("a{node}")
-}
-
 pub(super) fn node_number(name: &str) -> Option<u64> {
     name.strip_prefix('a').unwrap_or(name).parse().ok()
-}
-
-fn group_status(status: &replica::GroupStatus) -> GroupStatus {
-    let kind =
-        if status.group.0 > PACKET_GROUPS_BASE { GroupKind::Packets } else { GroupKind::Ledger };
-    let role = match status.role {
-        replica::Role::Leader => Role::Leader,
-        replica::Role::Follower => Role::Follower,
-        replica::Role::Candidate => Role::Candidate,
-        replica::Role::Learner => Role::Learner,
-        replica::Role::Stopped => Role::Stopped,
-    };
-    let members = status.members.iter().map(|(node, address, matched)| Member {
-        node: node_name(*node),
-        grpc: address.clone(),
-        is_voter: status.voters.contains(node),
-        matched_index: *matched,
-    });
-    GroupStatus {
-        group: status.group.0,
-        kind: kind.into(),
-        role: role.into(),
-        term: status.term,
-        last_index: status.last,
-        committed_index: status.committed,
-        applied_index: status.applied,
-        snapshot_index: status.snapshot,
-        leader: status.leader.map(node_name).unwrap_or_default(),
-        halted: status.halted.clone().unwrap_or_default(),
-        repairing: status.repairing.clone().unwrap_or_default(),
-        feature_level: status.feature_level,
-        read_only: status.is_read_only,
-        members: members.collect(),
-    }
 }

@@ -23,15 +23,17 @@ pub(super) async fn show(
         return (StatusCode::UNAUTHORIZED, challenge, text).into_response();
     }
     let (status, text) = match cell.get() {
-        Some(app) => (StatusCode::OK, render(app)),
+        Some(app) => (StatusCode::OK, render(app).await),
         None => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
     };
     (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
 }
 
-fn render(app: &App) -> String {
+async fn render(app: &App) -> String {
+    let health = crate::api::health::cluster_health(&app.replica).await;
     let mut page = MetricsPage::new("tercet_app");
     page.add_node(&app.replica, &app.tls.identity, &[&app.tls.grpc, &app.tls.http]);
+    page.add_health(&health);
     add_admission(&mut page, app);
     add_packets(&mut page, app);
     add_ledger(&mut page, app);

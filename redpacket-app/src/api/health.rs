@@ -1,0 +1,65 @@
+//! The status of this node, and the health of the cluster from the statuses of all nodes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use machine::GroupId;
+use proto::Message as _;
+use proto::admin::v1::{GroupKind, StatusReply};
+use proto::health::{HealthReport, UNREACHABLE};
+use proto::limits::HEALTH_STATUS_TIMEOUT;
+use replica::{ForwardedCallHandler, Leader, RaftNode};
+use tls::TlsIdentity;
+
+use crate::limits::PACKET_GROUPS_BASE;
+
+/// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
+pub(crate) fn node_name(node: u64) -> String {
+    format!("a{node}")
+}
+
+/// The status of this node.
+pub(crate) fn status(replica: &RaftNode, identity: &TlsIdentity) -> StatusReply {
+    let kind = |group: GroupId| match group.0 > PACKET_GROUPS_BASE {
+        true => GroupKind::Packets,
+        false => GroupKind::Ledger,
+    };
+    telemetry::node_status(replica, identity, node_name, kind)
+}
+
+/// The health of the cluster, as this node sees it.
+pub(crate) async fn cluster_health(replica: &RaftNode) -> HealthReport {
+    let statuses = replica.nodes().into_iter().map(|(node, address)| async move {
+        let peer = Leader { node, address };
+        let reply = replica.forward_call(&peer, Bytes::new(), HEALTH_STATUS_TIMEOUT).await;
+        let status = reply.ok().and_then(|reply| StatusReply::decode(reply).ok());
+        (node_name(node), status.ok_or_else(|| UNREACHABLE.to_owned()))
+    });
+    let statuses = join_all(statuses).await;
+    let states: Vec<_> = statuses.iter().map(|(node, status)| (node.as_str(), status)).collect();
+    let mut report = HealthReport::default();
+    report.add_nodes("", &states);
+    report
+}
+
+/// Lets the other nodes read the status of this one. It is the only call that they forward.
+pub(crate) fn serve_status(replica: &Arc<RaftNode>, identity: TlsIdentity) {
+    let handler = StatusHandler { replica: Arc::downgrade(replica), identity };
+    replica.set_forwarded_call_handler(Arc::new(handler));
+}
+
+struct StatusHandler {
+    replica: std::sync::Weak<RaftNode>,
+    identity: TlsIdentity,
+}
+
+impl ForwardedCallHandler for StatusHandler {
+    fn run(&self, _: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async {
+            let replica =
+                self.replica.upgrade().ok_or_else(|| "the node has stopped".to_owned())?;
+            Ok(status(&replica, &self.identity).encode_to_vec().into())
+        })
+    }
+}
