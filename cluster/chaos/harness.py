@@ -8,6 +8,7 @@ import atexit
 import json
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import time
 sys.dont_write_bytecode = True
 COMMAND_TIMEOUT_S = 120  # `tercet dev start` waits up to a minute for its node
 CANNOT_RUN = 2  # exit code: the fault cannot be injected here
+AVAILABLE = "^(healthy|degraded)"  # a pattern for `expect_health`
 GIDS_FILE = "gids.json"  # in the cluster's directory: the Unix group id of each node, see `net`
 
 
@@ -240,6 +242,32 @@ class Cluster:
             if target in names
             else die(f"node {target} not found; the nodes are {', '.join(names)}")
         )
+
+    def health(self):
+        """What `tercet cluster health` says: the word, and each reason on a line of its own."""
+        command = [binary(), "cluster", "health", "-o", "json", "--dir", str(self.dir)]
+        result = subprocess.run(command, capture_output=True, text=True)
+        try:
+            health = json.loads(result.stdout)
+        except ValueError:
+            return result.stderr.strip()
+        return "\n".join([health["health"], *health["reasons"]])
+
+    def expect_health(self, *patterns, timeout_s=15.0):
+        """Waits until the health matches all regular expressions. Raises an error if it does not."""
+        deadline = time.monotonic() + timeout_s
+        while True:
+            health = self.health()
+            if all(re.search(pattern, health) for pattern in patterns):
+                return
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"the health does not match {patterns}: {health}")
+            time.sleep(0.1)
+
+    def expect_down(self, names):
+        """The health must name nodes that are down, and be unavailable if all are."""
+        word = "^unavailable" if len(names) == len(self.nodes()) else "^(degraded|unavailable)"
+        self.expect_health(word, *(f"node {name} is down" for name in names))
 
     def is_healthy(self, timeout_s=60.0):
         deadline = time.monotonic() + timeout_s

@@ -14,13 +14,13 @@ const SCRIPTS: [&str; 11] = [
 ];
 
 /// The exit code of a script that cannot inject its fault.
-const CANNOT_INJECT: i32 = 2;
+pub(crate) const CANNOT_INJECT: i32 = 2;
 
 fn script(name: &str) -> PathBuf {
     tests::repository::root().join("cluster/chaos").join(name)
 }
 
-fn run_script(cluster: &LocalCluster, name: &str, args: &[&str]) -> Output {
+pub(crate) fn run_script(cluster: &LocalCluster, name: &str, args: &[&str]) -> Output {
     let mut command = Command::new(script(name));
     command
         .args(args)

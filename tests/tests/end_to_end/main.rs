@@ -39,6 +39,7 @@ mod queue_migrations;
 mod recovery;
 mod restart;
 mod scenario;
+mod sick_nodes;
 mod small_volume;
 mod sqs;
 mod tls_and_keys;

@@ -169,7 +169,7 @@ fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
     serde_json::from_str(text).expect("JSON")
 }
 
-fn http_get(http: &str, path: &str) -> String {
+pub(crate) fn http_get(http: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(http).expect("connect");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         .expect("write the request");
