@@ -90,6 +90,10 @@ pub struct Config {
     /// a node that loses its disk later must not start from the backup.
     #[arg(long, env = "TERCET_RESTORE")]
     pub restore: Option<PathBuf>,
+    /// Milliseconds for which the node keeps serving after SIGTERM, while /readyz already fails. It
+    /// must be longer than a load balancer needs to notice that.
+    #[arg(long, env = "TERCET_SHUTDOWN_DELAY_MS", default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
+    pub shutdown_delay_ms: u64,
     /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
     /// tests an upgrade.
     #[arg(long, env = "TERCET_MAX_FEATURE_LEVEL", hide = true)]

@@ -62,9 +62,9 @@ impl DevOptions {
         is_dev.then(|| Self::parse_from(std::env::args_os().skip(1)))
     }
 
-    async fn listen(&self, flag: &str, port: u16) -> Result<(TcpListener, u16), RunError> {
+    fn listen(&self, flag: &str, port: u16) -> Result<(TcpListener, u16), RunError> {
         let address = SocketAddr::new(self.host, port);
-        let bound = TcpListener::bind(address).await;
+        let bound = tls::listen(address);
         let bound = bound.and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
         match bound {
             Ok((port, listener)) => Ok((listener, port)),
@@ -98,9 +98,9 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
     let stored = options.data.as_ref().and_then(|data| stored_address(data));
     let stored_port = stored.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
     let grpc_port = stored_port.filter(|_| options.grpc_port == 0).unwrap_or(options.grpc_port);
-    let (http, http_port) = options.listen("--port", options.port).await?;
-    let (grpc, grpc_port) = options.listen("--grpc-port", grpc_port).await?;
-    let (tcp, tcp_port) = options.listen("--tcp-port", options.tcp_port).await?;
+    let (http, http_port) = options.listen("--port", options.port)?;
+    let (grpc, grpc_port) = options.listen("--grpc-port", grpc_port)?;
+    let (tcp, tcp_port) = options.listen("--tcp-port", options.tcp_port)?;
     let addresses = Addresses {
         http: format!("http://{}", options.advertised(http_port)),
         grpc: options.advertised(grpc_port),
@@ -150,7 +150,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
         }
         .boxed_local()
     };
-    let config = Config { is_dev: true, ..config };
+    let config = Config { is_dev: true, shutdown_delay_ms: 0, ..config };
     serve(config, Listeners { grpc, http, tcp }, Box::new(until_signal)).await
 }
 

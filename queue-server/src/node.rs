@@ -11,6 +11,7 @@ use machine::GroupId;
 use parking_lot::RwLock;
 use queue_core::{DirectoryMachine, QueueMachine};
 use replica::{Group, GroupStatus, RaftNode, Role, StartError};
+use tls::Shutdown;
 use tokio::time::sleep;
 
 use crate::config::Config;
@@ -27,6 +28,7 @@ pub(crate) struct Node {
     group_count: u32,
     request_counters: Arc<RequestCounters>,
     tls_listeners: Arc<TlsListeners>,
+    shutdown: Shutdown,
     directory: OnceLock<Group<DirectoryMachine>>,
     queue_groups: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
     /// See [`Self::replacement_status`].
@@ -45,6 +47,7 @@ impl Node {
             group_count: config.groups,
             request_counters: Arc::default(),
             tls_listeners,
+            shutdown: Shutdown::default(),
             directory: OnceLock::new(),
             queue_groups: RwLock::default(),
             replacement_status: RwLock::default(),
@@ -84,6 +87,10 @@ impl Node {
 
     pub(crate) fn replica(&self) -> &RaftNode {
         &self.replica
+    }
+
+    pub(crate) const fn shutdown(&self) -> &Shutdown {
+        &self.shutdown
     }
 
     /// Requests to this node by queue and topic.

@@ -12,13 +12,14 @@ use replica::{
     system_wall_clock,
 };
 use telemetry::MetricsAccess;
+use tls::ConnectionLimiter;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::{
-    CallAuthentication, Cmq, CmqHttp, Console, Sqs, http_router, refuse_cross_site, serve_grpc,
-    serve_http, serve_tcp,
+    CallAuthentication, Cmq, CmqHttp, Console, MAX_CONNECTIONS, Sqs, http_router,
+    refuse_cross_site, serve_grpc, serve_http, serve_tcp,
 };
 use crate::config::Config;
 use crate::node::Node;
@@ -28,7 +29,7 @@ use crate::restore::restore;
 use crate::service::{ForwardedCalls, KeyRing, QueueService, read_operator_key};
 use crate::tls_listeners::TlsListeners;
 
-/// Time for running calls to finish at shutdown.
+/// Time for the gRPC server to write its last responses at shutdown.
 const STOP_GRACE: Duration = Duration::from_millis(200);
 
 /// The only node of `tercet dev` has no followers, so slow timers cost nothing and keep it idle.
@@ -91,11 +92,9 @@ pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
         if let Some(problem) = config.validation_error() {
             return Err(RunError::Config(problem));
         }
-        let bind = async |address| {
-            TcpListener::bind(address).await.map_err(io(format!("listening on {address}")))
-        };
-        let (grpc, http) = (bind(config.grpc).await?, bind(config.http).await?);
-        let listeners = Listeners { grpc, http, tcp: bind(config.tcp).await? };
+        let bind = |address| tls::listen(address).map_err(io(format!("listening on {address}")));
+        let (grpc, http) = (bind(config.grpc)?, bind(config.http)?);
+        let listeners = Listeners { grpc, http, tcp: bind(config.tcp)? };
         let until_signal =
             |_| async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local();
         serve(config, listeners, Box::new(until_signal)).await
@@ -128,7 +127,9 @@ pub(crate) async fn serve(
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    tracing::debug!(descriptors = tls::raise_open_file_limit(), "limit of open files");
+    // The directory is a group too.
+    let reserved = replica::limits::reserved_descriptors(config.groups as usize + 1);
+    let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let Listeners { grpc, http, tcp } = listeners;
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
@@ -148,13 +149,14 @@ pub(crate) async fn serve(
     let service = QueueService::new(Arc::clone(&node));
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless);
+    let grpc = (grpc, limiter.clone());
     let grpc_server =
         tokio::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
-    tokio::spawn(serve_tcp(tcp, tls_listeners.tcp.clone(), cmq, keys));
+    tokio::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
     let http_routes = http_router(service.clone(), metrics_access);
     let mut http_routes = sqs.in_front_of(http_routes.merge(cmq_http).merge(console));
     // A loopback listener refuses requests for foreign host names. With --plain it must accept
@@ -162,7 +164,12 @@ pub(crate) async fn serve(
     if config.http.ip().is_loopback() && !config.plain {
         http_routes = refuse_cross_site(http_routes);
     }
-    tokio::spawn(serve_http(http, tls_listeners.http.clone(), http_routes));
+    tokio::spawn(serve_http(
+        (http, tls_listeners.http.clone()),
+        limiter,
+        http_routes,
+        node.shutdown().clone(),
+    ));
     let serve = async {
         node.open_groups(&config).await?;
         (1..=config.groups).map(GroupId).for_each(|group| {
@@ -179,15 +186,16 @@ pub(crate) async fn serve(
             push_tls,
             stopped,
         ));
-        let Config { node, grpc, http, tcp, .. } = &config;
-        tracing::info!(node, %grpc, %http, %tcp, "serving");
-        run_until(service).await
+        let Config { grpc, http, tcp, .. } = &config;
+        tracing::info!(node = config.node, %grpc, %http, %tcp, "serving");
+        run_until(service).await?;
+        finish_calls(&node, Duration::from_millis(config.shutdown_delay_ms)).await;
+        Ok::<(), RunError>(())
     };
     tokio::select! {
         served = serve => served?,
         reason = replica.failed() => return Err(RunError::Failed(reason)),
     }
-    tracing::info!("stopping: transferring the leadership of this node's groups");
     replica.stop().await;
     stop.send_replace(true);
     match tokio::time::timeout(STOP_GRACE, grpc_server).await {
@@ -195,6 +203,16 @@ pub(crate) async fn serve(
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),
     }
+}
+
+/// Fails `/readyz`, ends the waiting polls after `delay`, and waits for the calls in flight. The
+/// groups and gRPC keep running, because these calls need them.
+async fn finish_calls(node: &Node, delay: Duration) {
+    node.shutdown().announce(delay).await;
+    tracing::info!("stopping: transferring the leadership of this node's groups");
+    // First, because answering thousands of polls would delay the transfer.
+    node.replica().transfer_leaderships().await;
+    node.shutdown().close().await;
 }
 
 pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> RaftNodeConfig {

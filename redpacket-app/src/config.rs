@@ -90,6 +90,10 @@ pub struct Config {
     /// refunds continue. Default: a quarter of the disk, and at most 1 GiB.
     #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES")]
     pub min_disk_free_bytes: Option<u64>,
+    /// Milliseconds for which the node keeps serving after SIGTERM, while /readyz already fails. It
+    /// must be longer than a load balancer needs to notice that.
+    #[arg(long, env = "TERCET_SHUTDOWN_DELAY_MS", default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
+    pub shutdown_delay_ms: u64,
     /// Let everybody register with a funded wallet, and accept calls without a session token. For
     /// local clusters.
     #[arg(long)]

@@ -9,7 +9,7 @@ use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use tls::{ConnectionLimits, ConnectionTimeouts};
+use tls::ConnectionTimeouts;
 
 // Commands and reads of a group.
 
@@ -251,26 +251,11 @@ pub(crate) const STATE_ITEMS: usize = 20;
 
 // Connections.
 
-/// Limits of HTTP connections. Each event stream takes one connection. The limit per address does
-/// not apply to loopback, because a local proxy serves many clients. `share` is the listener's
-/// fraction of the unreserved file descriptors.
-pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
-    max_connections: 32_768,
-    max_per_address: 1_024,
-    is_loopback_counted: false,
-    reserved_descriptors: RESERVED_DESCRIPTORS,
-    share: (3, 4),
-};
-/// Limits of gRPC connections, including those from the other nodes.
-pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
-    max_connections: 4_096,
-    max_per_address: 1_024,
-    is_loopback_counted: false,
-    reserved_descriptors: RESERVED_DESCRIPTORS,
-    share: (1, 4),
-};
-/// File descriptors that are reserved for the log, the rows and the other nodes.
-const RESERVED_DESCRIPTORS: usize = 1_024;
+/// Connections of the HTTP and gRPC listeners together. Each event stream takes one. A low limit of
+/// open files reduces it.
+pub(crate) const MAX_CONNECTIONS: usize = 32_768;
+/// Connections of one user that are protected from eviction, because anyone can sign up.
+pub(crate) const MAX_PROTECTED_CONNECTIONS_PER_USER: usize = 16;
 /// A client that reads nothing for this long is disconnected.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// No timeout for the first bytes: [`HTTP_HEADER_TIMEOUT`] covers them.
@@ -324,8 +309,7 @@ pub(crate) const MAX_QR_TEXT_BYTES: usize = 512;
 pub(crate) const MAX_REQUEST_BYTES: usize = 64 * 1024;
 
 const _: () = assert!(MAX_STREAMS + 256 <= MAX_GRPC_STREAMS as usize);
-const _: () =
-    assert!(MAX_SUBSCRIBERS + MAX_REQUESTS_IN_FLIGHT < HTTP_CONNECTION_LIMITS.max_connections);
+const _: () = assert!(MAX_SUBSCRIBERS + MAX_REQUESTS_IN_FLIGHT < MAX_CONNECTIONS);
 const _: () = assert!(GRPC_CALL_TIMEOUT.as_millis() > 2 * COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(MAX_PASSWORDS_WAITING * 4 < MAX_REQUESTS_IN_FLIGHT);
 const _: () = assert!(STATE_ITEMS <= packets::limits::MAX_PAGE_ITEMS);

@@ -5,6 +5,7 @@
 //! leaders over these connections. Until the services have started, the API answers "not applied".
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
+use tls::{ConnectionLimiter, Shutdown};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -21,6 +23,7 @@ use crate::access::keys;
 use crate::api;
 use crate::app::{App, AppCell};
 use crate::config::Config;
+use crate::limits::MAX_CONNECTIONS;
 use crate::restore::restore;
 use crate::shard::Shard;
 use crate::shard_map::ShardMap;
@@ -95,6 +98,10 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         telemetry::MetricsAccess::from_env(config.open_registration).map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
     tokio::spawn(tls.identity.clone().watch());
+    let groups = config.ledger_group_ids().chain(config.packet_group_ids()).count();
+    let reserved = replica::limits::reserved_descriptors(groups);
+    let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
+    let shutdown = Shutdown::default();
     let replica = Arc::new(open_replica(&config, &tls)?);
     if let Some(backup) = &config.restore {
         let groups = config.ledger_group_ids().chain(config.packet_group_ids());
@@ -105,10 +112,11 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     }
     api::health::serve_status(&replica, tls.identity.clone());
     let app_cell = AppCell::default();
-    let grpc = listen(&config.grpc.to_string()).await?;
-    let http = listen(&config.http.to_string()).await?;
+    let grpc = listen(config.grpc)?;
+    let http = listen(config.http)?;
     let mut grpc = tokio::spawn(api::grpc::serve(
         (grpc, tls.grpc.clone()),
+        (limiter.clone(), shutdown.clone()),
         replica.service(),
         Arc::clone(&app_cell),
     ));
@@ -118,6 +126,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     let mut http = tokio::spawn(api::http::serve(
         (http, is_local),
         tls.http.clone(),
+        (limiter, shutdown.clone()),
         Arc::clone(&app_cell),
         metrics_access,
     ));
@@ -149,6 +158,14 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         exit = &mut http => Err(server_error(exit)),
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
+    let finish_calls = async {
+        shutdown.announce(Duration::from_millis(config.shutdown_delay_ms)).await;
+        shutdown.close().await;
+    };
+    tokio::select! {
+        () = finish_calls => {}
+        reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
+    }
     stop_sender.send_replace(true);
     let finished = async { while workers.join_next().await.is_some() {} };
     if timeout(WORKER_STOP_TIMEOUT, finished).await.is_err() {
@@ -181,9 +198,8 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
     }
 }
 
-async fn listen(address: &str) -> Result<TcpListener, NodeError> {
-    let listener = TcpListener::bind(address).await;
-    listener.map_err(|error| NodeError::Listen { address: address.to_owned(), error })
+fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
+    tls::listen(address).map_err(|error| NodeError::Listen { address: address.to_string(), error })
 }
 
 /// Opens this node's replica of each group, from the highest id down. [`Config::group_mismatch`]

@@ -210,6 +210,21 @@ pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// Table files that one group keeps open, because the process may have a low limit of open files.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
+/// Concurrent calls on one connection to a peer. Further ones use another connection, because a
+/// server limits the calls of a connection, and long polls would make all others wait.
+pub const MAX_CALLS_PER_CONNECTION: usize = 512;
+/// Connections to one peer for one kind of traffic. Beyond this, calls share the least busy one.
+pub const MAX_CONNECTIONS_PER_CLASS: usize = 64;
+
+/// File descriptors that the connections of clients must leave to a process with this many groups.
+#[must_use]
+pub const fn reserved_descriptors(groups: usize) -> usize {
+    // The segments of the log, and the connections to peers and to HTTP subscribers.
+    const PER_PROCESS: usize = 1_024;
+    // Besides tables: the row store's other files, a compaction and a snapshot.
+    const PER_GROUP: usize = MAX_TABLE_FILES_OPEN.unsigned_abs() as usize + 16;
+    PER_PROCESS + groups * PER_GROUP
+}
 
 const _: () = assert!(MIN_MEMTABLE_BYTES < (*ROW_STORE_MEMORY_MIB.start() << 20) / 10);
 const _: () = assert!(TAIL_CACHE_BYTES >= MAX_ENTRIES_IN_FLIGHT_BYTES);

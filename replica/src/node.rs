@@ -570,12 +570,17 @@ impl RaftNode {
         self.groups.find(id)?.flush(kept_entries).await
     }
 
-    /// Transfers all leaderships, then stops the groups. Waits at most 250 ms for the transfers,
-    /// since the other nodes may be stopping too, and one more second for the groups.
-    pub async fn stop(&self) {
-        self.scrubber.stop().await;
+    /// Transfers all leaderships. Waits at most 250 ms, since the other nodes may be stopping too.
+    pub async fn transfer_leaderships(&self) {
         let groups = self.groups.all();
         join_all(groups.iter().map(|group| transfer_and_wait(&**group, TRANSFER_TIMEOUT))).await;
+    }
+
+    /// Transfers all leaderships, then stops the groups. Waits at most one second for the groups.
+    pub async fn stop(&self) {
+        self.scrubber.stop().await;
+        self.transfer_leaderships().await;
+        let groups = self.groups.all();
         join_all(groups.iter().map(|group| async {
             if timeout(SHUTDOWN_TIMEOUT, group.shutdown()).await.is_err() {
                 tracing::warn!("a group did not stop within {SHUTDOWN_TIMEOUT:?}");

@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
@@ -16,6 +15,7 @@ use crate::cert_reloader::CertReloader;
 use crate::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, LOG_INTERVAL, MAX_DRAIN_BYTES};
 use crate::peer_stream::PeerStream;
 use crate::protocol::Protocol;
+use crate::socket::Socket;
 
 /// The alerts with which rustls rejects a certificate. `DecryptError` reports a wrong signature,
 /// as from another authority with the same name.
@@ -85,10 +85,11 @@ impl Acceptor {
     }
 
     /// Performs the handshake. Returns `None` if the connection was rejected.
-    pub async fn open(&self, stream: TcpStream) -> Option<PeerStream> {
+    pub async fn open(&self, stream: impl Into<Socket>) -> Option<PeerStream> {
+        let stream: Socket = stream.into();
         let Some(tls) = &self.tls else { return Some(PeerStream::plain(stream)) };
         let config = tls.certificates.server(tls.protocol, tls.allows_anonymous)?;
-        let address = stream.peer_addr().ok();
+        let address = stream.peer_address();
         let handshake = TlsAcceptor::from(config).accept(stream).into_fallible();
         let (error, stream) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => return Some(PeerStream::encrypted(stream.into(), Vec::new())),
@@ -121,7 +122,7 @@ impl Acceptor {
 /// Closes a connection after a failed handshake, so that the client can still read the TLS alert.
 /// It first reads and discards the client's remaining bytes, because closing a socket with unread
 /// bytes resets the connection.
-async fn drain(mut stream: TcpStream) {
+async fn drain(mut stream: Socket) {
     let read = async {
         stream.shutdown().await?;
         let mut buffer = [0; 1024];

@@ -1,5 +1,5 @@
 //! Limits on the resources that the clients of a listener may use. Most budgets count the bytes of
-//! request bodies or of responses. Others count connections or handshakes.
+//! request bodies or of responses. Others count connections.
 //!
 //! A [`SharedBudget`] limits each caller to a part of the total, its *share*, so that no caller can
 //! starve the others. Nothing waits for a budget: the request is rejected, and the client retries.
@@ -146,13 +146,6 @@ impl SharedBudget {
     pub fn of_address(&self, address: Option<IpAddr>) -> Budget {
         self.of(&address.map_or_else(String::new, |address| client_key(address).to_string()))
     }
-
-    /// Like [`Self::of_address`], but loopback gets the whole budget, because a local proxy may
-    /// forward many clients.
-    pub(crate) fn of_remote_address(&self, address: IpAddr) -> Budget {
-        let is_loopback = address.to_canonical().is_loopback();
-        if is_loopback { self.whole() } else { self.of_address(Some(address)) }
-    }
 }
 
 /// The address by which a client is counted. For IPv6 it is the /64 network, because one customer
@@ -211,16 +204,6 @@ mod tests {
             let _permit = share_of(address).hold(40).expect("the share is unused");
             assert!(share_of(same_client).hold(1).is_none(), "{same_client}");
             assert!(share_of(other_client).hold(1).is_some(), "{other_client}");
-        }
-    }
-
-    #[test]
-    fn loopback_can_be_exempt_from_the_share() {
-        let budget = SharedBudget::new(100, 40);
-        for (text, is_exempt) in [("127.0.0.1", true), ("::1", true), ("10.0.0.1", false)] {
-            let address = text.parse().expect("an address");
-            assert_eq!(budget.of_remote_address(address).hold(41).is_some(), is_exempt, "{text}");
-            assert!(budget.of_address(Some(address)).hold(41).is_none(), "{text}");
         }
     }
 }

@@ -1,185 +1,325 @@
-//! Limits the connections of a listener, in total and for each IP address.
+//! Limits the connections of a process, over all its listeners.
+//!
+//! A connection is *protected* once a caller has authenticated on it. Any other connection can be
+//! *evicted*, which means closed, to make room for a new one. A part of the limit is never given to
+//! the protected connections of clients, so nodes and probes can always connect.
+//!
+//! An unprotected connection that has transferred more than a handshake and a small request belongs
+//! to a *stranger*. It may hold large buffers, so these connections have a lower limit.
+//!
+//! Addresses have no limit of their own, because a load balancer has one address for all clients.
+//!
+//! Invariant: a permit is returned only after its socket is closed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{sleep, timeout};
 
-use crate::budget::{BudgetPermit, SharedBudget, client_key};
-use crate::limits::ACCEPT_PAUSE;
+use crate::budget::{Budget, BudgetPermit, client_key};
+use crate::limits::{
+    ACCEPT_PAUSE, EXPECTED_CONNECTIONS, FULL_LOG_INTERVAL, MAX_STRANGERS,
+    MAX_STRANGERS_PER_ADDRESS, MIN_UNPROTECTED, STRANGER_BYTES, UNPROTECTED_DIVISOR,
+};
+use crate::socket::{EvictionSignal, Socket};
 
-/// Limits of a listener.
-#[derive(Clone, Copy, Debug)]
-pub struct ConnectionLimits {
-    /// Open connections. Further ones wait in the system's accept queue.
-    pub max_connections: usize,
-    /// Open connections of one IP address. Further ones are closed at once.
-    pub max_per_address: usize,
-    /// Whether `max_per_address` also applies to loopback connections. Otherwise they are
-    /// unlimited, since a local proxy may forward many clients.
-    pub is_loopback_counted: bool,
-    /// File descriptors that connections must leave free, because a node stops if it cannot open
-    /// the next file of its Raft log.
-    pub reserved_descriptors: usize,
-    /// This listener's share of the remaining descriptors, as numerator and denominator.
-    pub share: (usize, usize),
-}
-
-/// Limits the connections of one listener.
-#[derive(Debug)]
+/// Limits the connections of a process. Clones share the limit.
+#[derive(Clone, Debug)]
 pub struct ConnectionLimiter {
-    name: &'static str,
     permits: Arc<Semaphore>,
-    /// Counts the connections of each address. The total is limited by `permits`.
-    per_ip: SharedBudget,
-    is_loopback_counted: bool,
     connections: Arc<Mutex<Connections>>,
-    /// Whether the oldest unauthenticated connection is closed when a new one finds no room.
-    evicts: bool,
+    /// No connection gets a descriptor with this or a higher number.
+    descriptor_ceiling: usize,
 }
 
 /// Permission for one connection; returned on drop.
 #[derive(Debug)]
-pub struct ConnectionPermit {
-    id: u64,
-    connections: Arc<Mutex<Connections>>,
-    /// Whether a caller has authenticated on the connection.
-    pub(crate) is_authenticated: Arc<AtomicBool>,
-    /// This channel closes when the connection is evicted to make room for a new one.
-    pub(crate) evicted: oneshot::Receiver<()>,
+pub(crate) struct ConnectionPermit {
+    protection: Protection,
+    /// Bytes that the connection may still transfer before it counts as a stranger's.
+    bytes_left: usize,
+    /// Reads and writes have a signal each, because different tasks may wait for them.
+    pub(crate) ends_reads: EvictionSignal,
+    pub(crate) ends_writes: EvictionSignal,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// Open connections, oldest first.
+/// Protects a connection from eviction. The default value belongs to no connection.
+#[derive(Clone, Debug, Default)]
+pub struct Protection(Option<Arc<Registration>>);
+
+#[derive(Debug)]
+struct Registration {
+    id: u64,
+    connections: Arc<Mutex<Connections>>,
+    /// Saves the lock in later calls on the connection.
+    is_protected: AtomicBool,
+}
+
+/// The open connections. Ids are assigned in the order of arrival.
 #[derive(Debug, Default)]
 struct Connections {
     last_id: u64,
-    open: BTreeMap<u64, OpenConnection>,
+    max_protected: usize,
+    /// Each with its part of its caller's share, if that caller has one.
+    protected: BTreeMap<u64, Option<BudgetPermit>>,
+    unprotected: BTreeMap<u64, Unprotected>,
+    unprotected_order: EvictionOrder,
+    strangers: EvictionOrder,
+    logged_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct OpenConnection {
+struct Unprotected {
     client: IpAddr,
-    is_authenticated: Arc<AtomicBool>,
-    _permit: OwnedSemaphorePermit,
-    _ip_permit: BudgetPermit,
-    /// Dropping this sender makes the next read of the connection fail.
-    _evict: oneshot::Sender<()>,
+    signals: [oneshot::Sender<()>; 2],
+}
+
+/// A set of connections, in total and by client address.
+#[derive(Debug, Default)]
+struct EvictionOrder {
+    all: BTreeSet<u64>,
+    by_client: BTreeMap<IpAddr, BTreeSet<u64>>,
+}
+
+impl EvictionOrder {
+    fn insert(&mut self, id: u64, client: IpAddr) {
+        self.all.insert(id);
+        self.by_client.entry(client).or_default().insert(id);
+    }
+
+    fn remove(&mut self, id: u64, client: IpAddr) {
+        self.all.remove(&id);
+        if self.by_client.get_mut(&client).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            self.by_client.remove(&client);
+        }
+    }
+
+    /// The oldest connection of `client`, if that address has many in this set.
+    fn excess_of(&self, client: IpAddr) -> Option<u64> {
+        let ids = self.by_client.get(&client)?;
+        ids.first().copied().filter(|_| ids.len() >= MAX_STRANGERS_PER_ADDRESS)
+    }
+
+    fn oldest(&self) -> Option<u64> {
+        self.all.first().copied()
+    }
 }
 
 impl Connections {
-    /// Closes the oldest unauthenticated connection; with `address`, the oldest from that address.
-    /// Its permit is free at once. Returns false if there is none.
-    fn evict(&mut self, address: Option<IpAddr>) -> bool {
-        let is_evictable = |open: &OpenConnection| {
-            !open.is_authenticated.load(Ordering::Relaxed)
-                && address.is_none_or(|address| open.client == client_key(address))
-        };
-        let oldest = self.open.iter().find(|(_, open)| is_evictable(open)).map(|(id, _)| *id);
-        oldest.is_some_and(|id| self.open.remove(&id).is_some())
+    /// Whether another connection of a client may be protected.
+    fn has_room(&self) -> bool {
+        self.protected.len() < self.max_protected
+    }
+
+    fn take_unprotected(&mut self, id: u64) -> Option<Unprotected> {
+        let connection = self.unprotected.remove(&id)?;
+        self.unprotected_order.remove(id, connection.client);
+        self.strangers.remove(id, connection.client);
+        Some(connection)
+    }
+
+    fn evict(&mut self, id: Option<u64>) {
+        let connection = id.and_then(|id| self.take_unprotected(id));
+        for signal in connection.into_iter().flat_map(|connection| connection.signals) {
+            // Fails if the connection is just being closed.
+            let _ = signal.send(());
+        }
+    }
+
+    /// Evicts a connection for a new one of `client`. A flood from one address evicts its own.
+    fn make_room(&mut self, client: IpAddr) {
+        let order = &self.unprotected_order;
+        self.evict(order.excess_of(client).or_else(|| order.oldest()));
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= FULL_LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            tracing::warn!(
+                authenticated = self.protected.len(),
+                others = self.unprotected.len(),
+                "the limit of connections is reached; closing others to accept new ones"
+            );
+        }
+    }
+
+    fn add_stranger(&mut self, id: u64) {
+        let Some(client) = self.unprotected.get(&id).map(|open| open.client) else { return };
+        let oldest = self.strangers.oldest().filter(|_| self.strangers.all.len() >= MAX_STRANGERS);
+        self.evict(self.strangers.excess_of(client).or(oldest));
+        self.strangers.insert(id, client);
+    }
+}
+
+impl Protection {
+    /// Protects the connection of an authenticated client, unless clients have reached their limit.
+    pub fn for_client(&self) {
+        self.protect(|connections| connections.has_room().then_some(None));
+    }
+
+    /// As [`Self::for_client`], for a caller that may have only a `share` of protected connections.
+    pub fn within_share(&self, share: impl FnOnce() -> Budget) {
+        self.protect(|connections| {
+            connections.has_room().then(|| share().hold(1)).flatten().map(Some)
+        });
+    }
+
+    /// Protects the connection of another node, whatever the number of clients.
+    pub fn for_node(&self) {
+        self.protect(|_| Some(None));
+    }
+
+    /// Counts the connection as a stranger's, because it makes calls that need no credentials.
+    pub fn count_as_stranger(&self) {
+        if let Some(registration) = self.unprotected() {
+            let mut connections = registration.connections.lock();
+            if !connections.strangers.all.contains(&registration.id) {
+                connections.add_stranger(registration.id);
+            }
+        }
+    }
+
+    fn unprotected(&self) -> Option<&Registration> {
+        self.0.as_deref().filter(|registration| !registration.is_protected.load(Ordering::Relaxed))
+    }
+
+    /// `admit` returns `None` to leave the connection unprotected.
+    fn protect(&self, admit: impl FnOnce(&Connections) -> Option<Option<BudgetPermit>>) {
+        let Some(registration) = self.unprotected() else { return };
+        let mut connections = registration.connections.lock();
+        if let Some(permit) = admit(&connections)
+            && connections.take_unprotected(registration.id).is_some()
+        {
+            connections.protected.insert(registration.id, permit);
+            registration.is_protected.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl ConnectionPermit {
+    pub(crate) fn protection(&self) -> Protection {
+        self.protection.clone()
+    }
+
+    /// Counts bytes that were read or written.
+    pub(crate) fn count(&mut self, bytes: usize) {
+        if self.bytes_left > 0 {
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            if self.bytes_left == 0 {
+                self.protection.count_as_stranger();
+            }
+        }
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.connections.lock().open.remove(&self.id);
+        if let Some(registration) = &self.protection.0 {
+            let mut connections = registration.connections.lock();
+            connections.take_unprotected(registration.id);
+            connections.protected.remove(&registration.id);
+        }
     }
 }
 
 impl ConnectionLimiter {
-    /// `name` is the listener's name in logs.
+    /// Raises the process's limit of open files, and allows up to `max_connections`. They leave
+    /// `reserved_descriptors` free, because a node stops if it cannot open a file of its log.
     #[must_use]
-    pub fn new(name: &'static str, limits: &ConnectionLimits) -> Self {
-        let permits = Arc::new(Semaphore::new(max_connections(limits, raise_open_file_limit())));
-        let per_ip = SharedBudget::new(usize::MAX, limits.max_per_address);
-        let (is_loopback_counted, connections) = (limits.is_loopback_counted, Arc::default());
-        Self { name, permits, per_ip, is_loopback_counted, connections, evicts: false }
+    pub fn new(max_connections: usize, reserved_descriptors: usize) -> Self {
+        let open_files = raise_open_file_limit();
+        let reserved = reserved_descriptors.min(open_files / 4 * 3);
+        let connections = max_connections.min(open_files - reserved);
+        if connections < max_connections.min(EXPECTED_CONNECTIONS) {
+            let needed = max_connections + reserved_descriptors;
+            tracing::warn!(
+                open_files,
+                connections,
+                "the limit of open files allows few connections; raise it to {needed} with \
+                 LimitNOFILE or ulimit -Hn"
+            );
+        } else {
+            tracing::info!(open_files, connections, "limits of open files and connections");
+        }
+        let unprotected =
+            (connections / UNPROTECTED_DIVISOR).max(MIN_UNPROTECTED.min(connections / 2));
+        let max_protected = connections - unprotected;
+        Self {
+            permits: Arc::new(Semaphore::new(connections)),
+            connections: Arc::new(Mutex::new(Connections { max_protected, ..Default::default() })),
+            descriptor_ceiling: open_files - reserved / 2,
+        }
     }
 
-    /// Lets new connections replace the oldest unauthenticated ones when the limit is reached.
-    #[must_use]
-    pub fn with_eviction(self) -> Self {
-        Self { evicts: true, ..self }
-    }
-
-    /// Accepts the next connection. Returns `None` if the server is shutting down.
-    pub async fn next(&self, listener: &TcpListener) -> Option<(TcpStream, ConnectionPermit)> {
+    /// Accepts the next connection. `name` is the listener's name in logs.
+    pub(crate) async fn accept(&self, name: &str, listener: &TcpListener) -> Socket {
         loop {
             let (stream, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, listener = self.name, "accepting a connection failed");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, listener = name, "accepting a connection failed");
+                    sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            let Some(ip_permit) = self.acquire_ip_permit(peer.ip()) else { continue };
-            let permit = match Arc::clone(&self.permits).try_acquire_owned() {
-                Ok(permit) => permit,
-                Err(_) => {
-                    // If no connection can be evicted, the new one waits for a permit.
-                    let _ = self.evict(None);
-                    Arc::clone(&self.permits).acquire_owned().await.ok()?
-                }
-            };
+            let client = client_key(peer.ip());
+            // The system assigns the lowest free number. A high one shows that files need more than
+            // was reserved for them, as the segments of a very long log do.
+            if usize::try_from(stream.as_raw_fd()).is_ok_and(|fd| fd >= self.descriptor_ceiling) {
+                self.connections.lock().make_room(client);
+                continue;
+            }
+            let permit = self.acquire(client).await;
             // The error is ignored: if the socket is broken, the first read reports it.
             let _ = stream.set_nodelay(true);
-            return Some((stream, self.register(peer.ip(), permit, ip_permit)));
+            return Socket::accepted(stream, self.register(client, permit));
         }
     }
 
-    fn evict(&self, address: Option<IpAddr>) -> bool {
-        self.evicts && self.connections.lock().evict(address)
+    /// At the limit, evicts a connection and waits until its socket is closed.
+    async fn acquire(&self, client: IpAddr) -> OwnedSemaphorePermit {
+        loop {
+            if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
+                return permit;
+            }
+            self.connections.lock().make_room(client);
+            let freed = timeout(ACCEPT_PAUSE, Arc::clone(&self.permits).acquire_owned()).await;
+            if let Ok(Ok(permit)) = freed {
+                return permit;
+            }
+        }
     }
 
-    fn register(
-        &self,
-        address: IpAddr,
-        permit: OwnedSemaphorePermit,
-        ip_permit: BudgetPermit,
-    ) -> ConnectionPermit {
-        let (evict, evicted) = oneshot::channel();
-        let is_authenticated = Arc::<AtomicBool>::default();
+    fn register(&self, client: IpAddr, permit: OwnedSemaphorePermit) -> ConnectionPermit {
+        let ((reads, ends_reads), (writes, ends_writes)) =
+            (EvictionSignal::new(), EvictionSignal::new());
         let mut connections = self.connections.lock();
         connections.last_id += 1;
         let id = connections.last_id;
-        let open = OpenConnection {
-            client: client_key(address),
-            is_authenticated: Arc::clone(&is_authenticated),
-            _permit: permit,
-            _ip_permit: ip_permit,
-            _evict: evict,
-        };
-        connections.open.insert(id, open);
-        ConnectionPermit {
+        connections.unprotected.insert(id, Unprotected { client, signals: [reads, writes] });
+        connections.unprotected_order.insert(id, client);
+        let registration = Registration {
             id,
             connections: Arc::clone(&self.connections),
-            is_authenticated,
-            evicted,
-        }
-    }
-
-    fn acquire_ip_permit(&self, address: IpAddr) -> Option<BudgetPermit> {
-        let share = if self.is_loopback_counted {
-            self.per_ip.of_address(Some(address))
-        } else {
-            self.per_ip.of_remote_address(address)
+            is_protected: AtomicBool::new(false),
         };
-        let ip_permit =
-            share.hold(1).or_else(|| self.evict(Some(address)).then(|| share.hold(1)).flatten());
-        if ip_permit.is_none() {
-            tracing::debug!(%address, listener = self.name, "connection closed: the address has reached its limit");
+        ConnectionPermit {
+            protection: Protection(Some(Arc::new(registration))),
+            bytes_left: STRANGER_BYTES,
+            ends_reads,
+            ends_writes,
+            _permit: permit,
         }
-        ip_permit
     }
 }
 
 /// Raises the limit of open files to the allowed maximum and returns it.
-#[must_use]
-pub fn raise_open_file_limit() -> usize {
+fn raise_open_file_limit() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -192,108 +332,105 @@ pub fn raise_open_file_limit() -> usize {
         .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// The maximum number of connections of a listener, if the process may open `descriptors` files.
-fn max_connections(limits: &ConnectionLimits, descriptors: usize) -> usize {
-    let available = descriptors
-        .saturating_sub(limits.reserved_descriptors)
-        .max(limits.reserved_descriptors / 4);
-    let (numerator, denominator) = limits.share;
-    available
-        .saturating_mul(numerator)
-        .checked_div(denominator)
-        .unwrap_or(available)
-        .clamp(1, limits.max_connections)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Waker};
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+
     use super::*;
 
+    /// Registers connections without sockets, from the address `10.0.0.host`.
+    fn open(limiter: &ConnectionLimiter, host: u8, count: usize) -> Vec<ConnectionPermit> {
+        let permits = Arc::new(Semaphore::new(count));
+        let permit = || Arc::clone(&permits).try_acquire_owned().expect("a permit is free");
+        (0..count).map(|_| limiter.register([10, 0, 0, host].into(), permit())).collect()
+    }
+
+    /// The positions of the connections that were evicted.
+    fn evicted(connections: &mut [ConnectionPermit]) -> Vec<usize> {
+        let mut context = Context::from_waker(Waker::noop());
+        let is_evicted = |open: &mut ConnectionPermit| open.ends_reads.check(&mut context).is_err();
+        let positions = connections.iter_mut().map(is_evicted).enumerate();
+        positions.filter_map(|(position, is_evicted)| is_evicted.then_some(position)).collect()
+    }
+
     #[test]
-    fn connections_leave_descriptors_to_the_log() {
-        let limits = ConnectionLimits {
-            max_connections: 4_096,
-            max_per_address: 1_024,
-            is_loopback_counted: true,
-            reserved_descriptors: 1_024,
-            share: (1, 3),
-        };
-        for (descriptors, connections) in
-            [(usize::MAX, 4_096), (20_000, 4_096), (4_096, 1_024), (256, 85)]
-        {
-            assert_eq!(max_connections(&limits, descriptors), connections, "{descriptors}");
-        }
+    fn a_flood_from_one_address_evicts_its_own_connections() {
+        let limiter = ConnectionLimiter::new(64, 0);
+        let mut others = open(&limiter, 1, 3);
+        others[0].protection.for_client();
+        let mut flood = open(&limiter, 2, MAX_STRANGERS_PER_ADDRESS);
+        limiter.connections.lock().make_room([10, 0, 0, 2].into());
+        assert_eq!((evicted(&mut others), evicted(&mut flood)), (vec![], vec![0]));
+        limiter.connections.lock().make_room([10, 0, 0, 3].into());
+        assert_eq!(evicted(&mut others), [1], "otherwise the oldest unprotected one is evicted");
+        drop((others, flood));
+        let connections = limiter.connections.lock();
+        assert!(connections.protected.is_empty() && connections.unprotected.is_empty());
+        assert!(connections.unprotected_order.by_client.is_empty());
+    }
+
+    #[test]
+    fn only_connections_that_transfer_much_without_credentials_count_as_strangers() {
+        let limiter = ConnectionLimiter::new(64, 0);
+        let mut quiet = open(&limiter, 1, 2 * MAX_STRANGERS);
+        quiet.iter_mut().for_each(|open| open.count(STRANGER_BYTES - 1));
+        quiet[0].protection.for_client();
+        quiet[0].count(STRANGER_BYTES);
+        let mut strangers = open(&limiter, 1, MAX_STRANGERS_PER_ADDRESS + 2);
+        strangers.iter_mut().for_each(|open| open.count(STRANGER_BYTES));
+        assert_eq!(evicted(&mut strangers), [0, 1]);
+        strangers.extend((2..10).flat_map(|host| open(&limiter, host, MAX_STRANGERS / 4)));
+        strangers.iter().for_each(|open| open.protection.count_as_stranger());
+        assert_eq!(strangers.len() - evicted(&mut strangers).len(), MAX_STRANGERS);
+        assert!(evicted(&mut quiet).is_empty());
+    }
+
+    #[test]
+    fn clients_leave_room_for_nodes_and_one_user_cannot_take_all_of_it() {
+        let limiter = ConnectionLimiter::new(64, 0);
+        let protected = || limiter.connections.lock().protected.len();
+        let (connections, share) = (open(&limiter, 1, 64), Budget::new(3));
+        connections.iter().for_each(|open| open.protection.within_share(|| share.clone()));
+        assert_eq!(protected(), 3);
+        connections.iter().for_each(|open| open.protection.for_client());
+        assert_eq!(protected(), 64 - MIN_UNPROTECTED);
+        connections[63].protection.for_node();
+        assert_eq!(protected(), 64 - MIN_UNPROTECTED + 1);
+        drop(connections);
+        assert_eq!((protected(), share.used_bytes()), (0, 0));
     }
 
     #[tokio::test]
-    async fn a_connection_without_an_authenticated_caller_is_evicted_for_a_new_one() {
-        for (max_connections, max_per_address) in [(2, 8), (8, 2)] {
-            let limits = ConnectionLimits {
-                max_connections,
-                max_per_address,
-                is_loopback_counted: true,
-                reserved_descriptors: 0,
-                share: (1, 1),
-            };
-            let limiter = ConnectionLimiter::new("test", &limits).with_eviction();
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            let address = listener.local_addr().expect("an address");
-            let mut callers = Vec::new();
-            let mut next = async || {
-                callers.push(TcpStream::connect(address).await.expect("connect"));
-                limiter.next(&listener).await.expect("a connection").1
-            };
-            let (mut authenticated, mut idle) = (next().await, next().await);
-            authenticated.is_authenticated.store(true, Ordering::Relaxed);
-            let mut new = next().await;
-            assert!(
-                idle.evicted.try_recv().is_err_and(|error| is_closed(&error)),
-                "the unauthenticated connection is closed"
-            );
-            assert!(authenticated.evicted.try_recv().is_err_and(|error| !is_closed(&error)));
-            // Its permit is already in use by the new connection and is not returned twice.
-            drop(idle);
-            assert!(new.evicted.try_recv().is_err_and(|error| !is_closed(&error)));
-            assert_eq!(limiter.connections.lock().open.len(), 2);
-        }
-    }
-
-    fn is_closed(error: &oneshot::error::TryRecvError) -> bool {
-        *error == oneshot::error::TryRecvError::Closed
-    }
-
-    #[tokio::test]
-    async fn a_connection_over_the_limit_of_its_address_is_closed_at_once() {
-        let limits = ConnectionLimits {
-            max_connections: 8,
-            max_per_address: 2,
-            is_loopback_counted: true,
-            reserved_descriptors: 0,
-            share: (1, 1),
-        };
-        let (limiter, listener) = (
-            ConnectionLimiter::new("test", &limits),
-            TcpListener::bind("127.0.0.1:0").await.expect("a port"),
-        );
+    async fn a_new_connection_waits_until_the_evicted_one_is_closed() {
+        let limiter = ConnectionLimiter::new(1, 0);
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let mut callers = Vec::new();
-        for _ in 0..3 {
-            callers.push(TcpStream::connect(address).await.expect("connect"));
+        let _clients = (TcpStream::connect(address).await, TcpStream::connect(address).await);
+        let mut old = limiter.accept("test", &listener).await;
+        let mut new = std::pin::pin!(limiter.accept("test", &listener));
+        tokio::select! {
+            _ = &mut new => panic!("the limit is exceeded"),
+            read = old.read_u8() => assert!(read.is_err()),
         }
-        let mut admitted = vec![limiter.next(&listener).await, limiter.next(&listener).await];
-        let other = tokio::net::TcpSocket::new_v4().expect("a socket");
-        other.bind("127.0.0.2:0".parse().expect("an address")).expect("bind to loopback");
-        let _other = other.connect(address).await.expect("connect");
-        // The third connection of the first address was closed.
-        let (stream, _permit) = limiter.next(&listener).await.expect("a connection");
-        assert_eq!(stream.peer_addr().expect("a peer").ip().to_string(), "127.0.0.2");
-        admitted.pop();
-        let _again = TcpStream::connect(address).await.expect("connect");
-        let (stream, _permit) = limiter.next(&listener).await.expect("a connection");
-        assert_eq!(
-            stream.peer_addr().expect("a peer").ip().to_string(),
-            "127.0.0.1",
-            "a permit is free again"
-        );
+        assert!(old.write_u8(0).await.is_err());
+        assert!(timeout(2 * ACCEPT_PAUSE, &mut new).await.is_err());
+        drop(old);
+        timeout(Duration::from_secs(30), new).await.expect("the permit is free");
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_closed_if_files_have_used_up_their_reserve() {
+        let limiter = ConnectionLimiter { descriptor_ceiling: 0, ..ConnectionLimiter::new(8, 0) };
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let mut client = TcpStream::connect(address).await.expect("connect");
+        tokio::select! {
+            _ = limiter.accept("test", &listener) => panic!("the connection is accepted"),
+            read = client.read_u8() => assert!(read.is_err()),
+        }
     }
 }

@@ -27,6 +27,7 @@ use crate::cert_reloader::CertReloader;
 use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::peer_stream::PeerStream;
 use crate::protocol::Protocol;
+use crate::socket::Socket;
 
 /// Size of the buffer for the server's first bytes.
 const HEAD_BYTES: usize = 1024;
@@ -85,6 +86,7 @@ impl Connector {
     pub async fn stream(&self, address: &str, protocol: Protocol) -> Result<PeerStream, Error> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        let stream = Socket::from(stream);
         let Some(certificates) = &self.certificates else { return Ok(PeerStream::plain(stream)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -18,6 +18,10 @@ use http::{HeaderMap, Method, Request, Uri};
 #[must_use]
 pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
     let headers = request.headers();
+    // HAProxy's health checks have no `Host`. A browser always sends one.
+    if !headers.contains_key("host") && matches!(request.uri().path(), "/readyz" | "/healthz") {
+        return None;
+    }
     if !is_own_host(header_text(headers, "host")) {
         return Some(
             "Host must be localhost or a loopback address; behind a proxy, start the server with --plain",
@@ -62,6 +66,14 @@ mod tests {
     use super::*;
 
     const OWN: &str = "127.0.0.1:7201";
+
+    #[test]
+    fn only_probes_need_no_host() {
+        for (path, is_served) in [("/readyz", true), ("/healthz", true), ("/metrics", false)] {
+            let request = Request::get(path).body(()).expect("the sample is a request");
+            assert_eq!(cross_site(&request).is_none(), is_served, "{path}");
+        }
+    }
 
     #[test]
     fn a_page_of_another_site_cannot_call_a_listener_on_loopback() {

@@ -1,16 +1,24 @@
-//! Accepts the connections of a listener. Handshakes run concurrently, limited in total and for
-//! each IP address.
+//! Accepts the connections of a listener. Handshakes run concurrently. The `ConnectionLimiter`
+//! counts and evicts a connection during its handshake too.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
 
-use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::mpsc;
 
 use crate::acceptor::Acceptor;
-use crate::budget::SharedBudget;
 use crate::connection_limiter::ConnectionLimiter;
-use crate::limits::{MAX_HANDSHAKES, MAX_HANDSHAKES_PER_ADDRESS, MAX_PENDING_CONNECTIONS};
+use crate::limits::{LISTEN_BACKLOG, MAX_PENDING_CONNECTIONS};
 use crate::server_connection::{ConnectionTimeouts, ServerConnection};
+use crate::shutdown::Shutdown;
+
+/// Listens on an address, with an accept queue for many clients that connect at once.
+pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
+}
 
 /// Accepted connections of one listener.
 #[derive(Debug)]
@@ -34,6 +42,28 @@ impl Incoming {
     pub async fn next(&mut self) -> Option<ServerConnection> {
         self.0.recv().await
     }
+
+    /// Runs `serve` for each connection, in a task for which the shutdown waits. Closes the
+    /// listener and returns when the shutdown begins to close.
+    pub async fn serve_each<F>(mut self, shutdown: &Shutdown, serve: impl Fn(ServerConnection) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut closing = std::pin::pin!(shutdown.closing());
+        loop {
+            let connection = tokio::select! {
+                connection = self.next() => connection,
+                () = &mut closing => None,
+            };
+            let Some(connection) = connection else { return };
+            // Boxed, because the task would otherwise have room for the future twice.
+            let (served, in_flight) = (Box::pin(serve(connection)), shutdown.track());
+            tokio::spawn(async move {
+                served.await;
+                drop(in_flight);
+            });
+        }
+    }
 }
 
 async fn accept(
@@ -42,29 +72,16 @@ async fn accept(
     timeouts: ConnectionTimeouts,
     accepted: mpsc::Sender<ServerConnection>,
 ) {
-    let per_ip = SharedBudget::new(usize::MAX, MAX_HANDSHAKES_PER_ADDRESS);
-    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     loop {
-        let accept_next = async {
-            let handshake = Arc::clone(&handshakes).acquire_owned().await.ok()?;
-            Some((limiter.next(&listener).await?, handshake))
+        let socket = tokio::select! {
+            socket = limiter.accept(acceptor.name(), &listener) => socket,
+            () = accepted.closed() => return,
         };
-        let connection = tokio::select! {
-            connection = accept_next => connection,
-            () = accepted.closed() => None,
-        };
-        let Some(((stream, permit), handshake)) = connection else { return };
-        // Fails if the client has already disconnected.
-        let Ok(peer) = stream.peer_addr() else { continue };
-        // The connection is closed if its address has too many handshakes in progress.
-        let Some(ip_permit) = per_ip.of_remote_address(peer.ip()).hold(1) else { continue };
         let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
         tokio::spawn(async move {
-            let opened = acceptor.open(stream).await;
-            drop((handshake, ip_permit));
-            if let Some(stream) = opened {
+            if let Some(stream) = acceptor.open(socket).await {
                 // Fails when the server is shutting down.
-                let _ = accepted.send(ServerConnection::new(stream, permit, &timeouts)).await;
+                let _ = accepted.send(ServerConnection::new(stream, &timeouts)).await;
             }
         });
     }

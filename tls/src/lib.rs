@@ -4,6 +4,7 @@
 //!  ca.crt, tls.crt, tls.key ─> CertReloader ─┬─> Acceptor   incoming connections ─┐
 //!                                            └─> Connector  outgoing connections ─┴─> PeerStream
 //!  ConnectionLimiter, Budget, SharedBudget: limits on connections and memory
+//!  Shutdown: the order in which a server ends its connections
 //! ```
 
 mod acceptor;
@@ -24,6 +25,8 @@ mod not_after;
 mod peer_stream;
 mod protocol;
 mod server_connection;
+mod shutdown;
+mod socket;
 mod write_timeout;
 
 pub use acceptor::Acceptor;
@@ -32,17 +35,16 @@ pub use budget::{Budget, BudgetPermit, SharedBudget};
 pub use cert_files::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE};
 pub use cert_name::CertName;
 pub use cert_reloader::{CertReloader, CertStatus};
-pub use connection_limiter::{
-    ConnectionLimiter, ConnectionLimits, ConnectionPermit, raise_open_file_limit,
-};
+pub use connection_limiter::{ConnectionLimiter, Protection};
 pub use connector::Connector;
 pub use cross_site::{cross_site, is_own_host};
 pub use error::TlsError;
 pub use identity::TlsIdentity;
-pub use incoming::Incoming;
+pub use incoming::{Incoming, listen};
 pub use limits::CERT_CHECK_INTERVAL;
 pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
 pub use peer_stream::{PeerInfo, PeerStream};
 pub use protocol::Protocol;
 pub use server_connection::{ConnectionTimeouts, ServerConnection};
-pub use write_timeout::WriteTimeout;
+pub use shutdown::{InFlight, Shutdown};
+pub use socket::Socket;

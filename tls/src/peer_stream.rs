@@ -4,16 +4,16 @@ use std::io::{Error, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 use crate::cert_files::names;
 use crate::cert_name::CertName;
+use crate::connection_limiter::Protection;
+use crate::socket::Socket;
 
 /// A TCP connection, with or without TLS.
 #[derive(Debug)]
@@ -27,8 +27,8 @@ pub struct PeerStream {
 
 #[derive(Debug)]
 enum Transport {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(Socket),
+    Tls(Box<TlsStream<Socket>>),
 }
 
 /// The other end of a connection.
@@ -38,9 +38,9 @@ pub struct PeerInfo {
     pub address: Option<SocketAddr>,
     /// The names in the peer's certificate. Empty if the peer has no certificate.
     pub names: Arc<[CertName]>,
-    /// Whether a caller has authenticated on this connection. Unauthenticated connections can be
+    /// A server protects the connection when a caller has authenticated on it. Until then it can be
     /// closed to make room for new ones.
-    pub is_authenticated: Arc<AtomicBool>,
+    pub protection: Protection,
 }
 
 impl PeerInfo {
@@ -51,28 +51,26 @@ impl PeerInfo {
         let name = self.names.first();
         name.map_or_else(|| "loopback".to_owned(), |name| format!("certificate {name}"))
     }
-
-    /// Marks the connection as authenticated.
-    pub fn set_authenticated(&self) {
-        self.is_authenticated.store(true, Ordering::Relaxed);
-    }
 }
 
 impl PeerStream {
     /// A connection without TLS.
-    #[must_use]
-    pub fn plain(stream: TcpStream) -> Self {
-        let peer = PeerInfo { address: stream.peer_addr().ok(), ..PeerInfo::default() };
+    pub(crate) fn plain(stream: Socket) -> Self {
+        let peer = PeerInfo {
+            address: stream.peer_address(),
+            names: Arc::default(),
+            protection: stream.protection(),
+        };
         Self { transport: Transport::Plain(stream), head: Vec::new(), peer }
     }
 
-    pub(crate) fn encrypted(stream: TlsStream<TcpStream>, head: Vec<u8>) -> Self {
+    pub(crate) fn encrypted(stream: TlsStream<Socket>, head: Vec<u8>) -> Self {
         let (tcp, connection) = stream.get_ref();
         let leaf = connection.peer_certificates().and_then(<[_]>::first);
         let peer = PeerInfo {
-            address: tcp.peer_addr().ok(),
+            address: tcp.peer_address(),
             names: leaf.map(names).unwrap_or_default().into(),
-            ..PeerInfo::default()
+            protection: tcp.protection(),
         };
         Self { transport: Transport::Tls(Box::new(stream)), head, peer }
     }

@@ -1,5 +1,4 @@
-//! An accepted connection with its timeouts. It holds a permit of the `ConnectionLimiter` while it
-//! is open.
+//! An accepted connection with its timeouts.
 //!
 //! HTTP/2 keep-alive detects dead clients only after the first request, so a new connection must
 //! send its first bytes within a separate timeout.
@@ -7,8 +6,6 @@
 use std::future::Future as _;
 use std::io::{Error, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-use crate::connection_limiter::ConnectionPermit;
+use crate::cert_name::CertName;
 use crate::peer_stream::{PeerInfo, PeerStream};
 use crate::write_timeout::WriteTimeout;
 
@@ -37,27 +34,20 @@ pub struct ServerConnection {
     /// How many of the first bytes have not arrived yet, and their deadline.
     first_bytes: Option<(usize, Pin<Box<Sleep>>)>,
     write_timeout: WriteTimeout,
-    permit: ConnectionPermit,
-    is_evicted: bool,
 }
 
 impl ServerConnection {
-    /// Adds the permit and the timeouts to a connection.
-    #[must_use]
-    pub fn new(
-        stream: PeerStream,
-        permit: ConnectionPermit,
-        timeouts: &ConnectionTimeouts,
-    ) -> Self {
+    /// Adds the timeouts to a connection. A client certificate protects it from eviction.
+    pub(crate) fn new(stream: PeerStream, timeouts: &ConnectionTimeouts) -> Self {
+        let peer = stream.peer();
+        match peer.names.first() {
+            Some(CertName::Node { .. }) => peer.protection.for_node(),
+            Some(CertName::Client(_)) => peer.protection.for_client(),
+            None => {}
+        }
         let first_bytes =
             timeouts.first_bytes.map(|(bytes, within)| (bytes, Box::pin(sleep(within))));
-        Self {
-            stream,
-            first_bytes,
-            write_timeout: WriteTimeout::new(timeouts.blocked_write),
-            permit,
-            is_evicted: false,
-        }
+        Self { stream, first_bytes, write_timeout: WriteTimeout::new(timeouts.blocked_write) }
     }
 
     /// The other end of the connection.
@@ -73,11 +63,6 @@ impl AsyncRead for ServerConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<(), Error>> {
-        if self.is_evicted || Pin::new(&mut self.permit.evicted).poll(context).is_ready() {
-            self.is_evicted = true;
-            let text = "unauthenticated connection closed to make room for a new one";
-            return Poll::Ready(Err(Error::new(ErrorKind::ConnectionAborted, text)));
-        }
         let filled_before = buffer.filled().len();
         let outcome = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Some((missing, deadline)) = &mut self.first_bytes {
@@ -135,11 +120,6 @@ impl Connected for ServerConnection {
     type ConnectInfo = PeerInfo;
 
     fn connect_info(&self) -> PeerInfo {
-        let peer = self.stream.connect_info();
-        // A client certificate counts as authentication, which protects against eviction.
-        if !peer.names.is_empty() {
-            self.permit.is_authenticated.store(true, Ordering::Relaxed);
-        }
-        PeerInfo { is_authenticated: Arc::clone(&self.permit.is_authenticated), ..peer }
+        self.stream.connect_info()
     }
 }

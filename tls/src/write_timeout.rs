@@ -10,20 +10,19 @@ use tokio::time::{Sleep, sleep};
 
 /// Timeout of a blocked write.
 #[derive(Debug)]
-pub struct WriteTimeout {
+pub(crate) struct WriteTimeout {
     timeout: Duration,
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl WriteTimeout {
     /// A blocked write fails after `timeout`.
-    #[must_use]
-    pub const fn new(timeout: Duration) -> Self {
+    pub(crate) const fn new(timeout: Duration) -> Self {
         Self { timeout, deadline: None }
     }
 
     /// Returns the outcome of a write, or a timeout if it has been pending for too long.
-    pub fn check<T>(
+    pub(crate) fn check<T>(
         &mut self,
         outcome: Poll<Result<T, Error>>,
         context: &mut Context<'_>,

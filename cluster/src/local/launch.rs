@@ -17,6 +17,8 @@ use crate::limits::{GROUPS, LOG_TAIL_BYTES, LOG_TAIL_LINES};
 
 /// Environment variable with the directory of a backup, which a new node loads.
 const RESTORE_VARIABLE: &str = "TERCET_RESTORE";
+/// Environment variable with the time for which a node keeps serving after SIGTERM.
+const SHUTDOWN_DELAY_VARIABLE: &str = "TERCET_SHUTDOWN_DELAY_MS";
 /// The first file descriptor after standard input, output and error.
 const FIRST_INHERITED_FD: RawFd = 3;
 
@@ -39,6 +41,10 @@ pub(super) fn launch(
             RESTORE_VARIABLE,
             std::path::absolute(&backup).map_err(Error::on(Path::new(&backup)))?,
         );
+    }
+    // A local cluster has no load balancer to wait for, unless the user sets the variable.
+    if std::env::var_os(SHUTDOWN_DELAY_VARIABLE).is_none() {
+        command.env(SHUTDOWN_DELAY_VARIABLE, "0");
     }
     command.args(arguments(cluster, kind, entry, &security)).arg("--data").arg(&data);
     let child = spawn(&mut command, directory, &log)?;

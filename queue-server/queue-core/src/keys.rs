@@ -100,6 +100,14 @@ pub(crate) fn pack_offset(number: u64) -> u8 {
 /// The length of the prefix that most keys have: the kind and the queue.
 const PREFIX_BYTES: usize = 5;
 
+/// The queue that a changed row may belong to. Whatever changes a queue writes such a row. Other
+/// rows, such as those of topics, can yield an unrelated queue.
+#[must_use]
+pub fn queue_of_key(key: &[u8]) -> Option<QueueId> {
+    let [_kind, id @ ..] = *key.first_chunk::<PREFIX_BYTES>()?;
+    Some(QueueId(u32::from_be_bytes(id)))
+}
+
 /// Starts a key with its kind and queue. `bytes` is the length of the whole key.
 fn start(kind: u8, queue: QueueId, bytes: usize) -> Writer {
     let mut key = Writer::with_capacity(bytes);

@@ -152,6 +152,7 @@ pub use filter::FilterKind;
 pub use find_message::{LocatedMessage, MessageLookup};
 pub use ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permission, Secret, is_key_id};
+pub use keys::queue_of_key;
 pub use message::{Header, MessageRow, Origin, TopicOrigin};
 pub use message_attributes::{MessageAttribute, append_attributes};
 pub use message_trace::{EventPage, MessageTrace};

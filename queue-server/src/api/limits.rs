@@ -3,20 +3,16 @@
 
 use std::time::Duration;
 
-use tls::{ConnectionLimits, ConnectionTimeouts};
+use tls::ConnectionTimeouts;
 
-/// The connection limits of each of the three listeners (gRPC, HTTP, TCP), in total and per client
-/// address. Some file descriptors are reserved for the log, the storage and the other nodes, and
-/// each listener may use a third of the rest.
-pub(crate) const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
-    max_connections: 4_096,
-    max_per_address: 1_024,
-    is_loopback_counted: true,
-    reserved_descriptors: 1_024,
-    share: (1, 3),
-};
+/// Connections of the three listeners (gRPC, HTTP, TCP) together. A low limit of open files reduces
+/// it.
+pub(crate) const MAX_CONNECTIONS: usize = 20_000;
 /// A connection is closed when its client reads nothing for this long.
 pub(crate) const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// HTTP and TCP: these protocols have their own timeouts for the first bytes.
+pub(crate) const CONNECTION_TIMEOUTS: ConnectionTimeouts =
+    ConnectionTimeouts { first_bytes: None, blocked_write: WRITE_STALL_TIMEOUT };
 
 /// Bytes of the request bodies of authenticated callers, in each of the four APIs. gRPC counts a
 /// body until it is decoded, and the other APIs until its call ends.
@@ -70,7 +66,7 @@ pub(crate) const MAX_GRPC_PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
 pub(crate) const MAX_GRPC_PENDING_RESETS: usize = MAX_GRPC_STREAMS as usize;
 
 const _: () = assert!(MAX_GRPC_LONG_CALLS + 256 <= MAX_GRPC_STREAMS);
-const _: () = assert!(CONNECTION_LIMITS.max_per_address < CONNECTION_LIMITS.max_connections);
+const _: () = assert!(replica::limits::MAX_CALLS_PER_CONNECTION <= MAX_GRPC_STREAMS as usize);
 const _: () = assert!(GRPC_CALL_TIMEOUT.as_millis() > proto::limits::MAX_WAIT_MS as u128 + 3_000);
 const _: () = assert!(KEY_SHARE_BYTES > 4 * proto::limits::MAX_WIRE_BYTES);
 const _: () = assert!(2 * KEY_SHARE_BYTES <= RESPONSE_BUDGET_BYTES);

@@ -10,7 +10,11 @@
 //! Nodes authenticate each other by their certificates. The forwarding node has already authorized
 //! the caller, and the request id identifies the caller to the group.
 //!
-//! Invariant: a request that may have been applied is not sent again.
+//! A forwarded call is given up as soon as another leader is known. Its answer is then *lost*: the
+//! old leader may have applied it.
+//!
+//! Invariant: after a lost answer only a repeatable call is sent again, only to the same group, and
+//! any failure of it has an unknown outcome.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -37,12 +41,14 @@ use super::topics::FencedCreateTopic;
 use super::{QueueService, ServiceState};
 
 /// How long a call waits for a leader.
-pub(super) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The first and the longest pause between attempts.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
+const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(100);
 /// A rewind takes several commands if the queue has very many lanes (its sub-queues by priority,
 /// tenant and message group).
 pub(super) const REWIND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +70,14 @@ pub(crate) trait LeaderCall: Message + Default + Clone {
         Duration::ZERO
     }
 
+    /// Takes the time that an attempt has `waited` off the wait of the next one.
+    fn shorten_wait(&mut self, _waited: Duration) {}
+
+    /// Whether a call without a request id may be sent again although it may have been applied.
+    fn is_idempotent(&self) -> bool {
+        false
+    }
+
     fn run_at_leader(
         self,
         service: &QueueService,
@@ -82,10 +96,13 @@ pub(crate) trait NamedCall: LeaderCall {
 /// - `on Queue field` or `on Topic field` implements [`NamedCall`] with the name in that field.
 /// - `id field` names the field with the request id.
 /// - `wait closure` computes [`LeaderCall::wait`].
+/// - `shorten closure` implements [`LeaderCall::shorten_wait`].
+/// - `idempotent closure` computes [`LeaderCall::is_idempotent`].
 macro_rules! leader_calls {
     ($(
         $request:ident -> $reply:ty: $method:ident
-        $(on $kind:ident $name:ident)? $(, id $id:ident)? $(, wait $wait:expr)?;
+        $(on $kind:ident $name:ident)? $(, id $id:ident)? $(, wait $wait:expr)?
+        $(, shorten $shorten:expr)? $(, idempotent $idempotent:expr)?;
     )*) => {
         $(impl LeaderCall for $request {
             type Reply = $reply;
@@ -99,6 +116,16 @@ macro_rules! leader_calls {
             $(fn wait(&self) -> Duration {
                 let wait: fn(&Self) -> Duration = $wait;
                 wait(self)
+            })?
+
+            $(fn shorten_wait(&mut self, waited: Duration) {
+                let shorten: fn(&mut Self, u32) = $shorten;
+                shorten(self, u32::try_from(waited.as_millis()).unwrap_or(u32::MAX));
+            })?
+
+            $(fn is_idempotent(&self) -> bool {
+                let is_idempotent: fn(&Self) -> bool = $idempotent;
+                is_idempotent(self)
             })?
 
             async fn run_at_leader(
@@ -129,21 +156,32 @@ macro_rules! leader_calls {
 
 leader_calls! {
     FencedCreateQueue -> CreateQueueReply: create_queue_in;
-    GetQueueRequest -> GetQueueReply: get_queue_in on Queue queue;
-    GetAttributesRequest -> QueueAttributes: get_attributes_in on Queue queue;
+    GetQueueRequest -> GetQueueReply: get_queue_in on Queue queue, idempotent |_| true;
+    GetAttributesRequest -> QueueAttributes: get_attributes_in on Queue queue, idempotent |_| true;
     SetQueueAttributesRequest -> SetQueueAttributesReply: set_queue_in on Queue queue, id request;
     DeleteQueueRequest -> DeleteQueueReply: delete_queue_in on Queue queue, id request;
     PurgeQueueRequest -> PurgeQueueReply: purge_queue_in on Queue queue, id request;
     IsRepeatRequest -> bool: is_repeat_in on Queue queue, id request;
-    ListQueuesRequest -> ListQueuesReply: list_queues_in;
-    ListDeadLetterSourcesRequest -> ListDeadLetterSourcesReply: list_sources_in;
+    ListQueuesRequest -> ListQueuesReply: list_queues_in, idempotent |_| true;
+    ListDeadLetterSourcesRequest -> ListDeadLetterSourcesReply: list_sources_in,
+        idempotent |_| true;
 
-    SendRequest -> SendReply: send_in on Queue queue, id request;
+    SendRequest -> SendReply: send_in on Queue queue, id request,
+        idempotent |call| !call.idempotency_key.is_empty();
     ReceiveRequest -> ReceiveReply: receive_in on Queue queue, id request, wait |call| {
         // The queue's default wait has the same upper limit.
         Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::MAX_WAIT_MS).into())
+    }, shorten |call, waited_ms| {
+        // Only the leader knows the default wait. A poll that has used much of it waits no more.
+        let has_waited = Duration::from_millis(waited_ms.into()) > LEADER_TIMEOUT;
+        let left_ms = call.wait_ms.map(|wait_ms| wait_ms.saturating_sub(waited_ms));
+        call.wait_ms = left_ms.or(has_waited.then_some(0));
+    }, idempotent |_| {
+        // A receive without a key is a new one. Nobody gets the messages of the lost answer; they
+        // become visible when their leases end, as they do if the client polls again.
+        true
     };
-    FindReceiveRequest -> bool: find_receive_in on Queue queue;
+    FindReceiveRequest -> bool: find_receive_in on Queue queue, idempotent |_| true;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
     AckRequest -> AckReply: ack_in on Queue queue, id request;
     ExtendRequest -> ExtendReply: extend_in on Queue queue, id request;
@@ -153,31 +191,34 @@ leader_calls! {
     TakeTransactionChecksRequest -> TakeTransactionChecksReply:
         take_transaction_checks_in on Queue queue, id request, wait |call| {
         Duration::from_millis(call.wait_ms.into())
-    };
+    }, shorten |call, waited_ms| call.wait_ms = call.wait_ms.saturating_sub(waited_ms);
 
-    SearchRequest -> SearchReply: search_in on Queue queue;
-    ExplainRequest -> ExplainReply: explain_in on Queue queue;
-    ListEventsRequest -> ListEventsReply: list_events_in on Queue queue;
+    SearchRequest -> SearchReply: search_in on Queue queue, idempotent |_| true;
+    ExplainRequest -> ExplainReply: explain_in on Queue queue, idempotent |_| true;
+    ListEventsRequest -> ListEventsReply: list_events_in on Queue queue, idempotent |_| true;
     RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| REWIND_TIMEOUT;
     StartRedriveRequest -> StartRedriveReply: start_redrive_in on Queue queue, id request;
     StopRedriveRequest -> StopRedriveReply: stop_redrive_in on Queue queue, id request;
-    GetRedriveRequest -> GetRedriveReply: get_redrive_in on Queue queue;
+    GetRedriveRequest -> GetRedriveReply: get_redrive_in on Queue queue, idempotent |_| true;
 
     MigrateQueueRequest -> MigrateQueueReply: migrate_queue_in on Queue queue, id request;
     CancelMigrationRequest -> CancelMigrationReply: cancel_migration_in on Queue queue, id request;
-    GetMigrationRequest -> GetMigrationReply: get_migration_in;
+    GetMigrationRequest -> GetMigrationReply: get_migration_in, idempotent |_| true;
 
     FencedCreateTopic -> CreateTopicReply: create_topic_in;
-    ListTopicsRequest -> ListTopicsReply: list_topics_in;
-    GetTopicRequest -> GetTopicReply: get_topic_in on Topic topic;
+    ListTopicsRequest -> ListTopicsReply: list_topics_in, idempotent |_| true;
+    GetTopicRequest -> GetTopicReply: get_topic_in on Topic topic, idempotent |_| true;
     SetTopicAttributesRequest -> SetTopicAttributesReply: set_topic_in on Topic topic, id request;
     DeleteTopicRequest -> DeleteTopicReply: delete_topic_in on Topic topic, id request;
     SubscribeRequest -> SubscribeReply: subscribe_in on Topic topic, id request;
-    ListSubscriptionsRequest -> ListSubscriptionsReply: list_subscriptions_in on Topic topic;
-    GetSubscriptionRequest -> GetSubscriptionReply: get_subscription_in on Topic topic;
+    ListSubscriptionsRequest -> ListSubscriptionsReply: list_subscriptions_in on Topic topic,
+        idempotent |_| true;
+    GetSubscriptionRequest -> GetSubscriptionReply: get_subscription_in on Topic topic,
+        idempotent |_| true;
     SetSubscriptionRequest -> SetSubscriptionReply: set_subscription_in on Topic topic, id request;
     UnsubscribeRequest -> UnsubscribeReply: unsubscribe_in on Topic topic, id request;
-    PublishRequest -> PublishReply: publish_in on Topic topic, id request;
+    PublishRequest -> PublishReply: publish_in on Topic topic, id request,
+        idempotent |call| !call.idempotency_key.is_empty();
 
     QueuesRequest -> QueuesReply: queue_overview_in;
     OutboxStatusRequest -> OutboxStatusReply: outbox_status_in;
@@ -188,29 +229,29 @@ leader_calls! {
 
 impl QueueService {
     /// Runs a call at the leader of the group that its queue or topic is in.
-    pub(super) async fn at_leader<C: NamedCall>(&self, call: C) -> ServiceResult<C::Reply> {
-        let mut migrated_to = None;
-        let until = Instant::now() + LEADER_TIMEOUT;
-        let mut pause = MIN_PAUSE;
+    pub(super) async fn at_leader<C: NamedCall>(&self, mut call: C) -> ServiceResult<C::Reply> {
+        let mut retries = Retries::new();
+        let mut group = self.group_of(&call).await?;
         loop {
-            let group = match migrated_to.take() {
-                Some(group) => self.router().group(GroupId(group))?,
-                None => self.group_of(&call).await?,
+            let began = Instant::now();
+            let mut failure = match self.attempt(&group, &call).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
             };
-            let answer = match self.at_leader_of(&group, &call).await {
-                Err(error) if error.is_missing() => {
-                    Err(self.confirm_missing(group.id(), &call, error).await)
-                }
-                answer => answer,
-            };
-            let error = match answer {
-                Err(error) if is_misrouted(&error, call.request_id()) => error,
-                answer => return answer,
-            };
-            if let ServiceError::Migrated { group } = error {
-                migrated_to = group;
+            if failure.error.is_missing() {
+                failure.error = self.confirm_missing(group.id(), &call, failure.error).await;
             }
-            pause = back_off(&group, pause, until).await.ok_or(error)?;
+            let migrated_to =
+                if let ServiceError::Migrated { group } = failure.error { group } else { None };
+            let is_misrouted = is_misrouted(&failure.error, call.request_id());
+            let pause = retries.next_pause(failure, is_misrouted, &mut call, began)?;
+            back_off(&group, pause).await;
+            if !retries.is_in_doubt {
+                group = match migrated_to {
+                    Some(group) => self.router().group(GroupId(group))?,
+                    None => self.group_of(&call).await?,
+                };
+            }
         }
     }
 
@@ -220,37 +261,55 @@ impl QueueService {
         group: GroupId,
         call: &C,
     ) -> ServiceResult<C::Reply> {
-        let group = self.router().group(group)?;
-        let until = Instant::now() + LEADER_TIMEOUT;
-        let mut pause = MIN_PAUSE;
+        let (group, mut call) = (self.router().group(group)?, call.clone());
+        let mut retries = Retries::new();
         loop {
-            match self.at_leader_of(&group, call).await {
-                Err(error @ ServiceError::NotLeader { .. }) => {
-                    pause = back_off(&group, pause, until).await.ok_or(error)?;
-                }
-                answer => return answer,
-            }
+            let began = Instant::now();
+            let failure = match self.attempt(&group, &call).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
+            };
+            let pause = retries.next_pause(failure, false, &mut call, began)?;
+            back_off(&group, pause).await;
         }
     }
 
     /// Runs a call once, at the last known leader of a group. Unlike [`Self::in_group`], it does
-    /// not retry after `NotLeader`.
+    /// not retry.
     pub(super) async fn at_leader_of<C: LeaderCall>(
         &self,
         group: &Group<QueueMachine>,
         call: &C,
     ) -> ServiceResult<C::Reply> {
+        self.attempt(group, call).await.map_err(|failure| failure.error)
+    }
+
+    async fn attempt<C: LeaderCall>(
+        &self,
+        group: &Group<QueueMachine>,
+        call: &C,
+    ) -> Result<C::Reply, FailedAttempt> {
         if group.is_leader() {
-            return call.clone().run_at_leader(self, group).boxed().await;
+            let answer = call.clone().run_at_leader(self, group).boxed().await;
+            return answer.map_err(|error| FailedAttempt::answered(error, !group.is_leader()));
         }
-        let leader = group.leader().ok_or(ServiceError::NotLeader { leader: None })?;
+        let no_leader = || FailedAttempt::answered(ServiceError::NotLeader { leader: None }, false);
+        let leader = group.leader().ok_or_else(no_leader)?;
         let forwarded = ForwardedCall {
             name: C::NAME.to_owned(),
             group: group.id().0,
             request: call.encode_to_vec().into(),
             traceparent: traces::traceparent().unwrap_or_default(),
         };
-        self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).await
+        let answer = self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).boxed();
+        match group.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).boxed().await {
+            Some(Ok(answer)) => answer.map_err(|error| {
+                let is_deposed = group.leader().is_none_or(|now| now.node != leader.node);
+                FailedAttempt::answered(error, is_deposed)
+            }),
+            Some(Err(broken)) => Err(FailedAttempt::lost(broken)),
+            None => Err(FailedAttempt::lost("the leader changed before it replied")),
+        }
     }
 
     /// The group for a call. If the queue has migrated, a retry still goes to the group of its
@@ -294,24 +353,27 @@ impl QueueService {
         }
     }
 
-    /// Sends a call to a node and waits for its reply.
+    /// Sends a call to a node and waits for its answer. Fails if the answer is lost.
     async fn forward<R: Message + Default>(
         &self,
         to: &Leader,
         call: &ForwardedCall,
         time_limit: Duration,
-    ) -> ServiceResult<R> {
+    ) -> Result<ServiceResult<R>, TransportError> {
         let call = call.encode_to_vec().into();
-        let answer = self.node().replica().forward_call(to, call, time_limit).await;
-        let answer = answer.map_err(|error| match error {
-            TransportError::Unreachable { .. } => ServiceError::NotLeader { leader: None },
-            TransportError::Broken { .. } => ServiceError::unknown(error),
-        })?;
-        let reply = ForwardedReply::decode(answer).map_err(ServiceError::unknown)?;
-        if let Some(error) = reply.error() {
-            return Err(error);
+        let decode = |answer: Bytes| {
+            let reply = ForwardedReply::decode(answer).map_err(ServiceError::unknown)?;
+            if let Some(error) = reply.error() {
+                return Err(error);
+            }
+            R::decode(reply.reply).map_err(ServiceError::unknown)
+        };
+        match self.node().replica().forward_call(to, call, time_limit).await {
+            Err(TransportError::Unreachable { .. }) => {
+                Ok(Err(ServiceError::NotLeader { leader: None }))
+            }
+            answer => answer.map(decode),
         }
-        R::decode(reply.reply).map_err(ServiceError::unknown)
     }
 
     /// Fetches the status of another node. Fails if that node does not respond in time.
@@ -321,7 +383,7 @@ impl QueueService {
         time_limit: Duration,
     ) -> ServiceResult<StatusReply> {
         let call = ForwardedCall { name: NODE_STATUS.to_owned(), ..ForwardedCall::default() };
-        self.forward(node, &call, time_limit).await
+        self.forward(node, &call, time_limit).await.map_err(ServiceError::unknown)?
     }
 }
 
@@ -338,19 +400,75 @@ fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool 
     }
 }
 
-/// Starts a new lookup of the group's leader and sleeps for `pause`. Returns the pause before the
-/// next attempt, or `None` without sleeping if the pause would reach the deadline.
-async fn back_off(
-    group: &Group<QueueMachine>,
-    pause: Duration,
-    until: Instant,
-) -> Option<Duration> {
-    if Instant::now() + pause >= until {
-        return None;
+/// An attempt that has no reply.
+struct FailedAttempt {
+    error: ServiceError,
+    /// The outcome is unknown because the leader or the connection to it was lost.
+    is_lost: bool,
+}
+
+impl FailedAttempt {
+    const fn answered(error: ServiceError, is_deposed: bool) -> Self {
+        let is_lost = is_deposed && matches!(error, ServiceError::Unknown { .. });
+        Self { error, is_lost }
     }
+
+    fn lost(reason: impl std::fmt::Display) -> Self {
+        Self { error: ServiceError::unknown(reason), is_lost: true }
+    }
+}
+
+/// Decides whether and when a call is sent again.
+struct Retries {
+    until: Instant,
+    pause: Duration,
+    /// Whether an earlier attempt may have been applied.
+    is_in_doubt: bool,
+}
+
+impl Retries {
+    fn new() -> Self {
+        Self { until: Instant::now() + LEADER_TIMEOUT, pause: MIN_PAUSE, is_in_doubt: false }
+    }
+
+    /// Returns the pause before the next attempt, or the error with which the call ends. The failed
+    /// attempt `began` at that time. If it `is_misrouted`, the next may go to another group.
+    fn next_pause(
+        &mut self,
+        FailedAttempt { error, is_lost }: FailedAttempt,
+        is_misrouted: bool,
+        call: &mut impl LeaderCall,
+        began: Instant,
+    ) -> ServiceResult<Duration> {
+        let may_retry = if is_lost {
+            call.request_id().is_some() || call.is_idempotent()
+        } else {
+            matches!(error, ServiceError::NotLeader { .. }) || (is_misrouted && !self.is_in_doubt)
+        };
+        self.is_in_doubt |= is_lost;
+        // The wait of a long poll is no wait for a leader.
+        let waited = began.elapsed().min(call.wait());
+        self.until += waited;
+        call.shorten_wait(waited);
+        let pause = self.pause;
+        self.pause = MAX_PAUSE.min(pause * 2);
+        if may_retry && Instant::now() + pause < self.until {
+            return Ok(pause);
+        }
+        Err(match error {
+            ServiceError::Refused { text, .. } if self.is_in_doubt => {
+                ServiceError::unknown(format!("an answer was lost, and then: {text}"))
+            }
+            error if self.is_in_doubt => error.after_change(),
+            error => error,
+        })
+    }
+}
+
+/// Starts a new lookup of the group's leader and sleeps for `pause`.
+async fn back_off(group: &Group<QueueMachine>, pause: Duration) {
     group.refresh_leader();
     sleep(pause).await;
-    Some(MAX_PAUSE.min(pause * 2))
 }
 
 /// Converts a request id to the state machine's form. Fails if the id belongs to another group.
@@ -567,6 +685,7 @@ impl ForwardedCalls {
     async fn reply(&self, call: Bytes) -> ServiceResult<Vec<u8>> {
         let stopping = || ServiceError::not_applied("the node is stopping");
         let service = QueueService(self.0.upgrade().ok_or_else(stopping)?);
+        let _in_flight = service.node().shutdown().track();
         let call = ForwardedCall::decode(call).map_err(ServiceError::not_applied)?;
         let traceparent = Some(call.traceparent.as_str());
         let span = proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
@@ -605,6 +724,61 @@ mod tests {
             let bytes = ForwardedReply::from(Err(error.clone())).encode_to_vec();
             let reply = ForwardedReply::decode(&bytes[..]).expect("the reply decodes");
             assert_eq!(reply.error(), Some(error));
+        }
+    }
+
+    /// Whether the call is sent again after a lost answer.
+    fn is_repeated(mut call: impl LeaderCall) -> bool {
+        let lost = FailedAttempt::lost("no answer");
+        let next = Retries::new().next_pause(lost, false, &mut call, Instant::now());
+        next.inspect_err(|error| assert!(matches!(error.outcome(), Outcome::Unknown(_)))).is_ok()
+    }
+
+    #[test]
+    fn only_a_call_that_cannot_be_applied_twice_is_repeated_after_a_lost_answer() {
+        let request = Some(wire::RequestId { session: 1, ..wire::RequestId::default() });
+        let idempotency_key = "key".to_owned();
+        assert!(is_repeated(SendRequest { request, ..SendRequest::default() }));
+        assert!(is_repeated(SendRequest { idempotency_key, ..SendRequest::default() }));
+        assert!(is_repeated(GetQueueRequest::default()));
+        assert!(!is_repeated(SendRequest::default()));
+        assert!(!is_repeated(PublishRequest::default()));
+        assert!(!is_repeated(PurgeQueueRequest::default()));
+        assert!(!is_repeated(AckRequest::default()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_lost_answer_each_failure_has_an_unknown_outcome() {
+        for error in [
+            ServiceError::from(Refusal::QueueFull),
+            ServiceError::from(Refusal::QueueMigrated),
+            ServiceError::Migrated { group: Some(2) },
+            ServiceError::not_applied("busy"),
+            ServiceError::NotLeader { leader: None },
+        ] {
+            let mut call = SendRequest { idempotency_key: "key".to_owned(), ..Default::default() };
+            let (mut retries, mut failure) = (Retries::new(), FailedAttempt::lost("no answer"));
+            let last = loop {
+                let is_misrouted = is_misrouted(&failure.error, None);
+                match retries.next_pause(failure, is_misrouted, &mut call, Instant::now()) {
+                    Ok(pause) => sleep(pause).await,
+                    Err(last) => break last,
+                }
+                failure = FailedAttempt::answered(error.clone(), false);
+            };
+            assert!(matches!(last.outcome(), Outcome::Unknown(_)), "{error}: {last:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_poll_continues_at_a_new_leader_for_the_rest_of_its_wait() {
+        let mut call = ReceiveRequest { wait_ms: Some(20_000), ..ReceiveRequest::default() };
+        let mut retries = Retries::new();
+        for left_ms in [12_000, 4_000] {
+            let began = Instant::now();
+            sleep(Duration::from_secs(8)).await;
+            let next = retries.next_pause(FailedAttempt::lost("deposed"), false, &mut call, began);
+            assert_eq!((next.is_ok(), call.wait_ms), (true, Some(left_ms)));
         }
     }
 

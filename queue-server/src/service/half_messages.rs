@@ -62,7 +62,7 @@ impl QueueService {
     ) -> ServiceResult<TakeTransactionChecksReply> {
         let partitions = self.partition_count(&call.queue)?;
         if partitions == 1 {
-            return self.at_leader(call).await;
+            return self.poll_until_closing(call.request, Box::pin(self.at_leader(call))).await;
         }
         if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
@@ -82,7 +82,7 @@ impl QueueService {
                     return Ok(reply);
                 }
             }
-            if Instant::now() >= until {
+            if Instant::now() >= until || self.node().shutdown().is_closing() {
                 return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + PARTITIONED_POLL_INTERVAL)).await;
@@ -128,7 +128,7 @@ impl QueueService {
                     other => return Err(other.into()),
                 }
             }
-            if Instant::now() >= until {
+            if Instant::now() >= until || self.node().shutdown().is_closing() {
                 return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;

@@ -89,7 +89,7 @@ pub(crate) struct QueueService(Arc<ServiceState>);
 
 struct ServiceState {
     router: Router,
-    waiters: Waiters,
+    waiters: Arc<Waiters>,
     request_durations: RequestDurations,
     /// Round-robin counter for calls that may go to any partition of a queue.
     next_partition: AtomicU32,
@@ -99,7 +99,7 @@ impl QueueService {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self(Arc::new(ServiceState {
             router: Router::new(node),
-            waiters: Waiters::default(),
+            waiters: Arc::default(),
             request_durations: RequestDurations::default(),
             next_partition: AtomicU32::new(0),
         }))
@@ -113,11 +113,17 @@ impl QueueService {
         &self.0.request_durations
     }
 
+    /// Fails as not applied if the node is ending its waits and connections.
+    pub(crate) fn check_not_closing(&self) -> ServiceResult<()> {
+        let is_closing = self.node().shutdown().is_closing();
+        if is_closing { Err(ServiceError::not_applied("the node is stopping")) } else { Ok(()) }
+    }
+
     fn router(&self) -> &Router {
         &self.0.router
     }
 
-    fn waiters(&self) -> &Waiters {
+    fn waiters(&self) -> &Arc<Waiters> {
         &self.0.waiters
     }
 
@@ -132,7 +138,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let started = Instant::now();
+        let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
         let subject = operation.audit_subject();
         let audit = subject.map(|subject| AuditEntry::new(caller.name(), O::NAME, subject));
         let result = match Self::admit(caller, &mut operation) {

@@ -157,7 +157,7 @@ impl QueueService {
     where
         O: ServiceOperation + NamedCall<Reply = <O as ServiceOperation>::Reply>,
     {
-        let started = Instant::now();
+        let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
         let admitted = Self::admit(caller, &mut operation);
         let result = match admitted.and_then(|()| self.locally_led_group(&operation)) {
             Ok(Some(group)) => operation.run_at_leader(self, &group).boxed().await,

@@ -35,6 +35,7 @@ use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{NamedCall, request_id};
 use super::queues::FencedCreateQueue;
+use super::waiters::Waiters;
 
 /// At this interval a waiting receive looks up the partitions again. It then also tries a partition
 /// that has no replica on this node, because new messages there cannot wake it.
@@ -355,9 +356,8 @@ impl QueueService {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        Ok(FindReadyReply {
-            partition: self.wait_for_ready_partition(&call.queue, call.first, until).await?,
-        })
+        let ready = self.wait_for_ready_partition(&call.queue, call.first, until);
+        Ok(FindReadyReply { partition: self.poll_until_closing(None, ready).await? })
     }
 
     /// Waits for a partition that may have messages, judging by the local replicas. The search
@@ -373,7 +373,7 @@ impl QueueService {
         loop {
             let (mut local, remote) = self.local_partitions(queue, first).await?;
             let poll_deadline = until.min(Instant::now() + POLL_INTERVAL);
-            if let Some(partition) = wait_for_messages(&mut local, poll_deadline).await {
+            if let Some(partition) = wait_in_turn(self.waiters(), &mut local, poll_deadline).await {
                 return Ok(Some(partition));
             }
             if remote.is_some() || Instant::now() >= until {
@@ -428,6 +428,27 @@ fn with_explicit_defaults(attributes: Option<QueueAttributes>) -> QueueAttribute
 pub(super) fn round_robin(partitions: u32, first: u32) -> impl Iterator<Item = u32> {
     let first = first % partitions.max(1);
     (first..partitions).chain(0..first)
+}
+
+/// As [`wait_for_messages`], behind the other receives that begin with the same partition. Each
+/// applied entry would otherwise wake all of them.
+async fn wait_in_turn(
+    waiters: &Waiters,
+    local: &mut [LocalPartition],
+    until: Instant,
+) -> Option<u32> {
+    if let Some(ready) = local.iter().find(|candidate| candidate.has_messages()) {
+        return Some(ready.partition);
+    }
+    let waiter = local.first().and_then(|first| {
+        let queue = first.group.with_machine(|machine| machine.queue_id(&first.address)).ok()??;
+        Some(waiters.join(first.group.id(), queue))
+    });
+    let _turn = match &waiter {
+        Some(waiter) => Some(timeout_at(until, waiter.first_for_any_partition()).await.ok()?),
+        None => None,
+    };
+    wait_for_messages(local, until).await
 }
 
 /// Waits until a partition has messages, and returns the first such partition.

@@ -5,6 +5,7 @@
 //! with the suffix `_in` runs on the leader (see `forwarding.rs`).
 
 use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use machine::{GroupId, RequestId, StoreFailure};
@@ -25,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use super::QueueService;
 use super::convert::delivered_message;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::{LEADER_TIMEOUT, propose, request_id};
+use super::forwarding::{propose, request_id};
 use super::message_spans::record_receives;
 use super::partitions::round_robin;
 use super::request_counters::CountedRequest;
@@ -36,6 +37,8 @@ use super::waiters::{MessageSource, ProposedReceive, ReadyMessages, StandingRece
 const READ_BATCH_SIZE: usize = 32;
 /// Pause before retrying a partition that turned out to be empty because the local replica lags.
 const REPLICA_LAG_PAUSE: Duration = Duration::from_millis(2);
+/// How long a closing node lets a poll run, so that one that has found messages delivers them.
+const CLOSING_GRACE: Duration = Duration::from_millis(250);
 /// The shortest lease of a standing receive. Its first messages wait for its last command, which a
 /// write pause can delay. Their leases must not end meanwhile.
 const MIN_STANDING_LEASE: Duration = MAX_WRITE_PAUSE.saturating_mul(2);
@@ -164,21 +167,41 @@ impl MessageSource for QueueSource<'_> {
     fn applied(&self) -> watch::Receiver<u64> {
         self.group.applied_index()
     }
+
+    async fn deposed(&self) {
+        self.group.wait_until_deposed().await;
+    }
 }
 
 impl QueueService {
     pub(super) async fn receive(&self, call: ReceiveRequest) -> ServiceResult<ReceiveReply> {
-        let partitions = self.partition_count(&call.queue)?;
+        let (partitions, request) = (self.partition_count(&call.queue)?, call.request);
         if partitions > 1 {
-            return self.receive_from_any(call, partitions).await;
+            let received = Box::pin(self.receive_from_any(call, partitions));
+            return self.poll_until_closing(request, received).await;
         }
-        let started = Instant::now();
-        match self.at_leader(call).await {
-            // The leader has changed during a long poll. The poll ends empty instead of failing.
-            Err(ServiceError::NotLeader { .. }) if started.elapsed() > LEADER_TIMEOUT => {
-                Ok(ReceiveReply::default())
-            }
-            answer => answer,
+        self.poll_until_closing(request, Box::pin(self.at_leader(call))).await
+    }
+
+    /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
+    /// ends empty. With a `request` id its outcome is unknown instead, because the messages of such
+    /// a poll stay leased for its retry.
+    pub(super) async fn poll_until_closing<R: Default>(
+        &self,
+        request: Option<wire::RequestId>,
+        poll: impl Future<Output = ServiceResult<R>>,
+    ) -> ServiceResult<R> {
+        let closed = async {
+            self.node().shutdown().closing().await;
+            sleep(CLOSING_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            answer = poll => answer,
+            () = closed => match request.filter(|request| request.session != 0) {
+                Some(_) => Err(ServiceError::unknown("the node is stopping")),
+                None => Ok(R::default()),
+            },
         }
     }
 
@@ -345,8 +368,22 @@ impl QueueService {
             let is_repeatable = call.request.is_some_and(|request| request.session != 0)
                 || !call.idempotency_key.is_empty();
             let return_to = (!is_repeatable).then(|| call.queue.clone());
-            let cancelled = poll_fn(|context| reply.poll_closed(context));
-            let received = service.take_messages(&group, call, cancelled).await;
+            let mut closing = std::pin::pin!(service.node().shutdown().closing());
+            let mut is_closing = false;
+            let cancelled = poll_fn(|context| {
+                is_closing = is_closing || closing.as_mut().poll(context).is_ready();
+                if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
+            });
+            let is_poll = call.wait_ms != Some(0);
+            let received = match service.take_messages(&group, call, cancelled).await {
+                // A stopping node has transferred its leadership.
+                Err(ServiceError::NotLeader { .. })
+                    if is_poll && service.node().shutdown().is_announced() =>
+                {
+                    Ok(Vec::new())
+                }
+                received => received,
+            };
             // If the caller is gone, dropping the messages returns them to the queue.
             let _ = reply.send(received.map(|messages| Undelivered {
                 service,
@@ -410,6 +447,7 @@ impl QueueService {
         } else {
             Command::ReceiveWithKey { queue, key, count, lease_ms }
         };
+        self.waiters().listen_to(group);
         let waiter = self.waiters().join(group.id(), queue);
         loop {
             // A repeated receive gets the messages of its first attempt again, so it does not wait

@@ -1,8 +1,9 @@
 //! Long polls: the leader of a Raft group keeps a FIFO list of waiting receives for each queue.
 //!
-//! Only the first waiter checks for messages, after each applied entry. When it finds unreserved
-//! messages, it reserves them and proposes its command, and the next waiter becomes the first. So a
-//! message costs one command, however many receives wait for it, and they are served in order.
+//! Only the first waiter checks for messages, after each entry that changes its queue. When it
+//! finds unreserved messages, it reserves them and proposes its command, and the next waiter
+//! becomes the first. So a message costs one command, however many receives wait for it or for
+//! other queues, and they are served in order.
 //!
 //! While it waits, the first waiter can be a *standing receive*: each send to the queue proposes a
 //! receive for it, right behind its own command. This piggybacked receive usually shares the log
@@ -27,8 +28,8 @@ use std::time::Duration;
 
 use machine::{GroupId, RequestId};
 use parking_lot::Mutex;
-use queue_core::{Command, QueueId, QueueMachine};
-use replica::{Group, PendingReply};
+use queue_core::{Command, QueueId, QueueMachine, queue_of_key};
+use replica::{ChangeListener, Group, PendingReply};
 use tokio::sync::{MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -56,6 +57,9 @@ pub(super) trait MessageSource {
 
     /// The index of the last applied log entry. When it changes, there may be new messages.
     fn applied(&self) -> watch::Receiver<u64>;
+
+    /// Completes when this node is no longer the leader.
+    fn deposed(&self) -> impl Future<Output = ()> + Send;
 }
 
 type Key = (GroupId, QueueId);
@@ -80,6 +84,27 @@ struct QueueWaiters {
     standing: Mutex<Option<StandingReceive>>,
     /// Wakes the first waiter when a reservation has ended, or its standing receive is full.
     wake_first: Notify,
+    /// Notified while an entry that changes the queue is applied.
+    changed: Notify,
+    /// Held by the first of the receives that wait for any partition of a queue.
+    first_for_any_partition: tokio::sync::Mutex<()>,
+}
+
+/// Tells the waiters of one group which of their queues have changed.
+struct GroupListener {
+    waiters: Arc<Waiters>,
+    group: GroupId,
+}
+
+impl ChangeListener for GroupListener {
+    fn on_row_change(&self, key: &[u8]) {
+        if let Some(queue) = queue_of_key(key) {
+            self.waiters.notify_change(self.group, queue);
+        }
+    }
+
+    /// Waiters notice a reset within [`POLL_INTERVAL`].
+    fn on_reset(&self) {}
 }
 
 /// A waiting receive for which sends propose commands.
@@ -130,6 +155,18 @@ pub(super) struct Reservation<'a> {
 }
 
 impl Waiters {
+    /// Makes the changes of a group wake its waiters. Further calls for the group have no effect.
+    pub(super) fn listen_to(self: &Arc<Self>, group: &Group<QueueMachine>) {
+        let listener = GroupListener { waiters: Arc::clone(self), group: group.id() };
+        group.set_change_listener(Arc::new(listener));
+    }
+
+    fn notify_change(&self, group: GroupId, queue: QueueId) {
+        if let Some(entry) = self.0.lock().get(&(group, queue)) {
+            entry.queue.changed.notify_one();
+        }
+    }
+
     pub(super) fn join(&self, group: GroupId, queue: QueueId) -> Waiter<'_> {
         let key = (group, queue);
         let mut entries = self.0.lock();
@@ -168,6 +205,11 @@ impl Waiters {
 }
 
 impl Waiter<'_> {
+    /// Waits until this is the first of the receives that wait for any partition of the queue.
+    pub(super) async fn first_for_any_partition(&self) -> MutexGuard<'_, ()> {
+        self.queue.first_for_any_partition.lock().await
+    }
+
     /// Waits for up to `count` messages, at most until `until` or until `cancelled` completes.
     ///
     /// Not cancel-safe: the messages of piggybacked receives would stay leased.
@@ -181,11 +223,13 @@ impl Waiter<'_> {
         // A receive without a wait checks once and bypasses the waiters.
         let is_waiting = Instant::now() < until;
         let first_waiter_guard = tokio::select! {
+            biased;
             guard = self.wait_until_first(source, until) => guard?,
             () = &mut *cancelled => return Ok(WaitResult::NoMessages),
         };
         let reservation = if first_waiter_guard.is_some() {
             let reservation = tokio::select! {
+                biased;
                 reservation = self.wait_for_messages(source, count, until) => reservation,
                 () = cancelled => Ok(None),
             };
@@ -216,7 +260,7 @@ impl Waiter<'_> {
     ) -> ServiceResult<Option<Reservation<'_>>> {
         let mut applied = source.applied();
         loop {
-            // Any entry that is applied from now on ends the wait below.
+            // Any change of the queue from now on ends the wait below.
             applied.mark_unchanged();
             if self.queue.standing.lock().as_ref().is_some_and(StandingReceive::has_proposals) {
                 return Ok(None);
@@ -230,8 +274,16 @@ impl Waiter<'_> {
             if let Some(new) = source.standing_receive() {
                 self.queue.standing.lock().get_or_insert(new);
             }
+            let changed = async {
+                tokio::select! {
+                    () = self.queue.changed.notified() => {}
+                    () = source.deposed() => {}
+                }
+                // The state machine is locked until the entry is applied.
+                applied.changed().await
+            };
             tokio::select! {
-                Ok(()) = applied.changed() => {}
+                Ok(()) = changed => {}
                 () = self.queue.wake_first.notified() => {}
                 () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
             }

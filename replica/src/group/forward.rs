@@ -133,17 +133,27 @@ impl<M: Machine> Group<M> {
         reported.or_else(|| self.0.raft.server_metrics().borrow_watched().current_leader)
     }
 
-    /// Runs `work`, a request to `leader`. Gives up with `None` shortly after this node sees that
-    /// the leader has changed. The connection to a hung leader stays open, so waiting for the
-    /// request's timeout would take much longer.
-    async fn while_led_by<T>(&self, leader: u64, work: impl Future<Output = T>) -> Option<T> {
+    /// Completes when this node no longer sees itself as the leader.
+    pub async fn wait_until_deposed(&self) {
+        self.wait_for_new_leader(Some(self.0.node)).await;
+    }
+
+    /// Runs `work`, a request to `leader`. Gives up with `None` if it has not ended `grace` after
+    /// this node sees that the leader has changed. The connection to a hung leader stays open, so
+    /// waiting for the request's timeout would take much longer.
+    pub async fn while_led_by<T>(
+        &self,
+        leader: u64,
+        grace: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let mut work = std::pin::pin!(work);
         tokio::select! {
             biased;
             result = &mut work => return Some(result),
             () = self.wait_for_new_leader(Some(leader)) => {}
         }
-        tokio::time::timeout(DEPOSED_LEADER_GRACE, work).await.ok()
+        tokio::time::timeout(grace, work).await.ok()
     }
 
     async fn forward(
@@ -161,7 +171,7 @@ impl<M: Machine> Group<M> {
         let message = Request::Propose { request, priority, is_system, command: bytes };
         let forwarded =
             self.call_peer(ConnectionClass::Forward, &leader.address, message, remaining);
-        let body = match self.while_led_by(leader.node, forwarded).await {
+        let body = match self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, forwarded).await {
             None => return unknown("the leader changed before it replied"),
             Some(Ok(body)) => body,
             Some(Err(TransportError::Unreachable { .. })) => {
@@ -222,7 +232,7 @@ impl<M: Machine> Group<M> {
         let message = Request::ReadIndex;
         let response =
             self.call_peer(ConnectionClass::Forward, &leader.address, message, READ_INDEX_TIMEOUT);
-        let response = self.while_led_by(leader.node, response).await;
+        let response = self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, response).await;
         let index =
             response.and_then(Result::ok).and_then(|body| machine::Reader::new(body).u64().ok());
         index.ok_or(ReadError::NotLeader { leader: Some(leader) })

@@ -29,7 +29,7 @@ use super::wire::replication_client::ReplicationClient;
 use super::wire::replication_server::Replication;
 use super::wire::{self, Frame};
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
-use crate::limits::MAX_MESSAGE_BYTES;
+use crate::limits::{MAX_CALLS_PER_CONNECTION, MAX_CONNECTIONS_PER_CLASS, MAX_MESSAGE_BYTES};
 use crate::store_id::{StoreIdentity, StoreIds};
 
 /// Short, because peers are close and a dead one must not delay an election.
@@ -74,8 +74,11 @@ pub struct GrpcTransport {
     store_ids: Arc<StoreIds>,
     /// The node id at each address.
     nodes: Mutex<BTreeMap<String, u64>>,
-    channels: Mutex<BTreeMap<(ConnectionClass, String), Channel>>,
+    channels: Mutex<BTreeMap<(ConnectionClass, String), ChannelPool>>,
 }
+
+/// A call holds a reference to its channel, so the reference count shows how busy that is.
+type ChannelPool = Vec<Arc<Channel>>;
 
 impl GrpcTransport {
     /// With `tls`, each peer must show the certificate of its node id.
@@ -105,10 +108,22 @@ impl GrpcTransport {
             .with_server_name(CertName::node(tls.service, node)))
     }
 
-    fn channel(&self, class: ConnectionClass, address: &str) -> Result<Channel, TransportError> {
+    /// The first channel with room for another call. If there is none, one is added.
+    fn channel(
+        &self,
+        class: ConnectionClass,
+        address: &str,
+    ) -> Result<Arc<Channel>, TransportError> {
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(&(class, address.to_owned())) {
-            return Ok(channel.clone());
+        let channels = channels.entry((class, address.to_owned())).or_default();
+        let is_full = channels.len() >= MAX_CONNECTIONS_PER_CLASS;
+        let least_busy = || channels.iter().min_by_key(|channel| Arc::strong_count(channel));
+        let has_room =
+            |channel: &&Arc<Channel>| Arc::strong_count(channel) <= MAX_CALLS_PER_CONNECTION;
+        if let Some(channel) =
+            channels.iter().find(has_room).or_else(|| least_busy().filter(|_| is_full))
+        {
+            return Ok(Arc::clone(channel));
         }
         let unreachable = |error: tonic::transport::Error| TransportError::Unreachable {
             address: address.to_owned(),
@@ -123,20 +138,16 @@ impl GrpcTransport {
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES);
-        let channel = connector.channel(&endpoint);
-        channels.insert((class, address.to_owned()), channel.clone());
+        let channel = Arc::new(connector.channel(&endpoint));
+        channels.push(Arc::clone(&channel));
         Ok(channel)
     }
+}
 
-    fn client(
-        &self,
-        class: ConnectionClass,
-        address: &str,
-    ) -> Result<ReplicationClient<Channel>, TransportError> {
-        Ok(ReplicationClient::new(self.channel(class, address)?)
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES))
-    }
+fn client(channel: &Channel) -> ReplicationClient<Channel> {
+    ReplicationClient::new(channel.clone())
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 impl Transport for GrpcTransport {
@@ -146,8 +157,8 @@ impl Transport for GrpcTransport {
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (client, store_ids, epoch_guard) = (
-            self.client(class, address),
+        let (channel, store_ids, epoch_guard) = (
+            self.channel(class, address),
             Arc::clone(&self.store_ids),
             Arc::clone(&self.epoch_guard),
         );
@@ -158,7 +169,8 @@ impl Transport for GrpcTransport {
         let node = self.nodes.lock().get(address).copied().filter(|_| !is_forwarded);
         let (address, cluster_epoch) = (address.to_owned(), self.epoch_guard.own().number());
         Box::pin(async move {
-            let response = client?
+            let channel = channel?;
+            let response = client(&channel)
                 .call(with_store_ids(
                     &store_ids,
                     node,
@@ -205,7 +217,8 @@ impl Transport for GrpcTransport {
     }
 
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
-        let client = self.client(ConnectionClass::Control, address);
+        let client =
+            self.channel(ConnectionClass::Control, address).map(|channel| client(&channel));
         let address = address.to_owned();
         Box::pin(async move {
             // An invalid address does not prove that the process is gone.
@@ -230,12 +243,12 @@ async fn is_refused(address: &str) -> bool {
 }
 
 async fn open_stream(
-    channel: Result<Channel, TransportError>,
+    channel: Result<Arc<Channel>, TransportError>,
     address: String,
     requests: BoxStream<'static, VectoredMessage>,
     sender: Frame,
 ) -> Result<ResponseStream, TransportError> {
-    let opened = append(channel?, requests, sender).await;
+    let opened = append(Arc::unwrap_or_clone(channel?), requests, sender).await;
     let responses = opened.map_err(|status| transport_error(address.clone(), &status))?;
     let read = move |frame: Result<Frame, Status>| {
         frame.map(|frame| frame.data).map_err(|status| transport_error(address.clone(), &status))

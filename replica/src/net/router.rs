@@ -96,10 +96,10 @@ impl GroupRouter {
     }
 
     /// Removes all groups, and ends the requests in progress. Raft may never answer a request that
-    /// arrived during its shutdown, and the server would wait for it.
+    /// arrived during its shutdown, and the server would wait for it. The handler of forwarded
+    /// calls stays, so that it can answer later ones as not applied.
     pub(crate) fn close(&self) {
         self.groups.write().clear();
-        *self.forwarded_calls.write() = None;
         self.closed.send_replace(true);
     }
 

@@ -67,7 +67,7 @@ impl ReplicationService {
             ),
         };
         if peer.is_some() {
-            info.set_authenticated();
+            info.protection.for_node();
         }
         peer.ok_or_else(|| {
             // Logged at debug level, because any client could otherwise flood the log.

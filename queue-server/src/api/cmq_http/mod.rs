@@ -45,7 +45,10 @@ use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
 use super::cmq::{Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, codes, key_error};
-use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
+use super::http::{
+    BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip,
+    protect_connection,
+};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing};
 
@@ -241,6 +244,7 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
         .and_then(|RequestBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
     let body = match call {
         Ok(call) => {
+            protect_connection(&parts.extensions);
             let traceparent = traces::header(&parts.headers);
             let span = proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
             let budget = api.budgets.responses(&call.caller);

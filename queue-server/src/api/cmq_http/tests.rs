@@ -1,6 +1,5 @@
 //! The API on a real node: authentication, and the response to each action.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::actions::ACTIONS;
 use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s, response_body};
 use crate::api::cmq::Cmq;
-use crate::api::http::{PeerAddress, ResponseBody, ResponseSlot, serve_connection};
+use crate::api::http::{ResponseBody, ResponseSlot, serve_connection};
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, pair};
 
@@ -703,8 +702,9 @@ async fn post(router: &axum::Router, body: &str, reads: ClientReads) -> String {
     let (mut client, server) = tokio::io::duplex(64);
     let served = tokio::spawn(serve_connection(
         server,
-        PeerAddress(Ipv4Addr::LOCALHOST.into()),
+        tls::PeerInfo::default(),
         router.clone(),
+        tls::Shutdown::default(),
     ));
     let head = format!("POST / HTTP/1.1\r\nhost: {HOST}\r\ncontent-length: {}\r\n\r\n", body.len());
     client.write_all(format!("{head}{body}").as_bytes()).await.expect("the server reads");

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
-use tls::{Budget, BudgetPermit};
+use tls::{Budget, BudgetPermit, Protection};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -63,6 +63,7 @@ struct Connection {
     cmq: Cmq,
     keys: Arc<KeyRing>,
     client: DisconnectSignal,
+    protection: Protection,
     /// `None` until the client has logged in.
     calls: Option<ClientCalls>,
     /// The size limit of a frame. The login raises it.
@@ -78,8 +79,13 @@ struct Connection {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve<S>(stream: S, cmq: Cmq, keys: Arc<KeyRing>, budgets: Arc<ApiBudgets>)
-where
+pub(super) async fn serve<S>(
+    stream: S,
+    protection: Protection,
+    cmq: Cmq,
+    keys: Arc<KeyRing>,
+    budgets: Arc<ApiBudgets>,
+) where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let (reader, writer) = tokio::io::split(stream);
@@ -93,6 +99,7 @@ where
         cmq,
         keys,
         client,
+        protection,
         calls: None,
         max_frame_bytes,
         responses,
@@ -126,6 +133,7 @@ impl Connection {
     ) -> Result<(), Disconnected> {
         let login_deadline = Instant::now() + LOGIN_TIMEOUT;
         let mut checks = self.transaction_checks();
+        let mut closing = std::pin::pin!(self.cmq.service.node().shutdown().closing());
         loop {
             let has_room =
                 self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
@@ -137,6 +145,7 @@ impl Connection {
             }
             tokio::select! {
                 biased;
+                () = &mut closing => break,
                 Some(finished) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     if self.finish_call(finished).await? {
                         checks = self.transaction_checks();
@@ -231,6 +240,7 @@ impl Connection {
         };
         match log_in(&auth, &self.keys) {
             Ok(caller) => {
+                self.protection.for_client();
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
                 self.response_budget = self.budgets.responses(&caller);
                 self.calls = Some(ClientCalls { cmq, caller, client });

@@ -2,32 +2,27 @@
 
 use std::sync::Arc;
 
-use tls::{Acceptor, ConnectionLimiter};
+use tls::{Acceptor, ConnectionLimiter, Incoming};
 use tokio::net::TcpListener;
 
 use super::connection::serve;
 use crate::api::budget::ApiBudgets;
 use crate::api::cmq::Cmq;
-use crate::api::limits::CONNECTION_LIMITS;
+use crate::api::limits::CONNECTION_TIMEOUTS;
 use crate::service::KeyRing;
 
-/// Runs until the process ends.
+/// Accepts and serves connections until the shutdown.
 pub(crate) async fn serve_tcp(
-    listener: TcpListener,
-    acceptor: Acceptor,
+    (listener, acceptor): (TcpListener, Acceptor),
+    limiter: ConnectionLimiter,
     cmq: Cmq,
     keys: Arc<KeyRing>,
 ) {
-    let limiter = ConnectionLimiter::new("tcp", &CONNECTION_LIMITS);
     let budgets = Arc::new(ApiBudgets::new());
-    while let Some((stream, permit)) = limiter.next(&listener).await {
-        let (acceptor, cmq, keys, budgets) =
-            (acceptor.clone(), cmq.clone(), Arc::clone(&keys), Arc::clone(&budgets));
-        tokio::spawn(async move {
-            if let Some(stream) = acceptor.open(stream).await {
-                serve(stream, cmq, keys, budgets).await;
-            }
-            drop(permit);
-        });
-    }
+    let incoming = Incoming::new(listener, acceptor, limiter, CONNECTION_TIMEOUTS);
+    let served = incoming.serve_each(cmq.service.node().shutdown(), |connection| {
+        let protection = connection.peer().protection.clone();
+        serve(connection, protection, cmq.clone(), Arc::clone(&keys), Arc::clone(&budgets))
+    });
+    served.await;
 }

@@ -94,7 +94,13 @@ impl Client {
         ]);
         let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
         let (stream, server_stream) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(serve(server_stream, cmq, Arc::new(keys), budgets));
+        tokio::spawn(serve(
+            server_stream,
+            tls::Protection::default(),
+            cmq,
+            Arc::new(keys),
+            budgets,
+        ));
         Self { stream }
     }
 

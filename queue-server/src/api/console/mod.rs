@@ -35,7 +35,7 @@ use axum::routing::{get, post};
 pub(crate) use self::node_view::cluster_health;
 pub(crate) use self::request::Console;
 use self::request::ConsoleRequest;
-use super::http::peer_ip;
+use super::http::{peer_ip, protect_connection};
 
 impl Console {
     /// The routes of the console. Every change is a POST.
@@ -92,6 +92,7 @@ async fn authenticate(
     let mut response = match credentials {
         Ok(credentials) => match ConsoleRequest::new(Arc::clone(&console), credentials) {
             Ok(console_request) => {
+                protect_connection(request.extensions());
                 request.extensions_mut().insert(Arc::new(console_request));
                 read_body_and_run(&console, request, next).await
             }

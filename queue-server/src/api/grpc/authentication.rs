@@ -128,6 +128,9 @@ pub(super) async fn authenticate(
 ) -> Response {
     let connection = request.extensions().get::<PeerInfo>();
     if PUBLIC_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
+        if let Some(connection) = connection {
+            connection.protection.count_as_stranger();
+        }
         let address = connection.and_then(|connection| connection.address);
         let budget = authentication.public_bodies.of_address(address.map(|address| address.ip()));
         return next.run(limit_body(request, budget)).await;
@@ -137,7 +140,7 @@ pub(super) async fn authenticate(
         Err(error) => return Status::from(error).into_http(),
     };
     if let Some(connection) = connection {
-        connection.set_authenticated();
+        connection.protection.for_client();
     }
     let responses = authentication.budgets.responses(&caller);
     let mut request = limit_body(request, authentication.budgets.requests(&caller));

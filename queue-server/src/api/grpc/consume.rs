@@ -124,6 +124,8 @@ impl Consumer {
                 return Ok(());
             }
             if count == 0 {
+                // Receives no longer wait at a closing node. The client continues at another one.
+                self.service.check_not_closing()?;
                 continue;
             }
             match replies.send(messages, bytes).await {

@@ -25,13 +25,13 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic_health::ServingStatus;
 
 use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
 use crate::api::limits::{
-    CONNECTION_LIMITS, GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_TIMEOUTS,
-    MAX_GRPC_HEADER_BYTES, MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES,
-    MAX_GRPC_STREAMS,
+    GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_TIMEOUTS, MAX_GRPC_HEADER_BYTES,
+    MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES, MAX_GRPC_STREAMS,
 };
 use crate::service::QueueService;
 
@@ -39,13 +39,21 @@ use crate::service::QueueService;
 pub(crate) async fn serve_grpc(
     service: QueueService,
     authentication: CallAuthentication,
-    listener: TcpListener,
+    (listener, limiter): (TcpListener, ConnectionLimiter),
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), String> {
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<QueueServer<GrpcServices>>().await;
     health.set_serving::<TopicsServer<GrpcServices>>().await;
     health.set_serving::<HistoryServer<GrpcServices>>().await;
+    let announced = service.node().shutdown().announced();
+    tokio::spawn(async move {
+        announced.await;
+        health.set_service_status("", ServingStatus::NotServing).await;
+        health.set_not_serving::<QueueServer<GrpcServices>>().await;
+        health.set_not_serving::<TopicsServer<GrpcServices>>().await;
+        health.set_not_serving::<HistoryServer<GrpcServices>>().await;
+    });
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
         .build_v1()
@@ -59,7 +67,7 @@ pub(crate) async fn serve_grpc(
     let incoming = Incoming::new(
         listener,
         service.node().tls_listeners().grpc.clone(),
-        ConnectionLimiter::new("grpc", &CONNECTION_LIMITS).with_eviction(),
+        limiter,
         GRPC_TIMEOUTS,
     );
     let connections = unfold(incoming, async |mut incoming| {

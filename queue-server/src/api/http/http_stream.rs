@@ -1,5 +1,5 @@
-//! The stream of an HTTP connection. It fails when the client stops reading, and releases a
-//! response's memory permit once the response is written.
+//! The stream of an HTTP connection. It releases a response's memory permit once the response is
+//! written.
 //!
 //! Invariant: a flush is reported only after the socket has taken all that hyper had buffered.
 
@@ -9,26 +9,19 @@ use std::task::{Context, Poll, ready};
 
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
-use tls::WriteTimeout;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ResponseSlot;
-use crate::api::limits::WRITE_STALL_TIMEOUT;
 
-/// A socket with a write timeout.
+/// A socket that reports its flushes.
 pub(super) struct HttpStream<S> {
     stream: TokioIo<S>,
     slot: ResponseSlot,
-    write_timeout: WriteTimeout,
 }
 
 impl<S> HttpStream<S> {
     pub(super) fn new(stream: S, slot: ResponseSlot) -> Self {
-        Self {
-            stream: TokioIo::new(stream),
-            slot,
-            write_timeout: WriteTimeout::new(WRITE_STALL_TIMEOUT),
-        }
+        Self { stream: TokioIo::new(stream), slot }
     }
 }
 
@@ -48,8 +41,7 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize, Error>> {
-        let outcome = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.write_timeout.check(outcome, context)
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -74,8 +66,7 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         context: &mut Context<'_>,
         bytes: &[std::io::IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
-        let outcome = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
-        self.write_timeout.check(outcome, context)
+        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
     }
 }
 

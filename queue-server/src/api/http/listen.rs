@@ -4,68 +4,86 @@
 //! a response was written.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::pin::pin;
 
 use axum::Router;
+use axum::http::Extensions;
 use axum::http::request::Parts;
+use futures::TryFutureExt as _;
 use hyper::Request;
-use hyper::body::Incoming;
+use hyper::body::Incoming as Body;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioTimer;
 use hyper_util::service::TowerToHyperService;
-use tls::{Acceptor, ConnectionLimiter};
+use tls::{Acceptor, ConnectionLimiter, Incoming, PeerInfo, Shutdown};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 use super::ResponseSlot;
 use super::http_stream::HttpStream;
-use crate::api::limits::{CONNECTION_LIMITS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
+use crate::api::limits::{CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 
-/// The address of the client, as an extension of each request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PeerAddress(pub(crate) IpAddr);
-
-/// The [`PeerAddress`] of a request.
+/// The address of a request's client.
 pub(crate) fn peer_ip(parts: &Parts) -> IpAddr {
-    parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0)
+    let address = parts.extensions.get::<PeerInfo>().and_then(|peer| peer.address);
+    address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip())
 }
 
-/// Accepts and serves connections until the process ends.
-pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router: Router) {
-    let limiter = ConnectionLimiter::new("http", &CONNECTION_LIMITS);
-    while let Some((stream, permit)) = limiter.next(&listener).await {
-        let (acceptor, router) = (acceptor.clone(), router.clone());
-        tokio::spawn(async move {
-            // A closed connection has no address, and will have no request.
-            let peer = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
-            if let Some(stream) = acceptor.open(stream).await {
-                serve(stream, PeerAddress(peer), router).await;
-            }
-            drop(permit);
-        });
+/// Protects the connection of an authenticated request from eviction.
+pub(crate) fn protect_connection(request: &Extensions) {
+    if let Some(peer) = request.get::<PeerInfo>() {
+        peer.protection.for_client();
     }
 }
 
-/// Serves one connection until it ends.
+/// Accepts and serves connections until the shutdown.
+pub(crate) async fn serve_http(
+    (listener, acceptor): (TcpListener, Acceptor),
+    limiter: ConnectionLimiter,
+    router: Router,
+    shutdown: Shutdown,
+) {
+    let incoming = Incoming::new(listener, acceptor, limiter, CONNECTION_TIMEOUTS);
+    let served = incoming.serve_each(&shutdown, |connection| {
+        let peer = connection.peer().clone();
+        serve(connection, peer, router.clone(), shutdown.clone())
+    });
+    served.await;
+}
+
+/// Serves one connection until it ends. At the shutdown, a request in flight is still answered.
 pub(crate) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-    peer: PeerAddress,
+    peer: PeerInfo,
     router: Router,
+    shutdown: Shutdown,
 ) {
     let slot = ResponseSlot::default();
     let service = TowerToHyperService::new(router);
-    let connection_slot = slot.clone();
-    let with_slot = service_fn(move |mut request: Request<Incoming>| {
+    let (connection_slot, closing) = (slot.clone(), shutdown.closing());
+    let with_slot = service_fn(move |mut request: Request<Body>| {
         request.extensions_mut().insert(connection_slot.clone());
-        request.extensions_mut().insert(peer);
-        service.call(request)
+        request.extensions_mut().insert(peer.clone());
+        let shutdown = shutdown.clone();
+        service.call(request).map_ok(move |response| shutdown.mark_response(response))
     });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HTTP_HEADER_TIMEOUT)
-        .max_buf_size(MAX_HTTP_HEADER_BYTES)
-        .serve_connection(HttpStream::new(stream, slot), with_slot);
-    if let Err(error) = connection.await {
+    let mut connection = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HTTP_HEADER_TIMEOUT)
+            .max_buf_size(MAX_HTTP_HEADER_BYTES)
+            .serve_connection(HttpStream::new(stream, slot), with_slot)
+    );
+    let served = tokio::select! {
+        biased;
+        () = closing => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+        served = &mut connection => served,
+    };
+    if let Err(error) = served {
         tracing::trace!(%error, "a connection to the HTTP address ended early");
     }
 }

@@ -17,8 +17,8 @@ use axum::routing::get;
 use telemetry::MetricsAccess;
 
 #[cfg(test)]
-pub(crate) use self::listen::{PeerAddress, serve as serve_connection};
-pub(crate) use self::listen::{peer_ip, serve_http};
+pub(crate) use self::listen::serve as serve_connection;
+pub(crate) use self::listen::{peer_ip, protect_connection, serve_http};
 pub(crate) use self::request_body::{BodyBuffers, BodyReadError, RequestBody};
 pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
 use crate::service::QueueService;
@@ -42,6 +42,9 @@ pub(crate) fn refuse_cross_site(router: Router) -> Router {
 
 async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
     let node = service.node();
+    if node.shutdown().is_announced() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n".to_owned());
+    }
     let reasons = node.not_ready_reasons();
     if reasons.is_empty() {
         let lines = std::iter::once("ready".to_owned()).chain(node.halted_groups());

@@ -23,6 +23,9 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_BUFFERED_BYTES: usize = 256 * 1024 * 1024;
 /// How much of that total one client address may use.
 const MAX_BUFFERED_BYTES_PER_IP: usize = MAX_BUFFERED_BYTES / 8;
+/// A body up to this size is read even if the budget is exhausted. Behind a load balancer all
+/// clients share one address, so a stranger's unfinished bodies would otherwise stop every call.
+const SMALL_BODY_BYTES: usize = 8 * 1024;
 /// At most this multiple of the size limit is discarded from a refused body.
 const DRAIN_FACTOR: usize = 3;
 
@@ -89,7 +92,7 @@ impl BodyBuffers {
             if bytes.len() + frame.len() > self.max_bytes {
                 break BodyReadError::TooLarge;
             }
-            if !permit.grow(frame.len()) {
+            if !permit.grow(frame.len()) && bytes.len() + frame.len() > SMALL_BODY_BYTES {
                 break BodyReadError::BudgetExhausted;
             }
             bytes.extend_from_slice(&frame);
@@ -171,6 +174,10 @@ mod tests {
         }
         assert!(bodies.len() >= 8 && bodies.len() * MAX_BYTES <= MAX_BUFFERED_BYTES_PER_IP);
         assert!(post(IpAddr::from([10, 0, 0, 1])).await.is_ok());
+        let rest = buffers.budget.of_address(Some(CLIENT_IP));
+        let rest = rest.hold(MAX_BUFFERED_BYTES_PER_IP - rest.used_bytes());
+        assert!(buffers.read(CLIENT_IP, Body::from("a=1")).await.is_ok(), "a small body is read");
+        drop(rest);
         bodies.pop();
         assert!(post(CLIENT_IP).await.is_ok());
     }

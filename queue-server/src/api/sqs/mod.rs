@@ -58,7 +58,10 @@ use self::request::{FormPairs, SqsParams, has_parameter, json_tree, parse_form, 
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, SigV4, header};
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
+use super::http::{
+    BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip,
+    protect_connection,
+};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing, QueueService};
 
@@ -183,6 +186,7 @@ impl Sqs {
             None => Caller::keyless("dev"),
         };
         let caller = caller.with_protocol("sqs");
+        protect_connection(&parts.extensions);
         format.budget = Some(self.budgets.responses(&caller));
         // From here on the body counts against the key pair instead of the client's address.
         let key_permit = self.budgets.requests(&caller).hold(bytes.len());

@@ -18,13 +18,16 @@ const LONG_WAIT: Duration = Duration::from_secs(20);
 
 /// A queue without a state machine: entries are applied in order, after a random delay.
 struct FakeQueue {
-    waiters: Waiters,
+    waiters: Arc<Waiters>,
     log: mpsc::UnboundedSender<LogEntry>,
     state: Arc<FakeState>,
 }
 
 #[derive(Default)]
 struct FakeState {
+    waiters: Arc<Waiters>,
+    /// Calls of [`MessageSource::ready`].
+    checks: AtomicU64,
     ready: AtomicU64,
     /// Receives that were proposed.
     receives: AtomicU64,
@@ -40,12 +43,18 @@ enum LogEntry {
 impl FakeState {
     fn add(&self, messages: u64) {
         self.ready.fetch_add(messages, Ordering::SeqCst);
+        self.apply_entry_for(KEY.1);
+    }
+
+    fn apply_entry_for(&self, queue: QueueId) {
+        self.waiters.notify_change(KEY.0, queue);
         self.applied.send_modify(|index| *index += 1);
     }
 }
 
 impl MessageSource for FakeState {
     fn ready(&self) -> ServiceResult<ReadyMessages> {
+        self.checks.fetch_add(1, Ordering::SeqCst);
         if self.is_deleted.load(Ordering::SeqCst) {
             return Err(ServiceRefusal::QueueNotFound.into());
         }
@@ -58,6 +67,10 @@ impl MessageSource for FakeState {
 
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    async fn deposed(&self) {
+        pending::<()>().await;
     }
 }
 
@@ -74,7 +87,7 @@ async fn apply(mut log: mpsc::UnboundedReceiver<LogEntry>, state: Arc<FakeState>
             LogEntry::Receive(count, reply) => {
                 let taken = state.ready.load(Ordering::SeqCst).min(count.into());
                 state.ready.fetch_sub(taken, Ordering::SeqCst);
-                state.applied.send_modify(|index| *index += 1);
+                state.apply_entry_for(KEY.1);
                 let (state, delay) =
                     (Arc::clone(&state), Duration::from_millis(rng.random_range(0..4)));
                 tokio::spawn(async move {
@@ -95,7 +108,7 @@ impl FakeQueue {
         let (log, entries) = mpsc::unbounded_channel();
         let state = Arc::new(FakeState::default());
         tokio::spawn(apply(entries, Arc::clone(&state), StdRng::seed_from_u64(seed)));
-        Arc::new(Self { waiters: Waiters::default(), log, state })
+        Arc::new(Self { waiters: Arc::clone(&state.waiters), log, state })
     }
 
     /// Returns how many messages were received, or `None` if the queue was deleted.
@@ -141,6 +154,20 @@ impl FakeQueue {
         tasks.spawn(async move { (number, queue.receive(count, LONG_WAIT).await) });
         sleep(Duration::from_millis(1)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_for_other_queues_wake_no_waiter() {
+    let (queue, mut tasks) = (FakeQueue::new(1), JoinSet::new());
+    queue.start_receive(&mut tasks, 1).await;
+    let checks = queue.state.checks.load(Ordering::SeqCst);
+    for _ in 0..100 {
+        queue.state.apply_entry_for(QueueId(8));
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(queue.state.checks.load(Ordering::SeqCst), checks);
+    queue.send(1).await;
+    timeout(POLL_INTERVAL / 2, tasks.join_next()).await.expect("its own queue wakes it");
 }
 
 #[tokio::test(start_paused = true)]

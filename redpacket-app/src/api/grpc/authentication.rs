@@ -35,10 +35,11 @@ use tonic::{Code, Status};
 
 use super::convert::{bearer, packet_status};
 use super::service::ApiService;
+use crate::access::session::UserSession;
 use crate::failure::Failure;
 use crate::limits::{
     GRPC_BODY_TIMEOUT, GRPC_RETRY_AFTER, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
-    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES,
+    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES, MAX_PROTECTED_CONNECTIONS_PER_USER,
 };
 
 // One caller can send two of the largest requests at a time.
@@ -90,6 +91,8 @@ pub(in crate::api) struct Authentication {
     customer_bodies: SharedBudget,
     /// Memory for incomplete bodies of callers without credentials.
     open_bodies: SharedBudget,
+    /// Counts the protected connections of each user.
+    user_connections: SharedBudget,
 }
 
 impl Authentication {
@@ -102,11 +105,12 @@ impl Authentication {
             trusted_bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
             customer_bodies: small_budget(),
             open_bodies: small_budget(),
+            user_connections: SharedBudget::new(usize::MAX, MAX_PROTECTED_CONNECTIONS_PER_USER),
         }
     }
 
-    /// Checks the credentials, and marks the connection as authenticated if they are valid. The
-    /// listener closes only unauthenticated connections to make room for new ones. Refuses:
+    /// Checks the credentials, and protects the connection from eviction if they are valid.
+    /// Refuses:
     /// `BadToken`, `PERMISSION_DENIED`. Errors: "not applied" while the node is starting.
     pub(in crate::api) fn check(
         &self,
@@ -120,7 +124,12 @@ impl Authentication {
             Access::User => {
                 let app = self.api.app()?;
                 let now = app.recent_time().map_err(packet_status)?;
-                app.sessions.authenticate(token, now).map(|_| ()).map_err(Failure::from)
+                let session = app.sessions.authenticate(token, now);
+                if let Ok(Some(UserSession { user, .. })) = session {
+                    peer.protection.within_share(|| self.user_connections.of(&user.0.to_string()));
+                    return Ok(());
+                }
+                session.map(|_| ()).map_err(Failure::from)
             }
             Access::Merchant => {
                 self.api.app()?.merchant_keys.authenticate(token).map(|_| ()).map_err(Failure::from)
@@ -141,7 +150,7 @@ impl Authentication {
             }
         };
         checked.map_err(packet_status)?;
-        peer.set_authenticated();
+        peer.protection.for_client();
         Ok(())
     }
 
@@ -189,6 +198,9 @@ pub(super) async fn authenticate(
     let access = Access::of(request.uri().path());
     if let Err(status) = authentication.check(access, request.headers(), &peer) {
         return status.into_http();
+    }
+    if access == Access::Open {
+        peer.protection.count_as_stranger();
     }
     let address = peer.address.map(|address| address.ip());
     // Only reflection has streaming requests, and its calls are short.

@@ -39,7 +39,7 @@ pub(crate) use service::ApiService;
 use std::sync::Arc;
 
 use authentication::{Authentication, authenticate};
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use proto::FILE_DESCRIPTOR_SET;
@@ -48,29 +48,30 @@ use proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer}
 use proto::admin::v1::{members_server::MembersServer, recovery_server::RecoveryServer};
 use proto::ledger::v1::ledger_server::LedgerServer;
 use proto::limits::{MAX_DEGRADE_REQUEST_BYTES, MAX_FRAME_BYTES, MAX_WIRE_BYTES};
-use proto::outcome::{Hint, unknown};
+use proto::outcome::{Hint, not_applied, unknown};
 use proto::packet::v1::red_packet_server::RedPacketServer;
 use proto::pay::v1::{merchants_server::MerchantsServer, wallet_server::WalletServer};
 use proto::traces;
 use replica::ReplicationService;
-use tls::{ConnectionLimiter, Incoming};
+use tls::{ConnectionLimiter, Incoming, Shutdown};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic_health::ServingStatus;
 use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
-    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS,
-    GRPC_CONNECTION_WINDOW_BYTES, GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT,
-    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS,
-    MAX_REQUEST_BYTES,
+    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_TIMEOUTS, GRPC_CONNECTION_WINDOW_BYTES,
+    GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_STREAM_WINDOW_BYTES,
+    MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
 
 /// Runs the gRPC server. Returns only if it fails.
 pub(crate) async fn serve(
     (listener, acceptor): (TcpListener, tls::Acceptor),
+    (limiter, shutdown): (ConnectionLimiter, Shutdown),
     replication: ReplicationService,
     app_cell: AppCell,
 ) -> Result<(), String> {
@@ -81,14 +82,16 @@ pub(crate) async fn serve(
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<RedPacketServer<ApiService>>().await;
     health.set_serving::<LedgerServer<ApiService>>().await;
+    let announced = shutdown.announced();
+    tokio::spawn(async move {
+        announced.await;
+        health.set_service_status("", ServingStatus::NotServing).await;
+        health.set_not_serving::<RedPacketServer<ApiService>>().await;
+        health.set_not_serving::<LedgerServer<ApiService>>().await;
+    });
     let api = ApiService::new(app_cell);
     let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
-    let incoming = Incoming::new(
-        listener,
-        acceptor,
-        ConnectionLimiter::new("grpc", &GRPC_CONNECTION_LIMITS).with_eviction(),
-        GRPC_CONNECTION_TIMEOUTS,
-    );
+    let incoming = Incoming::new(listener, acceptor, limiter, GRPC_CONNECTION_TIMEOUTS);
     let connections = futures::stream::unfold(incoming, async |mut incoming| {
         let stream = incoming.next().await?;
         Some((Ok::<_, std::io::Error>(stream), incoming))
@@ -102,7 +105,7 @@ pub(crate) async fn serve(
         .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(merchants)
         .add_service(wallet);
-    let routes = routes.into_axum_router().layer(from_fn(with_timeout));
+    let routes = routes.into_axum_router().layer(from_fn_with_state(shutdown, with_timeout));
     let routes = if telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
     let routes = Routes::from(routes)
         .add_service(AdminServer::new(api.clone()))
@@ -130,8 +133,12 @@ pub(crate) async fn serve(
 }
 
 /// Applies the call timeout; for a stream, only until the response begins. After a timeout the
-/// outcome is unknown.
-async fn with_timeout(request: Request, next: Next) -> Response {
+/// outcome is unknown. A shutdown waits for the call, and sends later ones to other nodes.
+async fn with_timeout(State(shutdown): State<Shutdown>, request: Request, next: Next) -> Response {
+    let _in_flight = shutdown.track();
+    if shutdown.is_closing() {
+        return not_applied("the node is stopping", Hint::default()).into_http();
+    }
     let response = timeout(GRPC_CALL_TIMEOUT, next.run(request)).await;
     response.unwrap_or_else(|_| unknown("the call has timed out", Hint::default()).into_http())
 }

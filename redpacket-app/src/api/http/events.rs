@@ -15,13 +15,15 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use packets::lists::PacketItem;
 use packets::{ChatId, UserId};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tls::Shutdown;
 use tokio::time::{Instant, sleep_until};
 
 use super::json::{self, ErrorResponse, to_hex};
@@ -63,6 +65,7 @@ struct EventStream {
 }
 
 pub(super) async fn subscribe(
+    Extension(shutdown): Extension<Shutdown>,
     Get(call, query): Get<PhoneQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
     let app = call.api.app()?;
@@ -94,7 +97,8 @@ pub(super) async fn subscribe(
         let event = stream.next().await?;
         Some((Ok(event), stream))
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()))
+    // At a shutdown the stream ends, and the phone opens one at another node.
+    Ok(Sse::new(events.take_until(shutdown.closing())).keep_alive(KeepAlive::default()))
 }
 
 impl EventStream {

@@ -14,14 +14,15 @@ mod wallet_api;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get, post};
+use axum::{Extension, Router};
 use proto::traces;
 use telemetry::MetricsAccess;
+use tls::{ConnectionLimiter, Shutdown};
 use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
@@ -33,6 +34,7 @@ use crate::app::AppCell;
 pub(crate) async fn serve(
     (listener, is_local): (TcpListener, bool),
     acceptor: tls::Acceptor,
+    (limiter, shutdown): (ConnectionLimiter, Shutdown),
     app_cell: AppCell,
     metrics_access: MetricsAccess,
 ) -> Result<(), String> {
@@ -59,7 +61,7 @@ pub(crate) async fn serve(
     if is_local {
         router = router.layer(from_fn(refuse_cross_site));
     }
-    server::serve(listener, acceptor, router).await;
+    server::serve((listener, acceptor), limiter, router, shutdown).await;
     Ok(())
 }
 
@@ -139,7 +141,13 @@ async fn traced(request: Request, next: Next) -> Response {
     next.run(request).instrument(span).await
 }
 
-async fn ready(State(app_cell): State<AppCell>) -> (StatusCode, &'static str) {
+async fn ready(
+    State(app_cell): State<AppCell>,
+    Extension(shutdown): Extension<Shutdown>,
+) -> (StatusCode, &'static str) {
+    if shutdown.is_announced() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n");
+    }
     match app_cell.get() {
         Some(app) if app.is_ready() => (StatusCode::OK, "ready\n"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),

@@ -2,56 +2,60 @@
 //! of connections, on the time for sending the headers, and on the time that a client may leave a
 //! response unread.
 
+use std::pin::pin;
+
 use axum::Router;
+use futures::TryFutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming as Body;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tls::{Acceptor, ConnectionLimiter, ConnectionLimits, Incoming, ServerConnection};
+use tls::{Acceptor, ConnectionLimiter, Incoming, ServerConnection, Shutdown};
 use tokio::net::TcpListener;
-use tonic::transport::server::Connected as _;
 
-use crate::limits::{
-    HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES,
-};
+use crate::limits::{HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 
-/// Serves until the process ends.
-pub(super) async fn serve(listener: TcpListener, acceptor: Acceptor, router: Router) {
-    serve_with_limits(listener, acceptor, router, HTTP_CONNECTION_LIMITS).await;
-}
-
-async fn serve_with_limits(
-    listener: TcpListener,
-    acceptor: Acceptor,
+/// Accepts and serves connections until the shutdown. Each request has the [`Shutdown`] and its
+/// client's [`tls::PeerInfo`] as extensions.
+pub(super) async fn serve(
+    (listener, acceptor): (TcpListener, Acceptor),
+    limiter: ConnectionLimiter,
     router: Router,
-    limits: ConnectionLimits,
+    shutdown: Shutdown,
 ) {
-    let mut incoming = Incoming::new(
-        listener,
-        acceptor,
-        ConnectionLimiter::new("http", &limits).with_eviction(),
-        HTTP_CONNECTION_TIMEOUTS,
-    );
-    while let Some(connection) = incoming.next().await {
-        tokio::spawn(serve_connection(connection, router.clone()));
-    }
+    let incoming = Incoming::new(listener, acceptor, limiter, HTTP_CONNECTION_TIMEOUTS);
+    let serve = |connection| serve_connection(connection, router.clone(), shutdown.clone());
+    incoming.serve_each(&shutdown, serve).await;
 }
 
-async fn serve_connection(connection: ServerConnection, router: Router) {
-    let info = connection.connect_info();
+/// At the shutdown, a request in flight is still answered.
+async fn serve_connection(connection: ServerConnection, router: Router, shutdown: Shutdown) {
+    let (peer, closing) = (connection.peer().clone(), shutdown.closing());
     let service = TowerToHyperService::new(router);
     let with_peer = service_fn(move |mut request: Request<Body>| {
-        request.extensions_mut().insert(info.clone());
-        service.call(request)
+        request.extensions_mut().insert(peer.clone());
+        request.extensions_mut().insert(shutdown.clone());
+        let shutdown = shutdown.clone();
+        service.call(request).map_ok(move |response| shutdown.mark_response(response))
     });
-    let served = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HTTP_HEADER_TIMEOUT)
-        .max_buf_size(MAX_HTTP_HEADER_BYTES)
-        .serve_connection(TokioIo::new(connection), with_peer);
-    if let Err(error) = served.await {
+    let mut connection = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HTTP_HEADER_TIMEOUT)
+            .max_buf_size(MAX_HTTP_HEADER_BYTES)
+            .serve_connection(TokioIo::new(connection), with_peer)
+    );
+    let served = tokio::select! {
+        biased;
+        () = closing => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+        served = &mut connection => served,
+    };
+    if let Err(error) = served {
         tracing::trace!(%error, "an HTTP connection has failed");
     }
 }
@@ -80,13 +84,13 @@ mod tests {
 
     #[tokio::test]
     async fn idle_unauthenticated_connection_is_evicted_for_a_new_one() {
-        let sign_in = async |Extension(peer): Extension<PeerInfo>| peer.set_authenticated();
+        let sign_in = async |Extension(peer): Extension<PeerInfo>| peer.protection.for_client();
         let router = Router::new().route("/", get(async || ())).route("/sign-in", get(sign_in));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
         let address = listener.local_addr().expect("the listener is bound");
         let acceptor = Acceptor::new("http", None, Protocol::Http, true);
-        let limits = ConnectionLimits { max_connections: 2, ..HTTP_CONNECTION_LIMITS };
-        tokio::spawn(serve_with_limits(listener, acceptor, router, limits));
+        let limiter = ConnectionLimiter::new(2, 0);
+        tokio::spawn(serve((listener, acceptor), limiter, router, Shutdown::default()));
 
         let scenario = async {
             let mut authenticated = TcpStream::connect(address).await.expect("connect");
