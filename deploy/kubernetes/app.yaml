@@ -93,7 +93,7 @@ spec:
         prometheus.io/port: "7501"
         prometheus.io/path: /metrics
     spec:
-      # Longer than the wait of preStop and the stop itself together.
+      # Longer than the wait of preStop, --shutdown-delay-ms and the stop itself together.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       # Nodes never call Kubernetes.
@@ -144,7 +144,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
-            periodSeconds: 2
+            # Fails within the 3 s for which a node serves after SIGTERM.
+            periodSeconds: 1
+            failureThreshold: 2
+            timeoutSeconds: 2
           lifecycle:
             preStop:
               exec:
@@ -196,7 +199,7 @@ spec:
         prometheus.io/port: "7501"
         prometheus.io/path: /metrics
     spec:
-      # Longer than the wait of preStop and the stop itself together.
+      # Longer than the wait of preStop, --shutdown-delay-ms and the stop itself together.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       # Nodes never call Kubernetes.
@@ -247,7 +250,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
-            periodSeconds: 2
+            # Fails within the 3 s for which a node serves after SIGTERM.
+            periodSeconds: 1
+            failureThreshold: 2
+            timeoutSeconds: 2
           lifecycle:
             preStop:
               exec:
@@ -299,7 +305,7 @@ spec:
         prometheus.io/port: "7501"
         prometheus.io/path: /metrics
     spec:
-      # Longer than the wait of preStop and the stop itself together.
+      # Longer than the wait of preStop, --shutdown-delay-ms and the stop itself together.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       # Nodes never call Kubernetes.
@@ -350,7 +356,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
-            periodSeconds: 2
+            # Fails within the 3 s for which a node serves after SIGTERM.
+            periodSeconds: 1
+            failureThreshold: 2
+            timeoutSeconds: 2
           lifecycle:
             preStop:
               exec:

@@ -100,7 +100,7 @@ spec:
         prometheus.io/port: "7201"
         prometheus.io/path: /metrics
     spec:
-      # Longer than the wait of preStop and the stop itself together.
+      # Longer than the wait of preStop, --shutdown-delay-ms and the stop itself together.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       # Nodes never call Kubernetes.
@@ -152,7 +152,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
-            periodSeconds: 2
+            # Fails within the 3 s for which a node serves after SIGTERM.
+            periodSeconds: 1
+            failureThreshold: 2
+            timeoutSeconds: 2
           lifecycle:
             preStop:
               exec:
@@ -214,7 +217,7 @@ spec:
         prometheus.io/port: "7201"
         prometheus.io/path: /metrics
     spec:
-      # Longer than the wait of preStop and the stop itself together.
+      # Longer than the wait of preStop, --shutdown-delay-ms and the stop itself together.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       # Nodes never call Kubernetes.
@@ -266,7 +269,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
-            periodSeconds: 2
+            # Fails within the 3 s for which a node serves after SIGTERM.
+            periodSeconds: 1
+            failureThreshold: 2
+            timeoutSeconds: 2
           lifecycle:
             preStop:
               exec:
@@ -328,7 +334,7 @@ spec:
         prometheus.io/port: "7201"
         prometheus.io/path: /metrics
     spec:
-      # Longer than the wait of preStop and the stop itself together.
+      # Longer than the wait of preStop, --shutdown-delay-ms and the stop itself together.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       # Nodes never call Kubernetes.
@@ -380,7 +386,10 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
-            periodSeconds: 2
+            # Fails within the 3 s for which a node serves after SIGTERM.
+            periodSeconds: 1
+            failureThreshold: 2
+            timeoutSeconds: 2
           lifecycle:
             preStop:
               exec:

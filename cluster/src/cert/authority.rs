@@ -112,7 +112,8 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if matches!(subject, CertName::Node { .. }) {
+        // A client with host names is a load balancer, which ends TLS under these names.
+        if matches!(subject, CertName::Node { .. }) || !hosts.is_empty() {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         set_validity(&mut params, *days);

@@ -50,7 +50,7 @@ pub(crate) enum CertCommand {
         ca: PathBuf,
         #[command(flatten)]
         subject: SubjectOptions,
-        /// Name or address by which others connect to the node. Repeatable.
+        /// Name or address by which others connect to the node or load balancer. Repeatable.
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
         /// Time for which it is valid.
