@@ -2,6 +2,7 @@
 
 A task on the fan-out exchange, which Celery maps to an SNS topic, must run on both workers.
 A task may run again, but only from the same SQS message: a second id is a duplicate send.
+With WORKERS_MUST_SURVIVE in the environment, a worker that exits is a failure.
 """
 
 import collections
@@ -20,6 +21,7 @@ from kombu import Exchange, Queue
 
 WORKERS = ["one", "two"]
 RESULTS = Path("celery-results")
+MUST_SURVIVE = "WORKERS_MUST_SURVIVE" in os.environ
 workers = {}
 
 key = f"{os.environ['AWS_ACCESS_KEY_ID']}:{os.environ['AWS_SECRET_ACCESS_KEY']}"
@@ -31,9 +33,10 @@ app.conf.update(
         "is_secure": False,
         "supports_fanout": True,
         "visibility_timeout": 5,
-        "wait_time_seconds": 1,
+        # Longer than a node serves after SIGTERM, so that its stop finds waiting polls.
+        "wait_time_seconds": 10 if MUST_SURVIVE else 1,
     },
-    task_queues=[Queue("celery"), *(Queue(f"worker-{name}", everyone) for name in WORKERS)],
+    task_queues=[Queue("celery"), Queue("idle"), *(Queue(f"worker-{name}", everyone) for name in WORKERS)],
     task_acks_late=True,
     # A send that Celery itself repeats is a new call of the SDK.
     task_publish_retry=False,
@@ -100,7 +103,8 @@ def supervise():
     command = [sys.executable, "-m", "celery", "--quiet", "-A", "load_celery", "worker", "-c1"]
     for name in WORKERS:
         if name not in workers or workers[name].poll() is not None:
-            options = ["-n", f"{name}@test", "-Q", f"celery,worker-{name}"]
+            assert name not in workers or not MUST_SURVIVE, f"worker {name} has exited"
+            options = ["-n", f"{name}@test", "-Q", f"celery,idle,worker-{name}"]
             workers[name] = subprocess.Popen(command + options, env=environment, stdout=sys.stderr)
 
 

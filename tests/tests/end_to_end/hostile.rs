@@ -22,8 +22,8 @@ use tokio::time::timeout;
 /// Above the server's longest connection timeout, with a margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_MEMORY_GROWTH_BYTES: u64 = 512 * 1024 * 1024;
-/// The server's limit of connections per client address and listener.
-const MAX_CONNECTIONS_PER_ADDRESS: usize = 1_024;
+/// The server's limit of connections from one address that transfer much without credentials.
+const MAX_STRANGERS_PER_ADDRESS: usize = 1_024;
 
 /// Sends `bytes` on a new connection. Returns all that arrives until the node closes it.
 pub(crate) async fn send_until_closed(address: &str, bytes: &[u8]) -> String {
@@ -271,9 +271,7 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
     setrlimit(Resource::Nofile, highest_limit).expect("raise the limit of open files");
     let node = SingleNode::keyless(&[]).wait_until_ready();
     let initial_memory = node.resident_bytes();
-    drop(open_connections(&node.tcp, ClosePolicy::Newest).await);
-    let http = open_connections(&node.http, ClosePolicy::Newest).await;
-    let grpc = open_connections(&node.grpc, ClosePolicy::Oldest).await;
+    let strangers = send_endless_headers(&node.http).await;
     // A client from another address is served while the connections stay open.
     let readiness = get_readyz_from("127.0.0.2", &node.http).await;
     assert!(readiness.contains("ready"), "{readiness}");
@@ -282,7 +280,7 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
         resident < initial_memory + MAX_MEMORY_GROWTH_BYTES,
         "memory grew from {initial_memory} to {resident} bytes"
     );
-    drop((http, grpc));
+    drop(strangers);
     let mut flood = JoinSet::new();
     for number in 0..64_u32 {
         let (http, unknown_key) =
@@ -307,33 +305,24 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
     assert_serving(&node, initial_memory).await;
 }
 
-/// Which connections of an address are closed when it has too many.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ClosePolicy {
-    Newest,
-    /// The oldest of the connections that have made no authenticated call.
-    Oldest,
-}
-
-/// Opens more connections than one address may have. The excess must be closed at once.
-async fn open_connections(address: &str, policy: ClosePolicy) -> Vec<TcpStream> {
+/// Begins large requests on more connections than a stranger may have. The excess must be closed
+/// long before the timeout for headers.
+async fn send_endless_headers(address: &str) -> JoinSet<()> {
     const EXCESS: usize = 100;
-    const CHECKED: usize = 90;
-    let mut streams = Vec::new();
-    for _ in 0..MAX_CONNECTIONS_PER_ADDRESS + EXCESS {
-        streams.push(TcpStream::connect(address).await.expect("connect"));
+    let head = format!("GET / HTTP/1.1\r\nlong: {}", "x".repeat(32 * 1024));
+    let mut strangers = JoinSet::new();
+    for _ in 0..MAX_STRANGERS_PER_ADDRESS + EXCESS {
+        let mut stream = TcpStream::connect(address).await.expect("connect");
+        stream.write_all(head.as_bytes()).await.expect("write the headers");
+        strangers.spawn(async move { drop(stream.read_u8().await) });
     }
-    let mut closed_count = 0;
-    if policy == ClosePolicy::Newest {
-        streams.reverse();
-    }
-    for stream in streams.iter_mut().take(CHECKED) {
-        // A gRPC server sends its settings first. It closes any silent connection after 10 s.
-        let closed = timeout(Duration::from_secs(5), stream.read_to_end(&mut Vec::new())).await;
-        closed_count += usize::from(closed.is_ok());
-    }
-    assert_eq!(closed_count, CHECKED, "{address}: excess connections must be closed at once");
-    streams
+    let closed = timeout(Duration::from_secs(10), async {
+        for _ in 0..EXCESS {
+            strangers.join_next().await;
+        }
+    });
+    closed.await.expect("excess connections must be closed at once");
+    strangers
 }
 
 /// Gets `/readyz` from another loopback address.

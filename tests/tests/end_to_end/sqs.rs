@@ -10,17 +10,21 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tests::local::{LocalCluster, binary, output_text};
-use tests::repository::{python_program, root};
-use tests::single_node::SingleNode;
+use tests::repository::{python_program, read, root};
+use tests::single_node::{SingleNode, free_ports};
+use tests::skipped::report_skip;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
+
+use crate::fixtures::KillOnDrop;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// The test's load balancer drops every nth reply to a send or a publish.
 const LOSS_INTERVAL: u64 = 20;
 /// `load_boto3.py` resolves this name to all nodes. A node on loopback refuses other host names.
 const DNS_ENDPOINT: &str = "http://localhost:9324";
+const HAPROXY: &str = "/usr/sbin/haproxy";
 
 /// A client program. Its processes end with the test.
 struct ClientProcess {
@@ -261,4 +265,56 @@ fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() 
         client.finish();
     }
     assert!(sends.load(Ordering::Relaxed) > 2 * LOSS_INTERVAL, "too few replies were dropped");
+}
+
+/// Starts HAProxy with the configuration in docs/sqs.md. Returns it and its address.
+fn start_documented_haproxy(cluster: &LocalCluster) -> (KillOnDrop, String) {
+    let page = read("docs/sqs.md");
+    let block = page.split("```").find(|block| block.starts_with("text\nlisten sqs"));
+    let address = format!("127.0.0.1:{}", free_ports()[0]);
+    let mut config = block.expect("the configuration")["text".len()..].replace(":9324", &address);
+    for (name, http) in nodes(cluster) {
+        config = config.replace(&format!("10.0.0.{name}:7201"), &http);
+    }
+    let file = cluster.path().join("haproxy.cfg");
+    fs::write(&file, config).expect("write the configuration");
+    let haproxy = Command::new(HAPROXY).args(["-db", "-f"]).arg(file).spawn();
+    let haproxy = KillOnDrop(haproxy.expect("start HAProxy"));
+    wait_until("HAProxy listens", || std::net::TcpStream::connect(&address).is_ok());
+    (haproxy, address)
+}
+
+fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !is_done() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn a_rolling_restart_behind_the_documented_haproxy_ends_no_celery_worker() {
+    // The default of the server, which a local cluster turns off.
+    const DELAY: [(&str, &str); 1] = [("TERCET_SHUTDOWN_DELAY_MS", "3000")];
+    if !Path::new(HAPROXY).exists() {
+        return report_skip("HAProxy is missing; run: apt-get install haproxy");
+    }
+    let python = install("tests/sqs/venv");
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up"], &DELAY);
+    let (_haproxy, address) = start_documented_haproxy(&cluster);
+    let mut celery = program(&python, "load_celery.py");
+    celery.env("WORKERS_MUST_SURVIVE", "yes");
+    let mut celery = ClientProcess::start(&cluster, "celery", &address, &mut celery);
+    celery.wait_for_progress(3);
+    for (index, (name, _)) in nodes(&cluster).iter().enumerate() {
+        let program = format!("/proc/{}/exe", cluster.cluster_file()["queue"][index]["pid"]);
+        cluster.run_ok(&["dev", "kill", name, "--signal", "TERM"]);
+        wait_until("the node exits", || !Path::new(&program).exists());
+        cluster.run_ok(&["dev", "start", name]);
+        cluster.wait_until_healthy();
+        celery.wait_for_progress(3);
+    }
+    celery.close_stdin();
+    celery.finish();
 }
