@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::account::{self, AccountCommand};
-use crate::audit;
+use crate::audit::{self, AuditArgs};
 use crate::backup::{self, BackupCommand};
 use crate::cert::{self, CertCommand};
 use crate::check::{self, CheckCommand};
@@ -96,7 +96,7 @@ pub(crate) enum TercetCommand {
     Ledger(LedgerCommand),
     /// Check the ledger's invariants. Exits with 1 if one is broken.
     #[command(after_help = "Example: tercet audit --server 10.0.0.1:7401")]
-    Audit,
+    Audit(AuditArgs),
     /// Consistency checks.
     #[command(subcommand)]
     Check(CheckCommand),
@@ -190,7 +190,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Recover(command) => recover::run(options, command).await,
         TercetCommand::Account(command) => account::run(options, command).await,
         TercetCommand::Ledger(command) => ledger::run(options, command).await,
-        TercetCommand::Audit => audit::run(options).await,
+        TercetCommand::Audit(args) => audit::run(options, args).await,
         TercetCommand::Check(command) => check::run(options, command).await,
         TercetCommand::Degrade(command) => degrade::run(options, command).await,
         TercetCommand::Context(command) => context::run(options, command),
@@ -299,7 +299,7 @@ mod tests {
         ledger audit
         ledger suspense list
         ledger suspense retry 1 77 --account 0000000000000000000000000000000a
-        audit -o json
+        audit --full -o json
         check replicas
         degrade set lists=off grabs=500 credits=queued --node a1
         degrade status

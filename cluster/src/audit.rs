@@ -1,45 +1,62 @@
 //! `tercet audit`: checks that the books of the payment server are consistent. One of its nodes (an
-//! app node) checks the numbered accounting invariants. That node cannot see the other replicas, so
-//! this command compares the replicas of each Raft group and adds the result.
+//! app node) checks the numbered accounting invariants. That node cannot see the other replicas. So
+//! with `--full` this command also compares the replicas of each Raft group, and adds the result.
 
 use std::collections::BTreeMap;
 
+use clap::Args;
 use proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
 pub use proto::health::audit_passed;
 use proto::replica_check::{self, GroupHashes, ReplicaHash};
 use serde_json::Value;
+use tonic::{Response, Status};
 
 use crate::admin;
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::AUDIT_TIMEOUT;
-use crate::output::{BAD, GOOD, Output, Record, WARNING, out};
+use crate::output::{BAD, GOOD, Output, Progress, Record, WARNING, out};
 use crate::target::CommonOptions;
 
 /// The number of the invariant that all replicas of a group are equal.
 const REPLICAS_EQUAL_INVARIANT: u32 = 12;
 
+/// Options of `tercet audit`.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct AuditArgs {
+    /// Read everything instead of continuing from the last audit, and compare the replicas.
+    #[arg(long)]
+    full: bool,
+}
+
 /// Runs an audit and prints it. Returns `true` if it found no broken invariant.
-pub(crate) async fn run(options: &CommonOptions) -> Result<bool, Error> {
-    let (reply, is_complete) = fetch_and_compare(&options.cluster.nodes().await?).await?;
+pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool, Error> {
+    let (reply, is_complete) = fetch_and_compare(&options.cluster.nodes().await?, args).await?;
     out(&render(options.output, &reply, is_complete));
     Ok(audit_passed(&reply))
 }
 
-/// Runs an audit on the first app node that answers, and adds the comparison of the replicas. Fails
-/// if no app node answers. The audit can pass although some replicas were not compared.
+/// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
+/// Fails if no app node answers. The audit can pass although some replicas were not compared.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    Ok(fetch_and_compare(cluster).await?.0)
+    Ok(fetch_and_compare(cluster, AuditArgs { full: true }).await?.0)
 }
 
-/// As [`fetch`]. Also returns whether every replica was compared.
-async fn fetch_and_compare(cluster: &ClusterFile) -> Result<(AuditReply, bool), Error> {
+/// As [`fetch`]. Also returns `false` if a comparison of the replicas was incomplete.
+async fn fetch_and_compare(
+    cluster: &ClusterFile,
+    AuditArgs { full }: AuditArgs,
+) -> Result<(AuditReply, bool), Error> {
     let mut last_error = Error::NoApp;
     for address in cluster.addresses(NodeKind::App) {
-        let mut client = admin::client(&address)?;
-        match client.audit(AuditRequest {}).await {
-            Ok(reply) => {
-                let mut reply = reply.into_inner();
+        let client = admin::client(&address)?;
+        let call = |job| {
+            let mut client = client.clone();
+            async move { client.audit(AuditRequest { full, job }).await }
+        };
+        match follow(call, |reply| Some(reply)).await {
+            Ok(reply) if !full => return Ok((reply, true)),
+            Ok(mut reply) => {
                 let (item, is_complete) = compare_replicas(cluster.of(NodeKind::App)).await;
                 merge_item(&mut reply, item);
                 return Ok((reply, is_complete));
@@ -48,6 +65,23 @@ async fn fetch_and_compare(cluster: &ClusterFile) -> Result<(AuditReply, bool), 
         }
     }
     Err(last_error)
+}
+
+/// Repeats a call with the number of its job until the audit has ended, and shows the progress.
+/// Only each call has a timeout, the audit has none.
+pub(crate) async fn follow<R, F: Future<Output = Result<Response<R>, Status>>>(
+    call: impl Fn(u64) -> F,
+    audit_of: fn(&R) -> Option<&AuditReply>,
+) -> Result<R, Status> {
+    let (mut job, mut progress) = (0, Progress::default());
+    loop {
+        let reply = call(job).await?.into_inner();
+        let Some(running) = audit_of(&reply).filter(|audit| audit.job != 0) else {
+            return Ok(reply);
+        };
+        progress.show(&format!("auditing: {}", running.progress));
+        job = running.job;
+    }
 }
 
 /// Merges a result into the invariant of the same number.

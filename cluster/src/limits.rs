@@ -71,8 +71,7 @@ pub(crate) const MAX_MESSAGES_PER_CALL: usize = proto::limits::MAX_MESSAGES_PER_
 /// A table shows at most this many characters of a message body.
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;
 
-/// Maximum time until a node responds to an admin call. It suffices for an audit, which reads all
-/// data.
+/// Maximum time until a node responds to an admin call.
 pub(crate) const ADMIN_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time in which an audit compares the replicas.
 pub(crate) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -157,9 +157,13 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let (mut last_error, mut all_passed) = (Error::NoApp, None);
     for node in cluster.of(NodeKind::App) {
-        let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
-        let reply = match client.unlock(UnlockRequest {}).await {
-            Ok(reply) => reply.into_inner(),
+        let client = RecoveryClient::new(connection::authorized(&node.grpc)?);
+        let call = |job| {
+            let mut client = client.clone();
+            async move { client.unlock(UnlockRequest { job }).await }
+        };
+        let reply = match audit::follow(call, |reply| reply.audit.as_ref()).await {
+            Ok(reply) => reply,
             Err(status) => {
                 let error = Error::call(&format!("node {}", node.node))(status.message());
                 note(&format!("not unlocked: {error}"));

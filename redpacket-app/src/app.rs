@@ -23,14 +23,12 @@ use crate::access::programs::ProgramCredentials;
 use crate::access::rate_limits::GuessLimiter;
 use crate::access::session::SessionTokens;
 use crate::access::subscribers::Subscribers;
-use crate::audit::background::BackgroundAuditStatus;
-use crate::audit::periodic::FullAuditStatus;
-use crate::audit::{self, check::FullAuditReport};
+use crate::audit::{Auditor, Report};
 use crate::config::Config;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    AUDIT_GRACE_MS, MAX_CACHED_TIME_AGE, MAX_FUND_FEN, MAX_RECONCILIATION_BYTES,
-    MAX_RECONCILIATION_MERCHANT_BYTES, MAX_STREAMS,
+    MAX_CACHED_TIME_AGE, MAX_FUND_FEN, MAX_RECONCILIATION_BYTES, MAX_RECONCILIATION_MERCHANT_BYTES,
+    MAX_STREAMS,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::packet::directory::Directory;
@@ -76,8 +74,7 @@ pub(crate) struct App {
     order_key: HmacKey,
     /// The six-digit passwords for payments. `account_passwords` checks those for signing in.
     pub(crate) passwords: PaymentPasswords,
-    pub(crate) background_audit: BackgroundAuditStatus,
-    pub(crate) full_audit: FullAuditStatus,
+    pub(crate) auditor: Arc<Auditor>,
     pub(crate) orphaned_payments: OrphanedPayments,
     /// Permits for streams of statements and journals.
     pub(crate) streams: Arc<Semaphore>,
@@ -88,6 +85,8 @@ pub(crate) struct App {
     /// The value of `--resend-after-ms`: how long a claimed share may stay unpaid before it is sent
     /// to the queue "credits".
     pub(crate) resend_after_ms: u64,
+    /// The value of `--packet-retention-ms`.
+    pub(crate) packet_retention_ms: u64,
 }
 
 /// The keys and credentials that authenticate callers.
@@ -120,11 +119,8 @@ impl App {
             ledger_writer: ledger_writer.clone(),
             initial_limits: config.initial_limits(),
         };
-        let packet_creator = PacketCreator {
-            shards: Arc::clone(&shards),
-            ledger_writer: ledger_writer.clone(),
-            queues: queues.clone(),
-        };
+        let packet_creator =
+            PacketCreator { shards: Arc::clone(&shards), ledger_writer: ledger_writer.clone() };
         let risk = Arc::new(RiskCheck::new(risk_client));
         let packet_sender = PacketSender {
             shards: Arc::clone(&shards),
@@ -154,6 +150,7 @@ impl App {
         };
         Ok(Self {
             replica,
+            auditor: Arc::new(Auditor::new(config, Arc::clone(&shards))),
             directory: Directory { shards: Arc::clone(&shards) },
             logins: Logins::new(Arc::clone(&shards), Arc::clone(&changes), config.session_ms()),
             account_passwords: PasswordVerifier::new(ledger_writer.clone()),
@@ -179,8 +176,6 @@ impl App {
             accounts,
             packet_sender,
             packet_opener,
-            background_audit: BackgroundAuditStatus::default(),
-            full_audit: FullAuditStatus::default(),
             orphaned_payments: OrphanedPayments::new(config.orphaned_after_ms),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             reconciliation_files: SharedBudget::new(
@@ -189,6 +184,7 @@ impl App {
             ),
             cached_time: Mutex::default(),
             resend_after_ms: config.resend_after_ms,
+            packet_retention_ms: config.packet_retention_ms,
         })
     }
 
@@ -246,20 +242,11 @@ impl App {
         OrderId(self.order_key.derive_id(&[&merchant.0.to_be_bytes(), number.as_bytes()]))
     }
 
-    /// Runs a full audit. Errors: `NotApplied`.
-    pub(crate) async fn audit(&self) -> Result<FullAuditReport, Failure> {
-        audit::audit(&self.shards, self.resend_after_ms.saturating_add(AUDIT_GRACE_MS)).await
-    }
-
-    /// Runs a full audit. If it passes, the groups that have been read-only since `redpacket-app
-    /// recover` become writable again. Returns the report and the unlocked groups. Errors:
-    /// `NotApplied`.
-    pub(crate) async fn unlock_recovered(
-        &self,
-    ) -> Result<(FullAuditReport, Vec<GroupId>), Failure> {
-        let report = self.audit().await?;
+    /// If an audit of this node has passed, makes the groups writable that have been read-only since
+    /// `redpacket-app recover`. Returns the unlocked groups. Errors: `NotApplied`.
+    pub(crate) fn unlock_recovered(&self, report: &Report) -> Result<Vec<GroupId>, Failure> {
         if !report.is_ok() {
-            return Ok((report, Vec::new()));
+            return Ok(Vec::new());
         }
         let groups = self.replica.status().into_iter().filter(|status| status.is_read_only);
         let mut groups: Vec<GroupId> = groups.map(|status| status.group).collect();
@@ -271,7 +258,7 @@ impl App {
             self.replica.clear_read_only(*group).map_err(Failure::NotApplied)?;
             tracing::info!(group = group.0, "audit passed: the recovered group is writable again");
         }
-        Ok((report, groups))
+        Ok(groups)
     }
 
     /// As [`ShardMap::now`], at most a second old. The time is cached because every request of a

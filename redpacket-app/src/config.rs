@@ -18,7 +18,7 @@ use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
 use crate::access::proxies::ProxyNetwork;
 use crate::app::Secrets;
-use crate::limits::{MAX_GROUPS, PACKET_GROUPS_BASE};
+use crate::limits::{DEFAULT_PACKET_RETENTION_MS, MAX_GROUPS, PACKET_GROUPS_BASE};
 use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
 
@@ -180,6 +180,10 @@ pub struct Config {
     /// Milliseconds after which the payment for a packet that was never created is refunded.
     #[arg(long, env = "TERCET_ORPHANED_AFTER_MS", default_value_t = packets::limits::MAX_LIFETIME_MS)]
     pub orphaned_after_ms: u64,
+    /// Milliseconds for which a packet is kept after it has ended and all its money is booked. Then
+    /// it is dropped with its claims. Statements and yearly totals stay. Default: 90 days.
+    #[arg(long, env = "TERCET_PACKET_RETENTION_MS", default_value_t = DEFAULT_PACKET_RETENTION_MS)]
+    pub packet_retention_ms: u64,
 }
 
 /// A listener that can accept clients without a certificate.

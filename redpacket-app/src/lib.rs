@@ -11,7 +11,7 @@
 //!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐
 //!                          ├─> packet ─ grab, open, lists ┼─> shards: ledger 1.., packets 101.. (three replicas each)
 //!                          └─> tenpay ─ statements ───────┘
-//!  workers: outbox ─> queues "packet-paid", "credits", "packet-expiry" ─> consumers ─> the same parts
+//!  workers: outbox ─> queues "packet-paid", "credits" ─> consumers ─> the same parts
 //! ```
 //!
 //! A credit that cannot be booked at once waits in the queue and is booked exactly once. There are

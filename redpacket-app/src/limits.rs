@@ -90,6 +90,12 @@ pub(crate) const MAX_REFUNDS_IN_FLIGHT: usize = 32;
 /// Number of searches for orphaned payments (payments for a packet that was never created) in each
 /// period of `--orphaned-after-ms`. With the default of a day, there is one search per hour.
 pub(crate) const ORPHAN_SEARCHES: u64 = 24;
+/// Payments that this search reads in one step, which takes a few hundred microseconds.
+pub(crate) const ORPHAN_SEARCH_ROWS: usize = 512;
+/// Pause after a step, as a multiple of the step's duration: 2 % of a CPU core.
+pub(crate) const ORPHAN_SEARCH_PAUSE_FACTOR: u32 = 50;
+/// Default of `--packet-retention-ms`: 90 days.
+pub(crate) const DEFAULT_PACKET_RETENTION_MS: u64 = 90 * 24 * 3_600_000;
 /// A payment or refund between shards that is not settled within this time is reported as in
 /// transit.
 pub(crate) const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -116,9 +122,6 @@ pub(crate) const MAX_SEND_MESSAGES: usize = 128;
 pub(crate) const MAX_QUEUE_MESSAGES: u64 = 1_000_000_000;
 /// How long a queue keeps a message, in seconds: 15 days, the maximum of the queue server.
 pub(crate) const QUEUE_RETENTION_S: u32 = 1_296_000;
-/// Extra delay of the message that expires a packet. Without it the message could arrive too early,
-/// if the queue's clock runs ahead.
-pub(crate) const EXPIRY_MARGIN_MS: u64 = 1000;
 /// How often a leader checks its outbox without a notification, and how often a follower checks
 /// whether it has become the leader.
 pub(crate) const OUTBOX_POLL: Duration = Duration::from_millis(250);
@@ -151,20 +154,21 @@ pub(crate) const JOURNAL_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Grace period after `--resend-after-ms` before an audit reports a claim as late.
 pub(crate) const AUDIT_GRACE_MS: u64 = 60_000;
-/// Accounts, packets, orders and claims that an audit holds in memory: a few hundred megabytes.
-pub(crate) const MAX_AUDIT_RECORDS: u64 = 1_000_000;
-/// Rows that the background audit reads in one step, which takes a few hundred microseconds.
-pub(crate) const BACKGROUND_AUDIT_ROWS: usize = 512;
-/// Pause after a background audit step, as a multiple of the step's duration: 2 % of a CPU core.
-pub(crate) const BACKGROUND_AUDIT_PAUSE_FACTOR: u32 = 50;
-/// Shortest pause between two background audits.
-pub(crate) const BACKGROUND_AUDIT_EVERY: Duration = Duration::from_secs(10);
-/// Shortest pause between two periodic full audits.
-pub(crate) const FULL_AUDIT_EVERY: Duration = Duration::from_secs(60);
-/// Pause between two periodic full audits, as a multiple of the last one's duration.
-pub(crate) const FULL_AUDIT_PAUSE_FACTOR: u32 = 50;
-/// Above this number of records the periodic full audit is skipped; operators can still start one.
-pub(crate) const MAX_PERIODIC_AUDIT_RECORDS: u64 = 100_000;
+/// Pause between two periodic audits. With a shorter `--packet-retention-ms` it is that time, but
+/// at least `MIN_AUDIT_PAUSE`.
+pub(crate) const AUDIT_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const MIN_AUDIT_PAUSE: Duration = Duration::from_secs(1);
+/// Rows that an audit reads in one step, which takes a few milliseconds.
+pub(crate) const AUDIT_STEP_ROWS: u64 = 1024;
+/// Pause after a step of a periodic audit, as a multiple of the step's duration: 5 % of a CPU core.
+pub(crate) const AUDIT_PAUSE_FACTOR: u32 = 20;
+/// Longest pause after a step. It bounds the delay when the node stops or an operator waits.
+pub(crate) const MAX_AUDIT_PAUSE: Duration = Duration::from_millis(500);
+/// A periodic audit that has not ended after this time makes no more pauses. It would otherwise
+/// fall further and further behind a busy ledger.
+pub(crate) const AUDIT_SLOW_FOR: Duration = Duration::from_secs(300);
+/// A request for an audit waits this long for the result, and then returns the progress.
+pub(crate) const AUDIT_POLL: Duration = Duration::from_secs(2);
 /// Maximum number of violations that a report describes for each invariant.
 pub(crate) const MAX_AUDIT_DETAILS: usize = 5;
 

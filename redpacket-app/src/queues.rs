@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `credits` | an opened share that is not in its wallet yet: `ledger::ShareId` |
 //! | `packet-paid` | a packet that is paid and must be created: `ledger::LedgerRecord::PacketPaid` |
-//! | `packet-expiry` | a packet that has expired (delayed message): `packets::PacketId` |
 //! | `webhooks-X` | topics with the webhooks for merchants with ids that end in X |
 //! | `--journal-topic` | the journals of the ledger: `tercet.ledger.v1.JournalReply` |
 //!
@@ -20,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use machine::Layout as _;
-use packets::{Credit, PacketId};
+use packets::Credit;
 use queue_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Endpoint, Error,
     FilterKind, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
@@ -32,14 +31,13 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::limits::{
-    EXPIRY_MARGIN_MS, MAX_QUEUE_MESSAGES, MAX_SEND_MESSAGES, QUEUE_RETENTION_S, QUEUE_SEND_TIMEOUT,
-    RETRY_CAP, RETRY_FIRST, WORKER_LEASE, WORKER_WAIT,
+    MAX_QUEUE_MESSAGES, MAX_SEND_MESSAGES, QUEUE_RETENTION_S, QUEUE_SEND_TIMEOUT, RETRY_CAP,
+    RETRY_FIRST, WORKER_LEASE, WORKER_WAIT,
 };
 use crate::tenpay::ledger_writer::ledger_share;
 
 pub(crate) const CREDITS: &str = "credits";
 pub(crate) const PACKET_PAID: &str = "packet-paid";
-pub(crate) const PACKET_EXPIRY: &str = "packet-expiry";
 /// The dead-letter queue for webhooks that a merchant did not accept within a day.
 pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 
@@ -51,8 +49,6 @@ pub(crate) struct Queues {
     client: Client,
     /// Batches the credits of concurrent opens.
     credits: Producer,
-    /// Batches expiry messages.
-    expiries: Producer,
 }
 
 impl Queues {
@@ -73,8 +69,7 @@ impl Queues {
             CREDITS,
             ProducerConfig::default(),
         );
-        let expiries = Producer::new(&client, PACKET_EXPIRY, ProducerConfig::default());
-        Ok(Self { client, credits, expiries })
+        Ok(Self { client, credits })
     }
 
     /// Creates a queue. If it exists, resets its retention to `QUEUE_RETENTION_S`. Retries until
@@ -195,20 +190,6 @@ impl Queues {
             self.client.send(PACKET_PAID, chunk.iter().cloned().map(message).collect()).await?;
         }
         Ok(())
-    }
-
-    /// Sends the delayed message that triggers a packet's expiry. Errors: `Refused` if the queue
-    /// has too many delayed messages.
-    pub(crate) async fn schedule_expiry(
-        &self,
-        packet: PacketId,
-        delay_ms: u64,
-    ) -> Result<(), Error> {
-        let expiry = NewMessage {
-            delay_ms: Some(delay_ms.saturating_add(EXPIRY_MARGIN_MS)),
-            ..message(packet.to_bytes())
-        };
-        self.expiries.send(expiry).await.map(|_| ())
     }
 
     /// A consumer that retries failed messages forever, with growing delays.

@@ -1,7 +1,7 @@
 //! `redpacket-app recover`: inspects the data of a stopped node, and makes it a cluster of its own.
 //!
 //! This is the last resort after a majority of the nodes has lost its data. The node may lack the
-//! latest writes, so its groups stay read-only until a full audit has passed.
+//! latest writes, so its groups stay read-only until an audit has passed.
 
 use std::path::PathBuf;
 
@@ -39,7 +39,7 @@ impl Recover {
 /// Runs the subcommand, and returns the exit code of [`RecoverCommand::run`].
 pub fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
     let next_step = Some(
-        "all groups are read-only until a full audit passes: start the node, then run \
+        "all groups are read-only until an audit passes: start the node, then run \
          `tercet recover unlock`",
     );
     let command = RecoverCommand { has_directory_group: false, recover_group, next_step };

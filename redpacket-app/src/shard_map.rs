@@ -25,8 +25,6 @@ pub(crate) struct ShardMap {
     ledger_groups: Vec<GroupId>,
     packets: BTreeMap<GroupId, Arc<PacketShard>>,
     packet_groups: Vec<GroupId>,
-    /// A full audit holds this lock, so that only one runs at a time.
-    pub(crate) audit_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ShardMap {
@@ -41,7 +39,7 @@ impl ShardMap {
             packets.into_iter().map(|shard| (shard.group.id(), shard)).collect();
         let ledger_groups = ledger.keys().copied().collect();
         let packet_groups = packets.keys().copied().collect();
-        Self { ledger, ledger_groups, packets, packet_groups, audit_lock: Arc::default() }
+        Self { ledger, ledger_groups, packets, packet_groups }
     }
 
     /// The id of the shard that holds an account.

@@ -2,10 +2,9 @@
 //!
 //! | where | tasks |
 //! |---|---|
-//! | every node | consumers of "credits", "packet-paid" and "packet-expiry"; background audit |
+//! | every node | consumers of "credits" and "packet-paid"; audit |
 //! | leader of a ledger shard | outbox relay, journal publisher, search for orphaned payments |
-//! | leader of a packet group | sweep of claims and refunds |
-//! | leader of the first ledger shard | periodic full audit |
+//! | leader of a packet group | sweep of claims and refunds, dropping of old packets |
 //!
 //! A group that is down does not delay the work for the others, see
 //! [`crate::shard::Shard::unless_stalled`].
@@ -21,12 +20,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::app::App;
-use crate::audit::{background, periodic};
 use crate::limits::WORKER_CONCURRENCY;
-use crate::packet::expiry::ExpiryWorker;
+use crate::packet::retention;
 use crate::packet::sweep::ClaimSweep;
 use crate::pay::orphaned_payments::OrphanSearch;
-use crate::queues::{CREDITS, DEAD_WEBHOOKS, PACKET_EXPIRY, PACKET_PAID, Queues};
+use crate::queues::{CREDITS, DEAD_WEBHOOKS, PACKET_PAID, Queues};
 use crate::tenpay::credit_worker::CreditWorker;
 use crate::tenpay::journal_publisher::{JournalEncoder, JournalPublisher};
 use crate::tenpay::outbox_relay;
@@ -48,8 +46,6 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
             let shard = Arc::clone(shard);
             workers.spawn(outbox_relay::relay(shard, stream, queues, webhooks, stop.clone()));
         }
-        let status = app.background_audit.clone();
-        workers.spawn(background::run(Arc::clone(shard), status, stop.clone()));
         let search = OrphanSearch {
             shard: Arc::clone(shard),
             packet_creator: app.packet_sender.packet_creator.clone(),
@@ -57,12 +53,11 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
         };
         workers.spawn(search.run(stop.clone()));
     }
-    workers.spawn(periodic::run(
-        Arc::clone(&app.shards),
-        app.full_audit.clone(),
-        app.resend_after_ms,
-        stop.clone(),
-    ));
+    workers.spawn(Arc::clone(&app.auditor).run(stop.clone()));
+    for shard in app.shards.packet_shards().cloned() {
+        let checkpoints = app.auditor.checkpoints();
+        workers.spawn(retention::run(shard, app.packet_retention_ms, checkpoints, stop.clone()));
+    }
     let ledger_writer = opener.ledger_writer.for_workers();
     let new_refunds = || PacketRefunds { ledger_writer: ledger_writer.clone() };
     for shard in app.shards.packet_shards() {
@@ -86,11 +81,6 @@ pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
     let packet_creator = Arc::new(app.packet_sender.packet_creator.clone());
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
-    }));
-    let expiry_worker =
-        Arc::new(ExpiryWorker { shards: Arc::clone(&app.shards), refunds: new_refunds() });
-    workers.spawn(consume(queues.clone(), PACKET_EXPIRY, stop.clone(), move |delivery| {
-        Arc::clone(&expiry_worker).handle(delivery)
     }));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
     workers.spawn(async move { queues.create_queue(DEAD_WEBHOOKS, &mut stopped).await });

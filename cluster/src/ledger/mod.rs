@@ -15,7 +15,7 @@ use proto::ledger::v1::{ListSuspenseItemsRequest, RetrySuspenseItemRequest, Susp
 
 pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, id_bytes};
 use crate::admin;
-use crate::audit;
+use crate::audit::{self, AuditArgs};
 use crate::cluster_dir::{ClusterFile, NodeKind};
 use crate::error::Error;
 use crate::output::Record;
@@ -30,7 +30,7 @@ const RETRY_ID_PREFIX: u128 = 0x7061_726b_6564 << 80;
 pub(crate) enum LedgerCommand {
     /// Check the ledger's invariants; same as `tercet audit`.
     #[command(after_help = "Example: tercet ledger audit")]
-    Audit,
+    Audit(AuditArgs),
     /// Credits that could not be booked to their accounts.
     #[command(subcommand)]
     Suspense(SuspenseCommand),
@@ -58,7 +58,7 @@ pub(crate) enum SuspenseCommand {
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: LedgerCommand) -> Result<bool, Error> {
     match command {
-        LedgerCommand::Audit => audit::run(options).await,
+        LedgerCommand::Audit(args) => audit::run(options, args).await,
         LedgerCommand::Suspense(SuspenseCommand::List) => {
             let records = list_suspense(&options.cluster.nodes().await?).await?;
             options.output.list(&records);

@@ -44,10 +44,9 @@ pub enum Discrepancy {
         /// The sum of its entries.
         summed: i128,
     },
-    /// A checksum over all accounts differs. Only the incremental audit reports this.
-    /// [`crate::LedgerView::audit_slice`] can then find the account.
+    /// A checksum over all accounts or orders does not match the journal and the open rows.
     ChecksumDiffers {
-        /// The name of the checksum: "balances", "statements" or "transfers".
+        /// The values in the checksum, such as "held amounts".
         what: &'static str,
     },
     /// An account with entries has no row.
@@ -84,16 +83,12 @@ pub enum Discrepancy {
         /// The sum of the items.
         counted: i128,
     },
-    /// A field of an account does not match the other rows.
-    AccountCountDiffers {
+    /// The statement of an account does not match its journal entries.
+    StatementDiffers {
         /// The account.
         account: AccountId,
-        /// The field.
-        what: &'static str,
-        /// Its value.
-        stored: i128,
-        /// The value computed from the other rows.
-        counted: i128,
+        /// The difference is at this entry or after it.
+        number: JournalNumber,
     },
     /// A stored count differs from what the audit counted.
     CountDiffers {
@@ -131,15 +126,6 @@ pub enum Discrepancy {
     SerialGap {
         /// The entry.
         number: JournalNumber,
-    },
-    /// The balance of a clearing account is not the difference of what was sent and received.
-    ClearingDiffers {
-        /// The shard.
-        group: GroupId,
-        /// The other shard.
-        peer: GroupId,
-        /// The currency.
-        currency: Currency,
     },
     /// An order does not match the journal.
     OrderDiffers {
@@ -224,7 +210,7 @@ impl core::fmt::Display for Discrepancy {
             Self::BalanceDiffers { account, stored, summed } => {
                 write!(f, "{} has {stored}, but its entries add up to {summed}", Hex(*account))
             }
-            Self::ChecksumDiffers { what } => write!(f, "the {what} do not match the journal"),
+            Self::ChecksumDiffers { what } => write!(f, "the {what} do not match the other rows"),
             Self::AccountMissing { account } => {
                 write!(f, "{} has entries but no row", Hex(*account))
             }
@@ -242,9 +228,11 @@ impl core::fmt::Display for Discrepancy {
                 "currency {}: the suspense account has {stored}, its items add up to {counted}",
                 currency.0
             ),
-            Self::AccountCountDiffers { account, what, stored, counted } => {
-                write!(f, "account {:x}: {what}: {stored} stored, {counted} found", account.0)
-            }
+            Self::StatementDiffers { account, number } => write!(
+                f,
+                "the statement of account {:x} does not match the journal from entry {} on",
+                account.0, number.0
+            ),
             Self::CountDiffers { what, stored, counted } => {
                 write!(f, "{what}: {stored} stored, {counted} found")
             }
@@ -261,12 +249,6 @@ impl core::fmt::Display for Discrepancy {
             Self::SerialGap { number } => {
                 write!(f, "the serial number of journal entry {} is not the next one", number.0)
             }
-            Self::ClearingDiffers { group, peer, currency } => write!(
-                f,
-                "group {}: the clearing account for group {}, currency {}, does not match the \
-                 journal",
-                group.0, peer.0, currency.0
-            ),
             Self::OrderDiffers { order } => {
                 write!(f, "order {:x} does not match the journal", order.0)
             }

@@ -49,7 +49,6 @@ mod escrow;
 mod hold;
 mod idempotency;
 mod ids;
-mod incremental_audit;
 mod journal;
 mod journal_reader;
 pub mod limits;
@@ -58,7 +57,6 @@ mod operation;
 mod order;
 mod password;
 mod pending_credit;
-mod reconcile;
 mod refusal;
 mod reply;
 mod row_index;
@@ -75,7 +73,7 @@ mod varint;
 mod view;
 
 pub use account::{Account, AccountBody, AccountKey, AccountStatus, Customer, CustomerKind};
-pub use audit::{AuditSlice, ShardAudit};
+pub use audit::{AuditCheckpoint, ShardAudit};
 pub use command::{Command, DueHold};
 pub use cross_shard::{LedgerRecord, ORDER_EVENTS, PaymentId};
 pub use discrepancy::Discrepancy;
@@ -85,7 +83,6 @@ pub use idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 pub use ids::{
     AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, shard_for,
 };
-pub use incremental_audit::{IncrementalAudit, IncrementalAuditReport};
 pub use journal::{ChainHash, HashedPage, JournalEntry, JournalPage};
 pub use money::{Currency, Fen, Money};
 pub use operation::{
@@ -97,7 +94,6 @@ pub use operation::{
 pub use order::{Order, OrderPayment, OrderState, PAYMENT_CODE, REFUND_CODE};
 pub use password::PasswordHash;
 pub use pending_credit::PendingCredit;
-pub use reconcile::{PaymentSummary, Reconciliation, ShardSummary, reconcile};
 pub use refusal::Refusal;
 pub use reply::{Effect, OperationResult, Reply, ReplyBody};
 pub use shard::LedgerMachine;

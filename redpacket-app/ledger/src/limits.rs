@@ -57,6 +57,10 @@ pub const STATEMENT_TAIL_LINES: u8 = 16;
 pub const STATEMENT_TAIL_BYTES: usize = 96;
 /// Maximum number of lines that are read for one page of a filtered statement.
 pub const MAX_STATEMENT_LINES_SCANNED: usize = 65_536;
+/// Number of statement lines that an audit collects in memory before it compares them.
+pub const AUDIT_STATEMENT_LINES: usize = 16_384;
+/// Maximum number of discrepancies that the audit of a shard reports.
+pub const MAX_DISCREPANCIES: usize = 64;
 
 const _: () = assert!(MAX_BALANCE_FEN <= i64::MAX - MAX_AMOUNT_FEN);
 const _: () = assert!(MAX_AMOUNT_FEN < MAX_BALANCE_FEN);

@@ -16,6 +16,7 @@ use crate::password::PasswordHash;
 use crate::pending_credit::PendingCredit;
 use crate::row_key::RowKey;
 use crate::spending_limit::SpendingLimit;
+use crate::state::State;
 use crate::statement::{self, StatementPage, StatementQuery};
 use crate::suspense::SuspenseItem;
 use crate::{buckets, rows};
@@ -95,6 +96,11 @@ impl<'a> LedgerView<'a> {
     /// A hold that has not ended.
     pub fn hold(&self, hold: TransferId) -> Result<Option<ActiveHold>, LoadError> {
         self.get(rows::hold(hold))
+    }
+
+    /// The number of the last journal entry.
+    pub fn last_entry(&self) -> Result<JournalNumber, LoadError> {
+        Ok(State::load(self.rows)?.last)
     }
 
     /// A journal entry.

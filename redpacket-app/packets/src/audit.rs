@@ -1,16 +1,21 @@
-//! The audit reads all rows of one Raft group of packets and reports violated invariants.
+//! The audit of one Raft group of packets. [`audit`] reads all rows. [`audit_since`] reads only the
+//! packets that can have changed since an earlier audit.
 //!
-//! It also passes each packet with its shares to the caller, for the comparison with the ledger.
+//! Both pass each packet with its shares to the caller, for the comparison with the ledger.
 
 use machine::{Layout, LoadError, RowSource, prefix_end};
 
 use crate::counts::PacketCounts;
 use crate::ids::PacketId;
-use crate::invariants;
 use crate::limits::{AUDIT_PAGE_PACKETS, MAX_VIOLATIONS};
-use crate::packet::{Packet, PacketPhase};
-use crate::read::{PacketView, from_slice, shares};
+use crate::lists::ListCursor;
+use crate::packet::PacketPhase;
+use crate::read::{self, PacketView};
 use crate::rows::{self, ScanDirection};
+use crate::{invariants, retention};
+
+/// Receives each audited packet. An error ends the audit.
+type PacketVisitor<'a> = &'a mut dyn FnMut(&PacketView) -> Result<(), LoadError>;
 
 /// The kinds of invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +42,7 @@ pub struct InvariantViolation {
 /// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditReport {
-    /// The counts calculated from the rows.
+    /// The counts of the group. [`audit`] calculates them from the rows.
     pub counts: PacketCounts,
     /// The first [`MAX_VIOLATIONS`] violations.
     pub violations: Vec<InvariantViolation>,
@@ -69,60 +74,101 @@ impl AuditReport {
     }
 }
 
-/// Audits the rows of a group, which must not change meanwhile, and calls `visit` for each packet.
-pub fn audit(
-    source: &dyn RowSource,
-    visit: &mut dyn FnMut(&PacketView),
-) -> Result<AuditReport, LoadError> {
-    let mut report = AuditReport::default();
-    let mut luckiest_rows = 0_u64;
-    let end = prefix_end(&[rows::PACKET]);
-    let mut from = vec![rows::PACKET];
-    loop {
-        let range = (&*from, &*end);
-        let page =
-            rows::scan(source, range, ScanDirection::Forward, AUDIT_PAGE_PACKETS, |key, value| {
-                Ok((PacketId::decode(key)?, from_slice::<Packet>(value)?))
-            })?;
-        let Some((last, _)) = page.last() else { break };
-        from = rows::after(&rows::packet(*last));
-        for (id, packet) in page {
-            let Some(progress) = rows::read(source, &rows::progress(id))? else {
-                report.check(Some(id), false, (Invariant::Sums, "the packet has no progress row"));
-                continue;
-            };
-            let view = PacketView { id, packet, progress, shares: shares(source, id)? };
-            luckiest_rows = luckiest_rows.saturating_add(u64::from(view.luckiest().is_some()));
-            invariants::check_packet(&mut report, &view);
-            invariants::check_claims(&mut report, source, &view)?;
-            invariants::check_indexes(&mut report, source, &view)?;
-            add_to_counts(&mut report.counts, &view);
-            visit(&view);
-        }
-    }
+/// Audits all rows of a group, which must not change meanwhile.
+pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditReport, LoadError> {
+    let dropped = retention::dropped(source)?;
+    let mut report = AuditReport { counts: dropped.counts, ..AuditReport::default() };
+    let mut luckiest = dropped.luckiest;
+    visit_keys(source, &[rows::PACKET], &mut |id: PacketId| {
+        let Some(view) = read_packet(&mut report, source, id)? else { return Ok(()) };
+        luckiest = luckiest.saturating_add(u64::from(view.luckiest().is_some()));
+        check_packet(&mut report, source, &view)?;
+        visit(&view)
+    })?;
     invariants::check_users(&mut report, source)?;
-    invariants::check_row_counts(&mut report, source, luckiest_rows)?;
-    let stored = rows::read::<PacketCounts>(source, &rows::counts())?.unwrap_or_default();
-    let counts_match = stored == report.counts;
+    invariants::check_row_counts(&mut report, source, &dropped.counts, luckiest)?;
+    let counts_match = read::counts(source)? == report.counts;
     report.check(None, counts_match, (Invariant::Sums, "the stored counts differ from the rows"));
     Ok(report)
 }
 
-fn add_to_counts(counts: &mut PacketCounts, view: &PacketView) {
-    counts.create(view.packet.terms.total);
-    for share in &view.shares {
-        counts.claim(share.fen);
-        if share.is_credited() {
-            counts.credit(share.fen);
-        }
+/// Audits the packets that are not settled, and those after the first `settled` ones. A
+/// settled packet never changes. The rows must not change meanwhile.
+pub fn audit_since(
+    source: &dyn RowSource,
+    settled: u64,
+    visit: PacketVisitor<'_>,
+) -> Result<AuditReport, LoadError> {
+    let mut report = AuditReport::default();
+    let mut check_if = |id, is_selected: &dyn Fn(&PacketView) -> bool| {
+        let view = read_packet(&mut report, source, id)?.filter(is_selected);
+        view.map_or(Ok(()), |view| {
+            check_packet(&mut report, source, &view)?;
+            visit(&view)
+        })
+    };
+    // These keys have a time or a number, and then the packet.
+    for from in [&[rows::EXPIRY][..], &[rows::REFUND], &rows::settled_after(settled)] {
+        visit_keys(source, from, &mut |(_, id): (u64, PacketId)| check_if(id, &|_| true))?;
     }
-    match view.progress.phase {
-        PacketPhase::Live => {}
-        PacketPhase::SoldOut => counts.sell_out(),
-        PacketPhase::RefundPending => counts.close(view.progress.refund),
-        PacketPhase::Refunded => {
-            counts.close(view.progress.refund);
-            counts.refund(view.progress.refund);
+    // Any other packet that is not settled has an uncredited share. Its first one selects it.
+    visit_keys(source, &[rows::UNCREDITED], &mut |(key, number): (ListCursor, u16)| {
+        check_if(key.packet, &|view| {
+            let first = (1..).zip(&view.shares).find(|(_, share)| !share.is_credited());
+            matches!(view.progress.phase, PacketPhase::SoldOut | PacketPhase::Refunded)
+                && first.is_some_and(|(first, _): (u16, _)| first == number)
+        })
+    })?;
+    let unsettled = |PacketCounts { live, uncredited, refunds, fen, .. }| {
+        ([live, uncredited, refunds], [fen.left, fen.uncredited, fen.refunding])
+    };
+    let stored = read::counts(source)?;
+    let counts_match = unsettled(stored) == unsettled(report.counts);
+    let what = "the stored counts differ from the packets that are not settled";
+    report.check(None, counts_match, (Invariant::Sums, what));
+    Ok(AuditReport { counts: stored, ..report })
+}
+
+fn read_packet(
+    report: &mut AuditReport,
+    source: &dyn RowSource,
+    id: PacketId,
+) -> Result<Option<PacketView>, LoadError> {
+    let view = read::packet(source, id)?;
+    let what = "the row of the packet or of its progress is missing";
+    report.check(Some(id), view.is_some(), (Invariant::Sums, what));
+    Ok(view)
+}
+
+fn check_packet(
+    report: &mut AuditReport,
+    source: &dyn RowSource,
+    view: &PacketView,
+) -> Result<(), LoadError> {
+    report.counts.add_packet(view);
+    invariants::check_packet(report, view);
+    invariants::check_claims(report, source, view)?;
+    invariants::check_indexes(report, source, view)
+}
+
+/// Visits the keys from `from` on that have the same tag, a page at a time.
+fn visit_keys<K: Layout + Copy>(
+    source: &dyn RowSource,
+    from: &[u8],
+    visit: &mut dyn FnMut(K) -> Result<(), LoadError>,
+) -> Result<(), LoadError> {
+    let tag = from.get(..1).unwrap_or_default();
+    let (mut from, end) = (from.to_vec(), prefix_end(tag));
+    loop {
+        let range = (&*from, &*end);
+        let page =
+            rows::scan(source, range, ScanDirection::Forward, AUDIT_PAGE_PACKETS, |key, _| {
+                K::decode(key)
+            })?;
+        page.iter().copied().try_for_each(&mut *visit)?;
+        match page.last().filter(|_| page.len() == AUDIT_PAGE_PACKETS) {
+            Some(last) => from = rows::after(&[tag, &last.to_bytes()].concat()),
+            None => return Ok(()),
         }
     }
 }

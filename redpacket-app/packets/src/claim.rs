@@ -21,7 +21,9 @@ use crate::command::Reply;
 use crate::fen::Fen;
 use crate::ids::{AccountId, PacketId, TransferId, UserId, credit_id};
 use crate::machine::CommandContext;
+use crate::open::read_progress;
 use crate::refusal::Refusal;
+use crate::retention::put_progress;
 use crate::rows;
 
 /// Records which share a user got from a packet. It never changes.
@@ -127,9 +129,9 @@ pub struct Refund {
     pub packet: PacketId,
     /// The account that is credited.
     pub payer: AccountId,
-    /// The amount, which is 0 if the packet was sold out.
+    /// The amount.
     pub fen: Fen,
-    /// When the packet was sold out or closed.
+    /// When the packet was closed.
     pub ended: TimestampMs,
     /// True if the payment is undone as a whole, because the packet that it paid for was never
     /// created. False for the refund of an expired packet.
@@ -165,11 +167,14 @@ fn set_state(
     if share.is_credited() {
         return Ok(Reply::Done);
     }
+    let mut progress = read_progress(context, id)?;
     context.rows.delete(rows::uncredited(share.since, id, number));
     share.state = next_state(share.state);
     share.since = context.now();
     if share.is_credited() {
-        context.counts.credit(share.fen);
+        context.counts.credit(&share);
+        progress.credited = progress.credited.saturating_add(1);
+        put_progress(context, id, progress);
     } else {
         context.rows.put(rows::uncredited(share.since, id, number), Bytes::new());
     }

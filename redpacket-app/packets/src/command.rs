@@ -1,19 +1,22 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
 //! Every command can be repeated: a duplicate changes nothing and gets the first reply. There are
-//! three exceptions. The reply of a `Tick` lists only the packets that this command closed. Each
+//! four exceptions. The reply of a `Tick` lists only the packets that this command closed. Each
 //! `MarkQueued` postpones the next retry of its credit. A `PutLogin` is refused once the login has
-//! been replaced again.
+//! been replaced again. A command for a packet is refused once the packet has been dropped.
 
-use machine::{Key, Layout, TimestampMs};
+use std::collections::BTreeMap;
+
+use machine::{GroupId, Key, Layout, TimestampMs};
 
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
-use crate::limits::{MAX_NAME_BYTES, MAX_SHARES, MAX_TICK_PACKETS};
+use crate::limits::{MAX_DROP_PACKETS, MAX_NAME_BYTES, MAX_SHARES, MAX_TICK_PACKETS};
 use crate::login::Login;
 use crate::packet::{PacketPasswordHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;
+use crate::retention::SettledPacket;
 use crate::rows;
 
 /// An attempt to open a packet.
@@ -42,6 +45,8 @@ pub struct OrphanedPayment {
     pub payer: AccountId,
     /// The amount.
     pub total: Fen,
+    /// As in [`Command::CreatePacket`].
+    pub fence: u64,
 }
 
 impl OrphanedPayment {
@@ -84,14 +89,17 @@ pub enum Command {
         /// The user.
         user: UserId,
     },
-    /// Creates a packet after it was paid for. Refuses: `AlreadyExists`; the refusals of
-    /// [`crate::check_terms`]; `UserUnknown`, `ChatUnknown`, `NotMember`.
+    /// Creates a packet after it was paid for. Refuses: `AlreadyExists`, `CreationTooLate`; the
+    /// refusals of [`crate::check_terms`]; `UserUnknown`, `ChatUnknown`, `NotMember`.
     #[layout(tag = 4)]
     CreatePacket {
         /// The packet.
         packet: PacketId,
         /// The terms of the packet.
         terms: Box<PacketTerms>,
+        /// The number of packets that the group had created before the server saw money in the
+        /// packet's escrow. See [`crate::retention`].
+        fence: u64,
     },
     /// Claims a share of the packet's money. A user that already has a share gets it again.
     /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassword`, `SoldOut`,
@@ -121,11 +129,13 @@ pub enum Command {
         /// The packet.
         packet: PacketId,
     },
-    /// Closes one expired packet. Refuses: `PacketUnknown`, `NotDue`.
+    /// Drops the listed packets that are settled. Only the first [`MAX_DROP_PACKETS`] are checked.
     #[layout(tag = 9)]
-    CloseExpired {
-        /// The packet.
-        packet: PacketId,
+    DropPackets {
+        /// The packets.
+        packets: Vec<SettledPacket>,
+        /// See [`crate::retention::DroppedPackets::audited`].
+        audited: BTreeMap<GroupId, u64>,
     },
     /// Closes the listed packets that have expired. Only the first [`MAX_TICK_PACKETS`] are
     /// checked.
@@ -135,8 +145,8 @@ pub enum Command {
         packets: Vec<PacketId>,
     },
     /// Creates a closed packet for a payment that has none, so that the payment is refunded. An
-    /// existing packet is not changed. Refuses: `AlreadyExists`, `ShareBelowOneFen`,
-    /// `ShareAboveLimit`, `UserUnknown`.
+    /// existing packet is not changed. Refuses: `AlreadyExists`, `CreationTooLate`,
+    /// `ShareBelowOneFen`, `ShareAboveLimit`, `UserUnknown`.
     #[layout(tag = 11)]
     RefundOrphanedPayment(OrphanedPayment),
     /// Writes the next revision of a user's login. Refuses: `BadName`, `UserUnknown`,
@@ -161,7 +171,9 @@ impl Command {
             Self::JoinChat { chat, user } => {
                 keys.extend([rows::chat(*chat), rows::user(*user), rows::member(*chat, *user)]);
             }
-            Self::CreatePacket { packet, terms } => add_create_packet_keys(*packet, terms, keys),
+            Self::CreatePacket { packet, terms, .. } => {
+                add_create_packet_keys(*packet, terms, keys);
+            }
             Self::OpenPacket(open) => {
                 keys.extend([
                     rows::packet(open.packet),
@@ -172,10 +184,12 @@ impl Command {
                 keys.extend(open.chat.map(|chat| rows::member(chat, open.user)));
             }
             Self::MarkQueued { packet, share } | Self::MarkCredited { packet, share } => {
-                keys.push(rows::share(*packet, *share));
+                keys.extend([rows::share(*packet, *share), rows::progress(*packet)]);
             }
-            Self::MarkRefunded { packet } | Self::CloseExpired { packet } => {
-                keys.extend([rows::packet(*packet), rows::progress(*packet)]);
+            Self::MarkRefunded { packet } => keys.push(rows::progress(*packet)),
+            Self::DropPackets { packets, .. } => {
+                keys.push(rows::dropped());
+                packets.iter().take(MAX_DROP_PACKETS).for_each(|packet| packet.add_keys(keys));
             }
             Self::Tick { packets } => {
                 for packet in packets.iter().take(MAX_TICK_PACKETS) {
@@ -194,6 +208,7 @@ impl Command {
                     rows::packet(payment.packet()),
                     rows::order(payment.order),
                     rows::user(payment.sender),
+                    rows::dropped(),
                 ]);
             }
         }
@@ -202,6 +217,7 @@ impl Command {
 
 fn add_create_packet_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<Key>) {
     keys.extend([rows::packet(packet), rows::order(terms.order), rows::user(terms.sender)]);
+    keys.push(rows::dropped());
     if let Some(chat) = terms.kind.chat() {
         keys.extend([rows::chat(chat), rows::member(chat, terms.sender)]);
     }
@@ -237,7 +253,7 @@ pub enum Reply {
     /// The user has this share.
     #[layout(tag = 3)]
     Opened(Credit),
-    /// The refunds of the closed packets. A refund of 0 fen need not be sent to the ledger.
+    /// The refunds of the closed packets.
     #[layout(tag = 4)]
     Closed(Vec<Refund>),
 }

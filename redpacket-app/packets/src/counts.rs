@@ -5,7 +5,10 @@
 
 use machine::Layout;
 
+use crate::claim::{CreditState, Share};
 use crate::fen::Fen;
+use crate::packet::PacketPhase;
+use crate::read::PacketView;
 
 /// The amounts of all packets of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
@@ -44,6 +47,14 @@ pub struct PacketCounts {
     pub refunds: u64,
     /// The totals in fen.
     pub fen: PacketAmounts,
+    /// Packets that were ever settled.
+    pub settled: u64,
+    /// Packets that were dropped. They are still part of the other counts.
+    pub dropped: u64,
+    /// Shares that were credited after they were in the queue.
+    pub credited_from_queue: u64,
+    /// The longest time from a claim until it was marked as credited.
+    pub longest_wait_ms: u64,
 }
 
 impl PacketCounts {
@@ -65,9 +76,12 @@ impl PacketCounts {
     }
 
     /// Counts a claimed share that the ledger has paid to its user.
-    pub(crate) fn credit(&mut self, fen: Fen) {
+    pub(crate) fn credit(&mut self, share: &Share) {
         self.uncredited = self.uncredited.saturating_sub(1);
-        self.fen.uncredited = self.fen.uncredited.minus(fen);
+        self.fen.uncredited = self.fen.uncredited.minus(share.fen);
+        let was_queued = share.state == CreditState::CreditedFromQueue;
+        self.credited_from_queue = self.credited_from_queue.saturating_add(u64::from(was_queued));
+        self.longest_wait_ms = self.longest_wait_ms.max(share.since.since(share.claimed));
     }
 
     /// Counts a packet that has sold out: all its shares are claimed.
@@ -88,5 +102,38 @@ impl PacketCounts {
         self.refunds = self.refunds.saturating_sub(1);
         self.fen.refunding = self.fen.refunding.minus(fen);
         self.fen.refunded = self.fen.refunded.plus(fen);
+    }
+
+    /// Counts a packet that has become settled.
+    pub(crate) const fn settle(&mut self) {
+        self.settled = self.settled.saturating_add(1);
+    }
+
+    /// Counts a packet that was dropped.
+    pub(crate) const fn drop_packet(&mut self) {
+        self.dropped = self.dropped.saturating_add(1);
+    }
+
+    /// Counts everything that has happened to a packet so far.
+    pub(crate) fn add_packet(&mut self, view: &PacketView) {
+        self.create(view.packet.terms.total);
+        for share in &view.shares {
+            self.claim(share.fen);
+            if share.is_credited() {
+                self.credit(share);
+            }
+        }
+        if view.progress.settled.is_some() {
+            self.settle();
+        }
+        match view.progress.phase {
+            PacketPhase::Live => {}
+            PacketPhase::SoldOut => self.sell_out(),
+            PacketPhase::RefundPending => self.close(view.progress.refund),
+            PacketPhase::Refunded => {
+                self.close(view.progress.refund);
+                self.refund(view.progress.refund);
+            }
+        }
     }
 }

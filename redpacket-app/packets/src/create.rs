@@ -22,6 +22,7 @@ use crate::limits::{
 use crate::machine::CommandContext;
 use crate::packet::{Packet, PacketProgress, PacketTerms, PacketType};
 use crate::refusal::Refusal;
+use crate::retention::check_fence;
 use crate::rows;
 use crate::user::User;
 
@@ -78,12 +79,13 @@ fn check_total(total: Fen, shares: u16, is_lucky: bool) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Creates a packet. Refuses: `AlreadyExists`; the refusals of [`check_terms`]; `UserUnknown`,
-/// `ChatUnknown`, `NotMember`.
+/// Creates a packet. Refuses: `AlreadyExists`, `CreationTooLate`; the refusals of [`check_terms`];
+/// `UserUnknown`, `ChatUnknown`, `NotMember`.
 pub(crate) fn create(
     context: &mut CommandContext<'_>,
     id: PacketId,
     terms: PacketTerms,
+    fence: u64,
 ) -> Result<Reply, Refusal> {
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms == terms;
@@ -92,6 +94,7 @@ pub(crate) fn create(
     if context.rows.get(&rows::order(terms.order)).is_some() {
         return Err(Refusal::AlreadyExists);
     }
+    check_fence(context, fence)?;
     check_terms(&terms)?;
     let sender =
         rows::get::<User>(context.rows, &rows::user(terms.sender)).ok_or(Refusal::UserUnknown)?;
@@ -106,10 +109,10 @@ fn insert_packet(
     terms: PacketTerms,
     mut sender: User,
 ) -> Packet {
-    let packet = Packet { created: context.now(), terms };
+    context.counts.create(terms.total);
+    let packet = Packet { created: context.now(), terms, number: context.counts.packets };
     let terms = &packet.terms;
     sender.count_sent(terms.total, context.now());
-    context.counts.create(terms.total);
     let rows = &mut *context.rows;
     rows.put(rows::user(terms.sender), sender.to_bytes());
     rows.put(rows::order(terms.order), OrderPacket(id).to_bytes());
@@ -152,13 +155,13 @@ const fn created_reply(packet: &Packet) -> Reply {
 /// Creates a closed packet for a payment that has none, so that the payment is refunded. The real
 /// recipients are unknown, so the sender is stored as the recipient.
 ///
-/// Refuses: `AlreadyExists` (another account paid for the packet), `ShareBelowOneFen`,
-/// `ShareAboveLimit`, `UserUnknown`.
+/// Refuses: `AlreadyExists` (another account paid for the packet), `CreationTooLate`,
+/// `ShareBelowOneFen`, `ShareAboveLimit`, `UserUnknown`.
 pub(crate) fn refund_orphaned_payment(
     context: &mut CommandContext<'_>,
     payment: &OrphanedPayment,
 ) -> Result<Reply, Refusal> {
-    let (OrphanedPayment { order, sender, payer, total }, id) = (*payment, payment.packet());
+    let (OrphanedPayment { order, sender, payer, total, fence }, id) = (*payment, payment.packet());
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms.payer == payer;
         return if is_same { Ok(created_reply(&existing)) } else { Err(Refusal::AlreadyExists) };
@@ -166,6 +169,7 @@ pub(crate) fn refund_orphaned_payment(
     if context.rows.get(&rows::order(order)).is_some() {
         return Err(Refusal::AlreadyExists);
     }
+    check_fence(context, fence)?;
     if total.0 < MIN_SHARE_FEN {
         return Err(Refusal::ShareBelowOneFen);
     }

@@ -1,9 +1,8 @@
 //! Closes packets when they expire, and records the refund of their unclaimed money.
 //!
-//! Two commands close a packet. The leader proposes a `Tick` for the packets that are due in the
-//! index of expiry times. A delayed message in the queue triggers `CloseExpired` for one packet.
-//! Both commands compare the expiry with the time of their log entry, as `OpenPacket` does, so all
-//! three agree on whether a packet has expired.
+//! The leader proposes a `Tick` for the packets that are due in the index of expiry times. The
+//! command compares the expiry with the time of its log entry, as `OpenPacket` does, so both agree
+//! on whether a packet has expired.
 
 use bytes::Bytes;
 use machine::{Layout, LoadError, RowSource, StoreFailure, TimestampMs};
@@ -16,6 +15,7 @@ use crate::machine::CommandContext;
 use crate::open::{read_progress, record_end};
 use crate::packet::{Packet, PacketPhase, PacketProgress};
 use crate::refusal::Refusal;
+use crate::retention::put_progress;
 use crate::rows::{self, ScanDirection};
 
 /// Closes each listed packet that has expired, and returns the refunds.
@@ -28,25 +28,6 @@ pub(crate) fn tick(context: &mut CommandContext<'_>, packets: &[PacketId]) -> Re
         }
     }
     Reply::Closed(refunds)
-}
-
-/// Closes an expired packet and returns its refund. A packet that is already sold out or closed is
-/// not changed. Refuses: `PacketUnknown`, `NotDue`.
-pub(crate) fn close_expired(
-    context: &mut CommandContext<'_>,
-    id: PacketId,
-) -> Result<Reply, Refusal> {
-    let (packet, mut progress) = read_packet(context, id)?;
-    if context.now() < packet.expires() {
-        return Err(Refusal::NotDue);
-    }
-    let refund = match progress.phase {
-        PacketPhase::Live => close(context, id, &packet, &mut progress),
-        PacketPhase::SoldOut | PacketPhase::RefundPending | PacketPhase::Refunded => {
-            refund_of(id, &packet, &progress)
-        }
-    };
-    Ok(Reply::Closed(vec![refund]))
 }
 
 /// Marks that the ledger has booked the refund. Refuses: `PacketUnknown`, `NothingToRefund`.
@@ -62,7 +43,7 @@ pub(crate) fn mark_refunded(
             progress.phase = PacketPhase::Refunded;
             context.counts.refund(progress.refund);
             context.rows.delete(rows::timed(rows::REFUND, progress.ended, id));
-            context.rows.put(rows::progress(id), progress.to_bytes());
+            put_progress(context, id, progress);
             Ok(Reply::Done)
         }
     }
@@ -90,7 +71,7 @@ pub(crate) fn due(
     }
 }
 
-/// The refund of a packet that is sold out or closed.
+/// The refund of a closed packet.
 pub(crate) const fn refund_of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Refund {
     let PacketProgress { refund: fen, ended, .. } = *progress;
     let is_undone = packet.terms.is_orphaned();

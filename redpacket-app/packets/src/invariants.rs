@@ -6,11 +6,12 @@ use machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
 use crate::audit::{AuditReport, Invariant};
 use crate::chat::Chat;
 use crate::claim::{Claim, Share};
+use crate::counts::PacketCounts;
 use crate::create::OrderPacket;
 use crate::fen::Fen;
 use crate::limits::{MAX_SHARE_FEN, MAX_SHARES, MAX_YEARS, MIN_SHARE_FEN};
 use crate::packet::{LargestShare, PacketPhase};
-use crate::read::{PacketView, from_slice};
+use crate::read::{PacketView, count_luckiest, from_slice};
 use crate::rows::{self, ScanDirection};
 use crate::user::{User, YearTotals, year_of};
 
@@ -42,6 +43,15 @@ pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
         (
             terms.kind.is_lucky() || shares.iter().all(|share| Some(share.fen) == first_amount),
             "the shares of a packet with equal shares differ",
+        ),
+        (
+            shares.iter().filter(|share| share.is_credited()).count()
+                == usize::from(progress.credited),
+            "the number of credited shares differs from the progress",
+        ),
+        (
+            progress.is_settled() == progress.settled.is_some(),
+            "the time of settlement does not match the credits and the refund",
         ),
         (is_valid_phase, "the phase does not match the unclaimed and refunded amounts"),
         (
@@ -107,6 +117,7 @@ pub(crate) fn check_indexes(
         (rows::listed(rows::SENT, terms.sender.0, created, id), true),
         (rows::recipient_list_entry(&view.packet, id), true),
     ];
+    expected.extend(progress.settled.map(|settled| (rows::settled(settled.number, id), true)));
     if let Some(user) = view.luckiest() {
         expected.push((rows::luckiest(user, year_of(progress.ended), id), true));
     }
@@ -166,33 +177,40 @@ pub(crate) fn check_users(
 }
 
 /// Checks the number of rows of each kind. [`check_indexes`] finds missing rows. This function
-/// finds extra rows that have no packet or claim.
+/// finds extra rows that have no packet or claim. `luckiest` counts all packets with a luckiest
+/// user, including dropped ones.
 pub(crate) fn check_row_counts(
     report: &mut AuditReport,
     source: &dyn RowSource,
-    luckiest_rows: u64,
+    dropped: &PacketCounts,
+    luckiest: u64,
 ) -> Result<(), LoadError> {
     let counts = report.counts;
+    let packets = counts.packets.saturating_sub(dropped.packets);
+    let claims = counts.claims.saturating_sub(dropped.claims);
+    let settled = counts.settled.saturating_sub(dropped.settled);
     let table = [
-        (rows::ORDER, counts.packets, "an order has no packet"),
-        (rows::PROGRESS, counts.packets, "a progress row has no packet"),
-        (rows::CLAIM, counts.claims, "a claim has no share"),
-        (rows::SHARE, counts.claims, "a share has no packet"),
+        (rows::ORDER, packets, "an order has no packet"),
+        (rows::PROGRESS, packets, "a progress row has no packet"),
+        (rows::CLAIM, claims, "a claim has no share"),
+        (rows::SHARE, claims, "a share has no packet"),
         (rows::EXPIRY, counts.live, "the index of expiry times has a packet that is not live"),
         (rows::UNCREDITED, counts.uncredited, "the index of uncredited shares has an extra row"),
         (rows::REFUND, counts.refunds, "the index of pending refunds has an extra row"),
-        (rows::SENT, counts.packets, "a list of sent packets has an extra row"),
-        (rows::RECEIVED, counts.claims, "a list of received shares has an extra row"),
-        (rows::LUCKIEST, luckiest_rows, "a list of luckiest users has an extra row"),
+        (rows::SETTLED, settled, "the index of settled packets has an extra row"),
+        (rows::SENT, packets, "a list of sent packets has an extra row"),
+        (rows::RECEIVED, claims, "a list of received shares has an extra row"),
     ];
     for (tag, count, what) in table {
-        let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };
-        report.check(None, row_count(source, tag)? == count, (invariant, what));
+        report.check(None, row_count(source, tag)? == count, (Invariant::Lists, what));
     }
+    let is_satisfied = count_luckiest(source, &[rows::LUCKIEST])? == luckiest;
+    let what = "the lists of luckiest users differ from the packets";
+    report.check(None, is_satisfied, (Invariant::Luckiest, what));
     let recipient_list_rows =
         row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has an extra row";
-    report.check(None, recipient_list_rows == counts.packets, (Invariant::Lists, what));
+    report.check(None, recipient_list_rows == packets, (Invariant::Lists, what));
     Ok(())
 }
 

@@ -14,6 +14,8 @@
 //!                    └──expiry──────> RefundPending ──> Refunded
 //!  RefundOrphanedPayment ───────────────┘
 //! ```
+//!
+//! Some time after all its money is booked, a packet is dropped: see [`retention`].
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,
@@ -41,11 +43,12 @@ mod packet;
 pub mod read;
 mod refusal;
 mod result_cache;
+pub mod retention;
 mod rows;
 pub mod sweep;
 mod user;
 
-pub use audit::{AuditReport, Invariant, InvariantViolation, audit};
+pub use audit::{AuditReport, Invariant, InvariantViolation, audit, audit_since};
 pub use chat::{Chat, ChatMember};
 pub use claim::{Claim, Credit, CreditState, Refund, Share};
 pub use command::{Command, OpenPacket, OrphanedPayment, Reply};
@@ -60,6 +63,7 @@ pub use login::{Login, LoginSession, Passkey};
 pub use machine::PacketsMachine;
 pub use packet::{
     LargestShare, Packet, PacketPasswordHash, PacketPhase, PacketProgress, PacketTerms, PacketType,
+    Settled,
 };
 pub use refusal::Refusal;
 pub use result_cache::{CachedResult, ResultCache};

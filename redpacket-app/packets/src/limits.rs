@@ -29,6 +29,8 @@ pub const CREDIT_RETRY_MS: u64 = 60_000;
 
 /// Maximum number of packets closed by one `Tick`.
 pub const MAX_TICK_PACKETS: usize = 256;
+/// Maximum number of packets dropped by one `DropPackets`.
+pub const MAX_DROP_PACKETS: usize = 64;
 /// Maximum number of items in a page of a list.
 pub const MAX_PAGE_ITEMS: usize = 100;
 /// Maximum number of claims or refunds read by one sweep (see [`crate::sweep`]).
@@ -55,3 +57,5 @@ const _: () = assert!(CREDIT_RETRY_MS < DEFAULT_LIFETIME_MS);
 // CreatePacket reads a row for each named user and a few more. Tick reads two rows per packet.
 const _: () = assert!(MAX_SHARES as usize + 8 <= machine::limits::MAX_ROWS_PER_COMMAND);
 const _: () = assert!(2 * MAX_TICK_PACKETS <= machine::limits::MAX_ROWS_PER_COMMAND);
+const _: () =
+    assert!(MAX_DROP_PACKETS * (MAX_SHARES as usize + 4) <= machine::limits::MAX_ROWS_PER_COMMAND);

@@ -9,7 +9,7 @@ use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
 use crate::ids::{ChatId, UserId};
 use crate::refusal::Refusal;
-use crate::{chat, claim, create, expiry, login, open, rows, user};
+use crate::{chat, claim, create, expiry, login, open, retention, rows, user};
 
 /// One group of red packets. Only the counts are in memory; packets, users and claims are rows.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,12 +64,16 @@ fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Re
         }
         Command::CreateChat { chat, owner, name } => chat::create(context, chat, owner, name),
         Command::JoinChat { chat, user } => chat::join(context, chat, user),
-        Command::CreatePacket { packet, terms } => create::create(context, packet, *terms),
+        Command::CreatePacket { packet, terms, fence } => {
+            create::create(context, packet, *terms, fence)
+        }
         Command::OpenPacket(command) => open::open(context, &command),
         Command::MarkQueued { packet, share } => claim::mark_queued(context, packet, share),
         Command::MarkCredited { packet, share } => claim::mark_credited(context, packet, share),
         Command::MarkRefunded { packet } => expiry::mark_refunded(context, packet),
-        Command::CloseExpired { packet } => expiry::close_expired(context, packet),
+        Command::DropPackets { packets, audited } => {
+            Ok(retention::drop_packets(context, &packets, &audited))
+        }
         Command::Tick { packets } => Ok(expiry::tick(context, &packets)),
         Command::PutLogin { user, login } => login::put(context, user, &login),
         Command::RefundOrphanedPayment(payment) => {

@@ -124,6 +124,8 @@ pub struct Packet {
     pub created: TimestampMs,
     /// Its terms.
     pub terms: PacketTerms,
+    /// Its position among all packets that the group has created, from 1.
+    pub number: u64,
 }
 
 impl Packet {
@@ -162,6 +164,15 @@ pub struct LargestShare {
     pub user: UserId,
 }
 
+/// When a packet became settled, see [`PacketProgress::is_settled`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub struct Settled {
+    /// Its position among all settled packets of the group, from 1.
+    pub number: u64,
+    /// The time.
+    pub at: TimestampMs,
+}
+
 /// The part of a packet that changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
@@ -178,6 +189,10 @@ pub struct PacketProgress {
     pub ended: TimestampMs,
     /// The largest share so far.
     pub largest: Option<LargestShare>,
+    /// Number of claimed shares that the ledger has credited.
+    pub credited: u16,
+    /// Set once the last of the packet's money is marked as booked.
+    pub settled: Option<Settled>,
 }
 
 impl PacketProgress {
@@ -191,7 +206,16 @@ impl PacketProgress {
             phase: PacketPhase::Live,
             ended: TimestampMs(0),
             largest: None,
+            credited: 0,
+            settled: None,
         }
+    }
+
+    /// Whether the packet has ended, and the ledger has booked all its credits and its refund.
+    #[must_use]
+    pub const fn is_settled(&self) -> bool {
+        matches!(self.phase, PacketPhase::SoldOut | PacketPhase::Refunded)
+            && self.credited == self.taken
     }
 
     /// Number of unclaimed shares, even if the packet is closed.

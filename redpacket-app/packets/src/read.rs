@@ -10,6 +10,7 @@ use machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefi
 
 use crate::chat::Chat;
 use crate::claim::{Claim, Credit, CreditState, Share};
+use crate::counts::PacketCounts;
 use crate::ids::{ChatId, PacketId, UserId};
 use crate::limits::MAX_SHARES;
 use crate::login::{Login, UsernameOwner};
@@ -184,23 +185,38 @@ pub fn is_member(source: &dyn RowSource, chat: ChatId, user: UserId) -> Result<b
     Ok(source.get(&rows::member(chat, user))?.is_some())
 }
 
+/// The counts of the group.
+pub fn counts(source: &dyn RowSource) -> Result<PacketCounts, LoadError> {
+    Ok(rows::read(source, &rows::counts())?.unwrap_or_default())
+}
+
 /// A chat.
 pub fn chat(source: &dyn RowSource, id: ChatId) -> Result<Option<Chat>, LoadError> {
     rows::read(source, &rows::chat(id))
 }
 
-/// The statistics of a user for `year`. Reads a row for each packet in which the user had the
-/// largest share.
+/// The statistics of a user for `year`. Reads a row for each stored packet in which the user
+/// had the largest share.
 pub fn year(source: &dyn RowSource, id: UserId, year: u16) -> Result<YearView, LoadError> {
     let totals =
         user(source, id)?.and_then(|user| user.years.get(&year).copied()).unwrap_or_default();
-    let from = rows::luckiest_in(id, year);
-    let mut luckiest = 0_u64;
-    source.scan(&from, &prefix_end(&from), &mut |_, _| {
-        luckiest = luckiest.saturating_add(1);
-        true
-    })?;
+    let luckiest = count_luckiest(source, &rows::luckiest_in(id, year))?;
     Ok(YearView { totals, luckiest })
+}
+
+/// The number of packets with a luckiest user under `prefix`, including dropped ones.
+pub(crate) fn count_luckiest(source: &dyn RowSource, prefix: &[u8]) -> Result<u64, LoadError> {
+    let mut sum = Ok(0_u64);
+    source.scan(prefix, &prefix_end(prefix), &mut |key, value| {
+        let count = if value.is_empty() { Ok(1) } else { from_slice::<u64>(value) };
+        match (count, &mut sum) {
+            (Ok(count), Ok(sum)) => *sum = sum.saturating_add(count),
+            (Err(error), _) => sum = Err(LoadError::row(key, error)),
+            (_, Err(_)) => {}
+        }
+        sum.is_ok()
+    })?;
+    sum
 }
 
 /// Decodes a value from a scan.
@@ -208,7 +224,7 @@ pub(crate) fn from_slice<T: Layout>(value: &[u8]) -> Result<T, DecodeError> {
     T::from_bytes(&bytes::Bytes::copy_from_slice(value))
 }
 
-fn read_packet(
+pub(crate) fn read_packet(
     source: &dyn RowSource,
     id: PacketId,
 ) -> Result<Option<(Packet, PacketProgress)>, LoadError> {

@@ -49,8 +49,8 @@ machine::refusals! {
     SoldOut = 20, "all shares are claimed";
     /// The packet expired with shares left. A retry gets the same refusal.
     Expired = 21, "the packet has expired";
-    /// The packet has not expired yet.
-    NotDue = 22, "the packet has not expired yet";
+    /// The packet may have been created and dropped since the server read its payment.
+    CreationTooLate = 22, "the payment of the packet must be read again";
     /// The packet has no refund.
     NothingToRefund = 23, "the packet has no refund";
     /// The login is not the next revision of the stored one, or it has another username.

@@ -8,14 +8,15 @@
 //!  10 user          User             30 expiry packet             live packets
 //!  11 chat          Chat             31 since packet share        uncredited shares
 //!  12 chat user     ChatMember       32 ended packet              pending refunds
-//!  13 user chat     chats of a user  40 sender created packet     packets sent by a user
-//!  14 order         OrderPacket      41 user claimed packet       shares received by a user
-//!  15 user          Login            42 recipient created packet  direct packets for a user
-//!  16 username      UsernameOwner    43 chat created packet       packets in a chat
-//!  20 packet        Packet           44 user year packet          luckiest user of a packet
-//!  21 packet        PacketProgress   50                           PacketCounts
-//!  22 packet user   Claim
-//!  23 packet share  Share
+//!  13 user chat     chats of a user  33 number packet             settled packets
+//!  14 order         OrderPacket      40 sender created packet     packets sent by a user
+//!  15 user          Login            41 user claimed packet       shares received by a user
+//!  16 username      UsernameOwner    42 recipient created packet  direct packets for a user
+//!  20 packet        Packet           43 chat created packet       packets in a chat
+//!  21 packet        PacketProgress   44 user year packet          luckiest user of a packet
+//!  22 packet user   Claim            44 user year                 u64: such rows that were dropped
+//!  23 packet share  Share            50                           PacketCounts
+//!                                    51                           DroppedPackets
 //! ```
 //!
 //! Keys are big-endian, so the rows of a list are in the order in which they are shown. Index rows
@@ -41,12 +42,14 @@ pub(crate) const SHARE: u8 = 0x23;
 pub(crate) const EXPIRY: u8 = 0x30;
 pub(crate) const UNCREDITED: u8 = 0x31;
 pub(crate) const REFUND: u8 = 0x32;
+pub(crate) const SETTLED: u8 = 0x33;
 pub(crate) const SENT: u8 = 0x40;
 pub(crate) const RECEIVED: u8 = 0x41;
 pub(crate) const DIRECT_TO: u8 = 0x42;
 pub(crate) const OF_CHAT: u8 = 0x43;
 pub(crate) const LUCKIEST: u8 = 0x44;
 pub(crate) const COUNTS: u8 = 0x50;
+const DROPPED: u8 = 0x51;
 
 /// The id of the user, chat or packet that follows the tag in the key of a row. `None` for orders,
 /// usernames, indexes by time and counts.
@@ -129,6 +132,16 @@ pub(crate) fn from_time(tag: u8, at: TimestampMs) -> Key {
     key!(tag, at)
 }
 
+pub(crate) fn settled(number: u64, packet: PacketId) -> Key {
+    key!(SETTLED, number, packet)
+}
+
+/// The first possible key of a packet that was settled after the one with `number`.
+pub(crate) fn settled_after(number: u64) -> Key {
+    let next = number.saturating_add(1);
+    key!(SETTLED, next)
+}
+
 pub(crate) fn uncredited(since: TimestampMs, packet: PacketId, share: u16) -> Key {
     key!(UNCREDITED, since, packet, share)
 }
@@ -150,7 +163,8 @@ pub(crate) fn recipient_list_entry(packet: &Packet, id: PacketId) -> Key {
     listed(tag, owner, packet.created, id)
 }
 
-/// The key prefix for the packets of `year` in which `user` had the largest share.
+/// The key prefix for the packets of `year` in which `user` had the largest share. It is also the
+/// key of the number of those that were dropped.
 pub(crate) fn luckiest_in(user: UserId, year: u16) -> Key {
     key!(LUCKIEST, user, year)
 }
@@ -161,6 +175,10 @@ pub(crate) fn luckiest(user: UserId, year: u16, packet: PacketId) -> Key {
 
 pub(crate) const fn counts() -> Key {
     Bytes::from_static(&[COUNTS])
+}
+
+pub(crate) const fn dropped() -> Key {
+    Bytes::from_static(&[DROPPED])
 }
 
 /// The first possible key after `key`.

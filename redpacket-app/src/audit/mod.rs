@@ -1,163 +1,238 @@
-//! The full audit: checks the accounting invariants across all ledger shards and packet groups.
+//! The audit: checks the accounting invariants across all ledger shards and packet groups.
 //!
-//! ```text
-//!  packets snapshot ──> ledger snapshot ──> second packets snapshot ──> check
-//! ```
-//!
-//! The shards cannot be read at the same moment while payments continue. But the order of writes is
-//! fixed: a payment is booked before its packet is created, a claim (a user's share of a packet) is
-//! stored before its credit (the transfer that pays it) is booked, and the credit is booked before
-//! the claim is marked as credited. So every claim that the first snapshot marks as credited must
-//! be booked in the ledger's snapshot, and every credit booked there must have a claim in the last
-//! snapshot. These rules hold at any time, so money in transit causes no false alarm.
-//!
-//! If the details do not fit into memory, packets and accounts are audited in several slices, by
-//! the hash of their ids, and the reports are combined.
+//! Every node audits its own replicas, so that a damaged one is found before it becomes the leader.
+//! An audit is a *job*, and a node runs one at a time: periodically and slowly, or at full speed
+//! while an operator waits for it. A job continues from the [`Checkpoint`] of the last one that
+//! found no damage. A *full* audit is one from the empty checkpoint.
 
-pub(crate) mod background;
-pub(crate) mod check;
-mod ledger_invariants;
-pub(crate) mod periodic;
-mod snapshot;
+mod check;
+mod checkpoint;
+mod local_groups;
+mod report;
 
-use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use ledger::AuditSlice;
-use machine::GroupId;
-use tokio::sync::Mutex;
+use machine::LoadError;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
 
-use crate::audit::check::{FullAuditReport, Snapshots};
+pub(crate) use self::checkpoint::Checkpoint;
+use self::local_groups::{AuditProgress, LocalGroups};
+pub(crate) use self::report::Report;
+use crate::config::Config;
 use crate::failure::Failure;
-use crate::limits::MAX_AUDIT_RECORDS;
+use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE, PACKET_GROUPS_BASE};
 use crate::shard_map::ShardMap;
 
-/// Runs a full audit, after waiting for any other one to end. A claim that has been neither booked
-/// nor queued for `late_after_ms` is reported as late. Errors: `NotApplied` if a shard cannot be
-/// read.
-pub(crate) async fn audit(
-    shards: &Arc<ShardMap>,
+/// The file of the checkpoint, in the data directory.
+const FILE_NAME: &str = "audit-checkpoint";
+
+/// The jobs of a node. They have consecutive numbers.
+#[derive(Debug, Default)]
+struct Jobs {
+    /// The number before the first job. It is random, so that a number from before a restart is
+    /// recognized.
+    base: u64,
+    /// The last job that has begun.
+    begun: u64,
+    /// Whether that job was requested as a full audit.
+    is_full: bool,
+    /// The last job that has ended, and its result.
+    ended: u64,
+    result: Option<Result<Report, Failure>>,
+    /// The last job that a caller has requested.
+    requested: u64,
+    /// Whether the next job discards the checkpoint.
+    is_next_full: bool,
+}
+
+impl Jobs {
+    fn new(base: u64) -> Self {
+        Self { base, begun: base, ended: base, requested: base, ..Self::default() }
+    }
+
+    const fn is_awaited(&self) -> bool {
+        self.requested > self.ended
+    }
+
+    /// Returns the job for which a caller waits: `job` if it was requested before, and otherwise the
+    /// next one, which covers everything that was acknowledged before now. Callers that want a full
+    /// audit join one that is running.
+    fn request(&mut self, job: u64, is_full: bool) -> u64 {
+        if job > self.base && job <= self.requested {
+            return job;
+        }
+        let is_full_running = self.is_full && self.begun > self.ended;
+        self.is_next_full |= is_full && !is_full_running;
+        self.requested = self.begun + 1;
+        self.requested
+    }
+
+    /// Begins the next job, and returns whether it is a full audit.
+    fn begin(&mut self) -> bool {
+        self.begun += 1;
+        self.is_full = std::mem::take(&mut self.is_next_full);
+        self.is_full
+    }
+}
+
+/// The answer to a request for an audit.
+pub(crate) enum JobState {
+    /// The caller repeats the request with the number `job`.
+    Running {
+        job: u64,
+        progress: String,
+    },
+    Done(Report),
+}
+
+/// The last audit that was completed, with or without violations.
+#[derive(Clone, Debug)]
+pub(crate) struct CompletedAudit {
+    pub(crate) began: Instant,
+    pub(crate) duration: Duration,
+    pub(crate) rows_read: u64,
+    pub(crate) report: Report,
+}
+
+/// Runs the audits of a node.
+pub(crate) struct Auditor {
+    shards: Arc<ShardMap>,
+    file: PathBuf,
+    /// A claim that has been neither booked nor queued for this long is late.
     late_after_ms: u64,
-) -> Result<FullAuditReport, Failure> {
-    let lock = Arc::clone(&shards.audit_lock);
-    let shards = Arc::clone(shards);
-    run_exclusively(lock, async move { audit_all(&shards, late_after_ms).await }).await?
+    /// The pause between two periodic audits.
+    pause: Duration,
+    jobs: watch::Sender<Jobs>,
+    progress: Mutex<AuditProgress>,
+    completed: Mutex<Option<CompletedAudit>>,
+    /// The checkpoint after the last job. It is empty until a job has verified the file.
+    checkpoint: watch::Sender<Checkpoint>,
 }
 
-/// Runs `work` while holding the lock. A scan cannot be cancelled, so the work continues if the
-/// caller has given up. Errors: `NotApplied` if the work has panicked.
-async fn run_exclusively<T: Send + 'static>(
-    lock: Arc<Mutex<()>>,
-    work: impl Future<Output = T> + Send + 'static,
-) -> Result<T, Failure> {
-    let guard = lock.lock_owned().await;
-    let task = tokio::spawn(async move {
-        let result = work.await;
-        drop(guard);
-        result
-    });
-    task.await.map_err(|error| Failure::NotApplied(format!("the audit was interrupted: {error}")))
-}
-
-async fn audit_all(shards: &Arc<ShardMap>, late_after_ms: u64) -> Result<FullAuditReport, Failure> {
-    let count = slice_count(shards)?;
-    let mut report = audit_slice(shards, late_after_ms, AuditSlice { index: 0, count }).await?;
-    for index in 1..count {
-        report.add(audit_slice(shards, late_after_ms, AuditSlice { index, count }).await?);
-    }
-    Ok(report)
-}
-
-/// The approximate number of records that an audit of all shards holds in memory.
-fn count_records(shards: &ShardMap) -> Result<u64, Failure> {
-    let mut records = 0_u64;
-    for shard in shards.ledger_shards() {
-        records += shard.read_local(|state| {
-            let counts = state.machine.counts();
-            counts.accounts + counts.holds + counts.packets + counts.orders
-        })?;
-    }
-    for shard in shards.packet_shards() {
-        // A claim counts twice: the audit also holds its credit from the ledger.
-        records += shard.read_local(|state| {
-            state.machine.counts().packets + 2 * state.machine.counts().claims
-        })?;
-    }
-    Ok(records)
-}
-
-/// The number of slices that keeps the memory of an audit bounded.
-fn slice_count(shards: &ShardMap) -> Result<u32, Failure> {
-    let records = count_records(shards)?;
-    Ok(u32::try_from(records / MAX_AUDIT_RECORDS).unwrap_or(u32::MAX).saturating_add(1))
-}
-
-async fn audit_slice(
-    shards: &Arc<ShardMap>,
-    late_after_ms: u64,
-    slice: AuditSlice,
-) -> Result<FullAuditReport, Failure> {
-    // Read-only shards do not change, so they must agree on every payment between them. A read-only
-    // packet group cannot mark its credits, so none is reported as late.
-    let is_read_only = shards.ledger_shards().all(|shard| shard.group.is_read_only());
-    let has_read_only_packets = shards.packet_shards().any(|shard| shard.group.is_read_only());
-    let late_after_ms = if has_read_only_packets { u64::MAX } else { late_after_ms };
-    let before = snapshot_packet_groups(shards, slice).await?;
-    let mut ledger = BTreeMap::new();
-    for shard in shards.ledger_shards() {
-        ledger.insert(shard.group.id(), snapshot::ledger(shard, slice).await?);
-    }
-    let after = snapshot_packet_groups(shards, slice).await?;
-    let in_outbox = if is_read_only { count_outbox_payments(shards) } else { BTreeMap::new() };
-    Ok(check::check(&Snapshots { before, ledger, after, late_after_ms, is_read_only, in_outbox }))
-}
-
-/// The number of payments between shards that are still in an outbox, by source and target shard.
-fn count_outbox_payments(shards: &ShardMap) -> BTreeMap<(GroupId, GroupId), u64> {
-    let mut in_outbox = BTreeMap::new();
-    for shard in shards.ledger_shards() {
-        for status in shard.group.outbox_status() {
-            *in_outbox.entry((shard.group.id(), status.target.group)).or_default() +=
-                status.waiting;
+impl Auditor {
+    pub(crate) fn new(config: &Config, shards: Arc<ShardMap>) -> Self {
+        // Only audited packets are dropped, so a short retention needs frequent audits.
+        let retention = Duration::from_millis(config.packet_retention_ms);
+        Self {
+            shards,
+            file: config.data.join(FILE_NAME),
+            late_after_ms: config.resend_after_ms.saturating_add(AUDIT_GRACE_MS),
+            pause: retention.clamp(MIN_AUDIT_PAUSE, AUDIT_EVERY),
+            jobs: watch::Sender::new(Jobs::new(u64::from(rand::random::<u32>()) << 31)),
+            progress: Mutex::default(),
+            completed: Mutex::default(),
+            checkpoint: watch::Sender::default(),
         }
     }
-    in_outbox
-}
 
-async fn snapshot_packet_groups(
-    shards: &Arc<ShardMap>,
-    slice: AuditSlice,
-) -> Result<Vec<snapshot::PacketGroupSnapshot>, Failure> {
-    let mut groups = Vec::new();
-    for shard in shards.packet_shards() {
-        groups.push(snapshot::packets(shard, slice).await?);
+    pub(crate) fn completed(&self) -> Option<CompletedAudit> {
+        self.completed.lock().clone()
     }
-    Ok(groups)
+
+    /// Reports the checkpoint after each audit.
+    pub(crate) fn checkpoints(&self) -> watch::Receiver<Checkpoint> {
+        self.checkpoint.subscribe()
+    }
+
+    /// Requests an audit, or continues to wait for `job`. Returns after at most `AUDIT_POLL`; the
+    /// job continues if the caller gives up. Errors: `NotApplied` if a group cannot be read.
+    pub(crate) async fn request(&self, mut job: u64, is_full: bool) -> Result<JobState, Failure> {
+        self.jobs.send_modify(|jobs| job = jobs.request(job, is_full));
+        let mut jobs = self.jobs.subscribe();
+        if let Ok(Ok(jobs)) = timeout(AUDIT_POLL, jobs.wait_for(|jobs| jobs.ended >= job)).await
+            && let Some(result) = &jobs.result
+        {
+            return result.clone().map(JobState::Done);
+        }
+        let AuditProgress { group, done, total, rows_read } = *self.progress.lock();
+        let items = if group.0 > PACKET_GROUPS_BASE { "packets" } else { "journal entries" };
+        let mut progress = format!("{rows_read} rows read");
+        if total > 0 {
+            progress += &format!("; group {}: {done} of {total} {items}", group.0);
+        }
+        Ok(JobState::Running { job, progress })
+    }
+
+    /// Runs the jobs until `stop`.
+    pub(crate) async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
+        let mut jobs = self.jobs.subscribe();
+        loop {
+            tokio::select! {
+                _ = timeout(self.pause, jobs.wait_for(Jobs::is_awaited)) => {}
+                _ = stop.wait_for(|stopped| *stopped) => return,
+            }
+            let mut is_full = false;
+            self.jobs.send_modify(|jobs| is_full = jobs.begin());
+            let (auditor, stop) = (Arc::clone(&self), stop.clone());
+            let result = spawn_blocking(move || auditor.run_job(is_full, &stop)).await;
+            let result = result.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
+                tracing::warn!(reason, "the audit was interrupted");
+                Failure::NotApplied(format!("the audit was interrupted: {reason}"))
+            });
+            self.jobs.send_modify(|jobs| (jobs.ended, jobs.result) = (jobs.begun, Some(result)));
+        }
+    }
+
+    /// Blocks the thread. An error is a text for the operator.
+    fn run_job(&self, is_full: bool, stop: &watch::Receiver<bool>) -> Result<Report, String> {
+        *self.progress.lock() = AuditProgress::default();
+        let began = Instant::now();
+        let mut from = Checkpoint::load(&self.file);
+        if is_full {
+            // The file changes first, so that the audit stays full if it is interrupted.
+            self.checkpoint.send_replace(Checkpoint::default());
+            from = Checkpoint::default();
+            from.save(&self.file)
+                .map_err(|error| format!("cannot reset the checkpoint: {error}"))?;
+        }
+        let groups = LocalGroups::new(self, stop);
+        let checked = check::check(&groups, &groups.scope(), from.clone());
+        let (report, checkpoint) = checked.map_err(|error| match error {
+            LoadError::Store(failure) => failure.0,
+            other => other.to_string(),
+        })?;
+        for item in report.items.iter().filter(|item| item.violations > 0) {
+            let (invariant, violations, details) =
+                (item.number, item.violations, item.details.join("; "));
+            tracing::error!(invariant, violations, details, "audit failed: {}", item.name);
+        }
+        if checkpoint != from
+            && let Err(error) = checkpoint.save(&self.file)
+        {
+            tracing::warn!(%error, "cannot save the checkpoint; the next audit repeats this one");
+        }
+        self.checkpoint.send_replace(checkpoint);
+        let (duration, rows_read) = (began.elapsed(), groups.rows_read());
+        *self.completed.lock() =
+            Some(CompletedAudit { began, duration, rows_read, report: report.clone() });
+        Ok(report)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-    use std::time::Duration;
-
-    use tokio::time::{sleep, timeout};
-
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn audits_do_not_overlap_after_a_caller_has_given_up() {
-        let (lock, running) = (Arc::new(Mutex::new(())), Arc::new(AtomicU32::new(0)));
-        let audit = || {
-            let running = Arc::clone(&running);
-            run_exclusively(Arc::clone(&lock), async move {
-                let other_audits = running.fetch_add(1, Ordering::Relaxed);
-                sleep(Duration::from_secs(10)).await;
-                running.fetch_sub(1, Ordering::Relaxed);
-                other_audits
-            })
-        };
-        assert!(timeout(Duration::from_secs(1), audit()).await.is_err(), "the caller gives up");
-        let (second, third) = tokio::join!(audit(), audit());
-        assert_eq!((second.ok(), third.ok()), (Some(0), Some(0)));
+    #[test]
+    fn callers_share_the_next_job_and_do_not_repeat_a_running_full_audit() {
+        let mut jobs = Jobs::new(100);
+        assert!(!jobs.begin() && !jobs.is_awaited(), "a periodic audit is slow");
+        // The numbers 7 and 500 are from before a restart.
+        let requests = [(0, false), (0, true), (102, false), (7, false), (500, false)];
+        assert_eq!(requests.map(|(job, is_full)| jobs.request(job, is_full)), [102; 5]);
+        assert!(jobs.is_awaited());
+        jobs.ended = 101;
+        assert!(jobs.begin(), "a full audit was requested");
+        assert_eq!([jobs.request(102, true), jobs.request(0, true)], [102, 103]);
+        jobs.ended = 102;
+        assert!(!jobs.begin(), "the second caller only needs what is new since the full audit");
+        jobs.ended = 103;
+        assert_eq!(jobs.request(102, true), 102);
+        assert!(!jobs.is_awaited());
     }
 }

@@ -7,9 +7,9 @@
 pub(crate) mod change_counters;
 pub(crate) mod details;
 pub(crate) mod directory;
-pub(crate) mod expiry;
 pub(crate) mod lists;
 pub(crate) mod open;
+pub(crate) mod retention;
 pub(crate) mod settle;
 pub(crate) mod sweep;
 pub(crate) mod timeline;

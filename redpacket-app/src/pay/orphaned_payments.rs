@@ -26,10 +26,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
 use crate::limits::{
-    BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS, MAX_REFUNDS_IN_FLIGHT, ORPHAN_SEARCHES,
+    MAX_REFUNDS_IN_FLIGHT, ORPHAN_SEARCH_PAUSE_FACTOR, ORPHAN_SEARCH_ROWS, ORPHAN_SEARCHES,
     SWEEP_EVERY,
 };
-use crate::pay::packet_creator::{PacketCreator, to_orphaned_payment};
+use crate::pay::packet_creator::PacketCreator;
 use crate::shard_map::LedgerShard;
 
 /// The setting and the results of the searches, shared by all shards of this node.
@@ -81,17 +81,17 @@ impl OrphanSearch {
         }
     }
 
-    /// Checks all payments page by page, with pauses that limit its CPU use as in the background
-    /// audit. Returns how many could not be refunded.
+    /// Checks all payments page by page, with pauses that limit its CPU use. Returns how many
+    /// could not be refunded.
     async fn search(&self, stop: &mut watch::Receiver<bool>) -> Result<u64, Failure> {
         let (mut after, mut stuck) = (None, 0);
         loop {
             let start = Instant::now();
             let (payments, page_end) = self.shard.read_local(|state| {
                 let until = state.now.minus(self.payments.after_ms);
-                LedgerView::over(state.rows).paid_packets(after, until, BACKGROUND_AUDIT_ROWS)
+                LedgerView::over(state.rows).paid_packets(after, until, ORPHAN_SEARCH_ROWS)
             })??;
-            let pause = start.elapsed() * BACKGROUND_AUDIT_PAUSE_FACTOR;
+            let pause = start.elapsed() * ORPHAN_SEARCH_PAUSE_FACTOR;
             stuck += self.close_all(payments).await;
             if page_end.is_none() || timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok()
             {
@@ -105,7 +105,7 @@ impl OrphanSearch {
     /// refund. Returns how many packets could not be closed.
     async fn close_all(&self, payments: Vec<PaidPacket>) -> u64 {
         let closings = payments.into_iter().map(|payment| async move {
-            let closed = self.packet_creator.close(to_orphaned_payment(&payment)).await;
+            let closed = self.packet_creator.close(&payment).await;
             if let Err(failure) = &closed {
                 let packet = payment.packet.0;
                 tracing::error!(packet, %failure, "cannot refund an orphaned payment yet");

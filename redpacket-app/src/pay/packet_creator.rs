@@ -7,93 +7,182 @@
 //! A payment is refunded only if its packet can never be created: the terms are invalid, another
 //! payer has already used the packet id, or the payment was given up as orphaned (see
 //! [`super::orphaned_payments`]).
+//!
+//! A missing packet may have been dropped. So a packet is created only while its escrow has money,
+//! and the command carries a fence, see [`packets::retention`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{LedgerRecord, LedgerView, PaidPacket};
-use machine::{GroupId, Layout as _, TimestampMs};
+use ledger::{Account, AccountKey, LedgerRecord, LedgerView, PaidPacket};
+use machine::{GroupId, Layout as _, LoadError, RowSource, TimestampMs};
 use packets::{
     AccountId, Command, Fen, OrderId, OrphanedPayment, PacketId, PacketTerms, Refund, Refusal,
     Reply, check_terms, read,
 };
-use queue_client::{Delivery, Error};
+use queue_client::Delivery;
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::owner_of;
 use crate::limits::{ATTEMPT_TIMEOUT, COMMAND_TIMEOUT};
-use crate::queues::{PACKET_PAID, Queues};
+use crate::queues::PACKET_PAID;
 use crate::shard_map::ShardMap;
-use crate::tenpay::ledger_writer::LedgerWriter;
+use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account, ledger_packet};
 
 #[derive(Clone)]
 pub(crate) struct PacketCreator {
     pub(crate) shards: Arc<ShardMap>,
     pub(crate) ledger_writer: LedgerWriter,
-    pub(crate) queues: Queues,
+}
+
+/// What is known about the packet of a payment.
+enum Creation {
+    /// It must be created, with this fence.
+    Missing { fence: u64 },
+    /// It was created at this time. For a dropped packet, this is the time of the payment.
+    Done(TimestampMs),
+}
+
+/// The escrow account of a packet in one ledger shard. It is never deleted.
+fn read_escrow(rows: &dyn RowSource, packet: PacketId) -> Result<Option<Account>, LoadError> {
+    LedgerView::over(rows).account(AccountKey::Escrow(ledger_packet(packet)))
 }
 
 impl PacketCreator {
-    /// Creates the packet unless it exists. Returns its times of creation and expiry. Refuses: as
-    /// [`Self::propose`].
+    /// The fence for a packet that is paid after this call.
+    pub(crate) fn fence(&self, packet: PacketId) -> Result<u64, Failure> {
+        Ok(self.shards.packet_for(packet).group.with_machine(|machine| machine.counts().packets)?)
+    }
+
+    /// Creates the packet unless it exists or was dropped. Returns its time of expiry. `fence` is
+    /// set if the caller has just booked the payment. Refuses: as [`Self::find`].
     pub(crate) async fn create(
         &self,
         packet: PacketId,
         terms: PacketTerms,
+        fence: Option<u64>,
         timeout: Duration,
-    ) -> Result<(TimestampMs, TimestampMs), Failure> {
-        let shard = self.shards.packet_for(packet);
-        // If the other path (direct or queued) ran first, the packet is usually in the local rows.
-        let existing = shard.read_local(|state| read::packet(state.rows, packet))??;
-        let existing = existing.map(|view| view.packet).filter(|packet| packet.terms == terms);
-        if let Some(existing) = existing {
-            return Ok((existing.created, existing.expires()));
-        }
-        let payment = (terms.payer, terms.total);
-        let command = Command::CreatePacket { packet, terms: Box::new(terms) };
-        self.propose(packet, &command, payment, timeout).await
+    ) -> Result<TimestampMs, Failure> {
+        let (payment, lifetime_ms) = ((terms.payer, terms.total), terms.lifetime_ms);
+        let created = match self.find(packet, payment, fence, |stored| *stored == terms).await? {
+            Creation::Done(created) => created,
+            Creation::Missing { fence } => {
+                let command = Command::CreatePacket { packet, terms: Box::new(terms), fence };
+                self.propose(packet, &command, payment, timeout).await?
+            }
+        };
+        Ok(created.plus(lifetime_ms))
     }
 
     /// Closes a packet that was paid and never created, so that the payment is refunded. Does
     /// nothing if the packet was created for this payer after all.
-    pub(crate) async fn close(&self, orphan: OrphanedPayment) -> Result<(), Failure> {
-        let packet = orphan.packet();
-        let shard = self.shards.packet_for(packet);
-        let existing = shard.read_local(|state| read::packet(state.rows, packet))??;
-        if existing.is_some_and(|existing| existing.packet.terms.payer == orphan.payer) {
-            return Ok(());
-        }
-        tracing::warn!(packet = packet.bits(), "refunding a payment whose packet was not created");
-        let payment = (orphan.payer, orphan.total);
-        // A single attempt: the next search for orphaned payments retries.
-        let command = Command::RefundOrphanedPayment(orphan);
-        let proposal = self.propose(packet, &command, payment, ATTEMPT_TIMEOUT);
-        match shard.unless_stalled(proposal).await {
+    pub(crate) async fn close(&self, paid: &PaidPacket) -> Result<(), Failure> {
+        let (order, sender) = (OrderId(paid.order.0), owner_of(paid.payer));
+        let (payer, total) = (AccountId(paid.payer.0), Fen(paid.left.0));
+        let packet = PacketId::of_order(order);
+        let closing = async {
+            let found = self.find(packet, (payer, total), None, |stored| stored.payer == payer);
+            let Creation::Missing { fence } = found.await? else { return Ok(()) };
+            tracing::warn!(
+                packet = packet.bits(),
+                "refunding a payment whose packet was not created"
+            );
+            let orphan = OrphanedPayment { order, sender, payer, total, fence };
+            // A single attempt: the next search for orphaned payments retries.
+            let command = Command::RefundOrphanedPayment(orphan);
+            self.propose(packet, &command, (payer, total), ATTEMPT_TIMEOUT).await.map(drop)
+        };
+        match self.shards.packet_for(packet).unless_stalled(closing).await {
             Err(failure) if failure != Refusal::AlreadyExists.into() => Err(failure),
             _ => Ok(()),
         }
     }
 
-    /// Proposes a command to the packet's group. Returns the packet's times of creation and expiry.
+    /// Finds out whether the packet of a payment must be created. `is_same` recognizes its terms.
     ///
-    /// Refuses: `AlreadyExists` if another payer has the packet id or the packet was closed. In
-    /// both cases the payment is refunded.
+    /// Refuses: `AlreadyExists` if another payer has or had the packet id, or the packet was closed.
+    /// In both cases the payment is refunded.
+    async fn find(
+        &self,
+        packet: PacketId,
+        (payer, total): (AccountId, Fen),
+        fence: Option<u64>,
+        is_same: impl Fn(&PacketTerms) -> bool,
+    ) -> Result<Creation, Failure> {
+        let shard = self.shards.packet_for(packet);
+        // If the other path (direct or queued) ran first, the packet is usually in the local rows.
+        let local_fence = self.fence(packet)?;
+        let mut existing = shard.read_local(|state| read::packet(state.rows, packet))??;
+        let (mut escrow, mut is_reused) = (None, false);
+        if existing.is_none() {
+            if fence.is_none() {
+                let ledger = self.shards.ledger_for(ledger_account(payer));
+                escrow =
+                    ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await??;
+            }
+            is_reused = self.has_other_empty_escrow(packet, payer)?;
+        }
+        let empty_escrow = escrow.filter(|escrow| escrow.balance.0 == 0);
+        if empty_escrow.is_some() || is_reused {
+            // An empty escrow had a packet. If that is missing now, it was dropped.
+            existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await??;
+        }
+        match (existing.map(|view| view.packet), empty_escrow) {
+            (Some(existing), _) if is_same(&existing.terms) => {
+                return Ok(Creation::Done(existing.created));
+            }
+            (Some(_), _) => self.refund_duplicate(packet, payer, total).await?,
+            (None, Some(escrow)) => return Ok(Creation::Done(escrow.opened)),
+            (None, None) if is_reused => self.undo_payment(packet, payer, total).await?,
+            (None, None) => return Ok(Creation::Missing { fence: fence.unwrap_or(local_fence) }),
+        }
+        Err(Refusal::AlreadyExists.into())
+    }
+
+    /// Whether a ledger shard other than that of `payer` has paid out a packet with this id.
+    fn has_other_empty_escrow(&self, packet: PacketId, payer: AccountId) -> Result<bool, Failure> {
+        let own = self.shards.ledger_group(ledger_account(payer));
+        // A shard that has halted must not stop the packets of the others, so it is skipped.
+        let others = self.shards.ledger_shards().filter(|shard| shard.group.id() != own);
+        let escrows = others
+            .filter_map(|shard| shard.read_local(|state| read_escrow(state.rows, packet)).ok());
+        let escrows: Vec<_> = escrows.collect::<Result<_, _>>()?;
+        Ok(escrows.into_iter().flatten().any(|escrow| escrow.balance.0 == 0))
+    }
+
+    /// Proposes a command to the packet's group. Returns the packet's time of creation. Refuses: as
+    /// [`Self::find`].
     async fn propose(
         &self,
         packet: PacketId,
         command: &Command,
         (payer, total): (AccountId, Fen),
         timeout: Duration,
-    ) -> Result<(TimestampMs, TimestampMs), Failure> {
+    ) -> Result<TimestampMs, Failure> {
         match self.shards.packet_for(packet).propose(command, timeout).await?.reply {
-            Reply::Created { created, expires } => Ok((created, expires)),
+            Reply::Created { created, .. } => Ok(created),
             Reply::Refused(Refusal::AlreadyExists) => {
                 self.refund_duplicate(packet, payer, total).await?;
                 Err(Refusal::AlreadyExists.into())
             }
+            // The next attempt has a new fence.
+            Reply::Refused(late @ Refusal::CreationTooLate) => {
+                Err(Failure::NotApplied(late.to_string()))
+            }
             Reply::Refused(refusal) => Err(refusal.into()),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Refunds a whole payment that has no packet.
+    async fn undo_payment(
+        &self,
+        packet: PacketId,
+        payer: AccountId,
+        fen: Fen,
+    ) -> Result<(), Failure> {
+        let refund = Refund { packet, payer, fen, ended: TimestampMs(0), is_undone: true };
+        self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
     }
 
     /// Refunds a payment for a packet id that belongs to another payer. This happens when payers on
@@ -109,9 +198,7 @@ impl PacketCreator {
         let existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await??;
         match existing.map(|view| view.packet) {
             Some(existing) if existing.terms.payer != payer => {
-                let ended = existing.created;
-                let refund = Refund { packet, payer, fen, ended, is_undone: true };
-                self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
+                self.undo_payment(packet, payer, fen).await
             }
             // The packet was closed as an orphan, which already triggers a refund.
             Some(existing) if existing.terms.is_orphaned() => Ok(()),
@@ -155,67 +242,18 @@ impl PacketCreator {
             Failure::NotApplied(format!("cannot decode the terms of the packet: {error}"))
         })?;
         if check_terms(&terms).is_err() {
-            return self.close(to_orphaned_payment(&payment)).await;
+            return self.close(&payment).await;
         }
         let shard = self.shards.packet_for(packet);
-        let result = shard.unless_stalled(self.create(packet, terms, COMMAND_TIMEOUT)).await;
+        let result = shard.unless_stalled(self.create(packet, terms, None, COMMAND_TIMEOUT)).await;
         // The packet id is taken, and `create` has already arranged the refund.
         if result == Err(Refusal::AlreadyExists.into()) {
             return Ok(());
         }
-        let (created, expires) = result.inspect_err(|failure| {
+        result.map(drop).inspect_err(|failure| {
             if matches!(failure, Failure::Refused(_)) {
                 tracing::error!(packet = packet.bits(), %failure, "cannot create a paid packet");
             }
-        })?;
-        let lifetime_ms = expires.since(created);
-        expiry_send_result(packet, self.queues.schedule_expiry(packet, lifetime_ms).await)
-    }
-}
-
-/// Builds the argument of [`Command::RefundOrphanedPayment`].
-pub(crate) fn to_orphaned_payment(payment: &PaidPacket) -> OrphanedPayment {
-    OrphanedPayment {
-        order: OrderId(payment.order.0),
-        sender: owner_of(payment.payer),
-        payer: AccountId(payment.payer.0),
-        total: Fen(payment.left.0),
-    }
-}
-
-/// Decides whether a "packet-paid" message is acknowledged, from the result of sending the expiry
-/// message. The queue refuses that message if it already holds its maximum of a million delayed
-/// messages. Such a refusal is not retried: the packet's group closes expired packets anyway, and
-/// retries would fill the queue "packet-paid".
-fn expiry_send_result(packet: PacketId, sent: Result<(), Error>) -> Result<(), Failure> {
-    match sent {
-        Err(refused @ Error::Refused { .. }) => {
-            tracing::debug!(packet = packet.bits(), %refused, "the queue refused an expiry message");
-            Ok(())
-        }
-        sent => sent.map_err(|error| Failure::NotApplied(error.to_string())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use queue_client::RequestId;
-
-    use super::*;
-
-    #[test]
-    fn message_is_acknowledged_if_the_queue_refuses_the_expiry_message() {
-        let full = Error::Refused { number: 22, text: "too many delayed messages".to_owned() };
-        let unavailable = Error::NotApplied { reason: "no leader".to_owned() };
-        let timed_out = Error::Unknown {
-            request: RequestId::default(),
-            reason: "no answer in time".to_owned(),
-        };
-        for (sent, is_acknowledged) in
-            [(Ok(()), true), (Err(full), true), (Err(unavailable), false), (Err(timed_out), false)]
-        {
-            let result = expiry_send_result(PacketId::new(0x100), sent.clone());
-            assert_eq!(result.is_ok(), is_acknowledged, "{sent:?}");
-        }
+        })
     }
 }

@@ -79,8 +79,8 @@ fn was_created_for(
     Ok(terms.is_some_and(|terms| terms.payer.0 == payer.0 && !terms.is_orphaned()))
 }
 
-/// The status as far as the ledger records it. This is never `Sent`, because only the packet's
-/// group has that information.
+/// The status as far as the ledger records it. It is `Sent` only once all money has left the escrow;
+/// until then only the packet's group has that information.
 fn ledger_status(
     rows: &dyn RowSource,
     order: OrderId,
@@ -106,8 +106,13 @@ fn ledger_status(
     let refund = view.transfer(IdempotencyKey::Refund(packet))?;
     let refund = refund.and_then(|stored| stored.effect.journal_number());
     let refund = refund.map(|number| view.journal_entry(number)).transpose()?.flatten();
+    let is_empty = view.account(entry.credit)?.is_some_and(|escrow| escrow.balance.0 == 0);
     Ok(PacketOrderStatus {
-        state: if refund.is_some() { PacketOrderState::Refunded } else { PacketOrderState::Paid },
+        state: match (refund, is_empty) {
+            (Some(_), _) => PacketOrderState::Refunded,
+            (None, true) => PacketOrderState::Sent,
+            (None, false) => PacketOrderState::Paid,
+        },
         packet: Some(PacketId::new(packet.0)),
         total_fen: entry.money.amount.0,
         refunded_fen: refund.map_or(0, |refund| refund.money.amount.0),

@@ -75,7 +75,7 @@ pub(crate) struct PacketSender {
 
 impl PacketSender {
     /// Takes the payment and creates the packet. A repeat with the same order and terms returns the
-    /// same packet.
+    /// same packet, and does not create it again if it was dropped.
     ///
     /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`, `TooRisky`; then as the
     /// ledger's `PayPacket`.
@@ -83,9 +83,11 @@ impl PacketSender {
         let packet = PacketId::of_order(terms.order);
         self.check_participants(packet, &terms).await?;
         self.check_risk(&terms).await?;
-        self.pay(packet, &terms).await?;
-        match self.packet_creator.create(packet, terms, PACKET_CREATION_TIMEOUT).await {
-            Ok((_, expires)) => Ok(SentPacket { packet, expires: Some(expires) }),
+        let fence = self.packet_creator.fence(packet)?;
+        let is_new = self.pay(packet, &terms).await?;
+        let fence = is_new.then_some(fence);
+        match self.packet_creator.create(packet, terms, fence, PACKET_CREATION_TIMEOUT).await {
+            Ok(expires) => Ok(SentPacket { packet, expires: Some(expires) }),
             // The payment is refunded: another payer has the packet id, or the packet was closed.
             Err(failure) if failure == Refusal::AlreadyExists.into() => Err(failure),
             Err(failure) => {
@@ -137,7 +139,8 @@ impl PacketSender {
         self.risk.check(PaymentAttempt { payer, merchant: None, order, fen: terms.total.0 }).await
     }
 
-    async fn pay(&self, packet: PacketId, terms: &PacketTerms) -> Result<(), Failure> {
+    /// Returns whether this call has booked the payment, and not an earlier one.
+    async fn pay(&self, packet: PacketId, terms: &PacketTerms) -> Result<bool, Failure> {
         let payer = ledger_account(terms.payer);
         let pay = PayPacket {
             order: ledger::OrderId(terms.order.0),
@@ -147,13 +150,9 @@ impl PacketSender {
             details: terms.to_bytes(),
         };
         let spender = (payer, terms.total.0);
-        match self
-            .pending
-            .spend(&self.accounts, spender, Operation::PayPacket(pay))
-            .await?
-            .single()?
-        {
-            Effect::Booked(_) => Ok(()),
+        let reply = self.pending.spend(&self.accounts, spender, Operation::PayPacket(pay)).await?;
+        match reply.single()? {
+            effect @ Effect::Booked(_) => Ok(reply.booked_at(effect).is_some()),
             Effect::Cancelled => Err(ledger::Refusal::OrderCancelled.into()),
             other => Err(unexpected(&other)),
         }

@@ -147,9 +147,6 @@ impl LedgerWriter {
 
     /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
     pub(crate) async fn refund(&self, refund: &Refund, timeout: Duration) -> Result<(), Failure> {
-        if refund.fen.0 == 0 {
-            return Ok(());
-        }
         let payer = ledger_account(refund.payer);
         let operation = RefundPacket {
             packet: ledger_packet(refund.packet),

@@ -52,8 +52,8 @@ impl PacketRefunds {
         self.ledger_writer.refund(refund, COMMAND_TIMEOUT).await?;
         let command = Command::MarkRefunded { packet: refund.packet };
         match shard.unless_stalled(shard.propose(&command, COMMAND_TIMEOUT)).await?.reply {
-            // A sold-out packet has no refund, so there is nothing to mark.
-            Reply::Done | Reply::Refused(packets::Refusal::NothingToRefund) => Ok(()),
+            // An unknown packet was marked by another attempt, and has been dropped since.
+            Reply::Done | Reply::Refused(packets::Refusal::PacketUnknown) => Ok(()),
             Reply::Refused(refusal) => Err(refusal.into()),
             other => Err(unexpected(&other)),
         }

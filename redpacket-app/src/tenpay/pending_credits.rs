@@ -260,7 +260,7 @@ mod tests {
         let mut store = MemoryStore::default();
         let mut host: Host<PacketsMachine> =
             store.host(GroupId(101)).expect("an empty store loads");
-        let create = Command::CreatePacket { packet, terms: Box::new(terms) };
+        let create = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 };
         let open =
             Command::OpenPacket(OpenPacket { packet, user: RECIPIENT, chat: None, password: None });
         for (index, command) in (1..).zip([register(SENDER), register(RECIPIENT), create, open]) {

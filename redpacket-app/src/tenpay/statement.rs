@@ -52,7 +52,8 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
     let packet = PacketId::new(packet.0);
     let subject = shards.packet_for(packet).read_local(|state| {
         let Some(terms) = read::terms(state.rows, packet)? else {
-            return Ok(LineSubject::default());
+            // The packet was dropped, or is not created yet.
+            return Ok(LineSubject { packet: Some(packet), ..LineSubject::default() });
         };
         // The stored packet may belong to another payer that has used the same packet id. Its
         // details must not be shown for this line.

@@ -5,8 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use proto::admin::v1::AuditRequest;
-use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{
     AccountKind, BalanceAtRequest, BatchRequest, CloseAccountRequest, FollowJournalRequest,
@@ -116,12 +114,11 @@ async fn packets_are_sent_opened_and_audited() {
 
     // A packet group records that a share was credited only with its next log entry, so the audit
     // may have to be repeated.
-    let (mut admin, deadline) = (AdminClient::new(channel), Instant::now() + WAIT_TIMEOUT);
-    let mut audit = admin.audit(AuditRequest {}).await.expect("audited").into_inner();
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut audit = assert_audit_passes(channel.clone()).await;
     while audit.credits_now < 3 && Instant::now() < deadline {
-        audit = admin.audit(AuditRequest {}).await.expect("audited").into_inner();
+        audit = assert_audit_passes(channel.clone()).await;
     }
-    assert!(audit.ok, "{:?}", audit.items);
     assert_eq!((audit.packets, audit.fen_in, audit.fen_out, audit.credits_now), (1, 1000, 1000, 3));
 }
 

@@ -38,10 +38,23 @@ pub(crate) async fn degrade(channel: Channel, setting: &str) -> Result<(), Statu
     DegradationClient::new(channel).degrade(request).await.map(|_| ())
 }
 
-/// Runs the node's audit of all money, asserts that it finds no error, and returns its report.
+/// Runs the node's audit from its checkpoint and then in full, asserts that both find no error, and
+/// returns the last report.
 pub(crate) async fn assert_audit_passes(channel: Channel) -> AuditReply {
-    let reply = AdminClient::new(channel).audit(AuditRequest {}).await;
-    let audit = reply.expect("the audit runs").into_inner();
+    let mut admin = AdminClient::new(channel);
+    let mut run = async |full| {
+        let mut job = 0;
+        loop {
+            let reply = admin.audit(AuditRequest { full, job }).await;
+            match reply.expect("the audit runs").into_inner() {
+                running if running.job != 0 => job = running.job,
+                audit => break audit,
+            }
+        }
+    };
+    let continued = run(false).await;
+    assert!(continued.ok, "{:?}", continued.items);
+    let audit = run(true).await;
     assert!(audit.ok, "{:?}", audit.items);
     audit
 }

@@ -17,4 +17,5 @@ mod overload;
 mod paying_orders;
 mod pending_credits;
 mod queues;
+mod retention;
 mod risk;

@@ -172,7 +172,7 @@ fn verify(dir: &Path) -> (bool, String) {
 fn wait_for_audit(cluster: &LocalCluster, what: &str, condition: impl Fn(&Value) -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let output = cluster.run(&["audit", "-o", "json"]);
+        let output = cluster.run(&["audit", "--full", "-o", "json"]);
         let audit: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if output.status.success() && condition(&audit) {
             return;

@@ -52,7 +52,7 @@ async fn wait_until_empty(queue_client: &Client, queue: &str) {
 }
 
 /// Forged messages about the packet's first share and its payment, by queue.
-fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
+fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
     let share = |packet: PacketId, share: u32| {
         ShareId { packet: ledger::PacketId(packet.bits()), share }.to_bytes()
     };
@@ -95,7 +95,6 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
                 id(5),
             ],
         ),
-        ("packet-expiry", vec![unknown_packet.to_bytes(), Bytes::from_static(b"now")]),
     ]
 }
 
@@ -155,5 +154,5 @@ async fn forged_messages_move_no_money_and_are_dropped() {
     {
         assert_eq!(balance(&mut phone, user).await, expected, "user {user}, after the open");
     }
-    tokio::task::block_in_place(|| cluster.run_ok(&["audit"]));
+    tokio::task::block_in_place(|| cluster.run_ok(&["audit", "--full"]));
 }

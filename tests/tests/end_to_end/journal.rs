@@ -185,7 +185,7 @@ async fn published_journal_has_no_gap_across_a_leader_failover() {
     assert!(posting_count > 3 * ACCOUNTS, "{posting_count} postings");
     let links = postings.values().filter(|posting| !posting.link.is_empty()).count();
     assert!(links > 0, "no posting has a hash link");
-    let audit = cluster.run(&["audit", "-o", "json"]);
+    let audit = cluster.run(&["audit", "--full", "-o", "json"]);
     let text = String::from_utf8_lossy(&audit.stdout).into_owned();
     assert!(audit.status.success(), "{text}");
     let audit: Value = serde_json::from_str(&text).expect("parse JSON");

@@ -520,5 +520,5 @@ async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
     // Each merchant has 300 fen of order B, and from each of the two users six payments of 50 fen
     // less a refund of 10.
     assert_eq!((app.balance(first_merchant).await, app.balance(second_merchant).await), (780, 780));
-    tokio::task::block_in_place(|| cluster.run_ok(&["audit"]));
+    tokio::task::block_in_place(|| cluster.run_ok(&["audit", "--full"]));
 }

@@ -114,7 +114,7 @@ fn admin_methods() -> Vec<MethodCase> {
         ["admin.v1.Admin"]
         "Status" "srmo" StatusRequest {};
         "TransferLeader" "" TransferLeaderRequest { group: 99, to: String::new() };
-        "Audit" "" AuditRequest {};
+        "Audit" "" AuditRequest::default();
         "StateHash" "" StateHashRequest::default();
         "OutboxStatus" "" OutboxStatusRequest {};
         "Queues" "" QueuesRequest {};

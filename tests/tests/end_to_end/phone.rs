@@ -16,5 +16,5 @@ fn phones_and_a_shop_use_every_screen() {
     let output = node.output().expect("node runs");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
     assert!(output.status.success() && stdout.ends_with("all steps passed\n"), "{stdout}{stderr}");
-    cluster.run_ok(&["audit"]);
+    cluster.run_ok(&["audit", "--full"]);
 }

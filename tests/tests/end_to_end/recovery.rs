@@ -1,5 +1,5 @@
 //! Recovery after the permanent loss of a majority. One node continues alone with its data, the
-//! ledger is read-only until a full audit succeeds, and the lost nodes cannot rejoin.
+//! ledger is read-only until an audit succeeds, and the lost nodes cannot rejoin.
 //!
 //! A recovery gives the cluster a new epoch, which is an id that the nodes compare. A lost node
 //! that returns still has the old epoch and is rejected.
@@ -227,7 +227,8 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let cluster = LocalCluster::start_with_app();
     cluster.bench_ok(&["check", "payments", "--secs", "3"]);
     let deadline = Instant::now() + TIMEOUT;
-    while !expect_success(&cluster, &["audit"]).contains("4 of 4 groups are equal on all replicas")
+    while !expect_success(&cluster, &["audit", "--full"])
+        .contains("4 of 4 groups are equal on all replicas")
     {
         assert!(Instant::now() < deadline, "the replicas differ although the load has ended");
     }
@@ -241,7 +242,7 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     assert!(files_before == read_files(&dir), "the dry run changed a file");
     assert!(
         expect_success(&cluster, &["recover", "run", "a3", "--yes"])
-            .contains("read-only until a full audit")
+            .contains("read-only until an audit")
     );
 
     // A restart does not end the read-only mode.

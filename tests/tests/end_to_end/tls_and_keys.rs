@@ -194,7 +194,7 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     let lost: Vec<_> = sent.difference(&received).take(10).collect();
     assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
     cluster.run_ok(&["check", "replicas"]);
-    cluster.run_ok(&["audit"]);
+    cluster.run_ok(&["audit", "--full"]);
     cluster.bench_ok(&["check", "messages", "--secs", "1"]);
 
     untrusted_clients_are_refused(&cluster, &operator).await;

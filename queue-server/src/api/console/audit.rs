@@ -72,16 +72,30 @@ fn group_json(group: u32, hashes: &GroupHashes) -> Value {
 async fn audit_ledger(console: &ConsoleRequest) -> Value {
     let mut last_error = Value::Null;
     for address in &console.apps {
+        let mut job = 0;
         let call = async {
             let channel = console.connections.connect(address, console.credentials.as_ref())?;
-            AdminClient::new(channel).audit(AuditRequest {}).await
+            let mut client = AdminClient::new(channel);
+            loop {
+                let reply = client.audit(AuditRequest { full: false, job }).await?;
+                job = reply.get_ref().job;
+                if job == 0 {
+                    return Ok::<_, tonic::Status>(reply);
+                }
+            }
         };
-        match timeout(AUDIT_TIMEOUT, call).await {
+        let result = timeout(AUDIT_TIMEOUT, call).await;
+        match result {
             Ok(Ok(reply)) => return money_json(&reply.into_inner()),
             Ok(Err(status)) => last_error = json!({"error": status.message()}),
             Err(_) => {
-                last_error =
-                    json!({"error": format!("no response within {} s", AUDIT_TIMEOUT.as_secs())});
+                let seconds = AUDIT_TIMEOUT.as_secs();
+                let advice = "run: tercet audit";
+                last_error = json!({"error": format!("no result within {seconds} s; {advice}")});
+                // A node that is auditing keeps its job. One that hangs is skipped.
+                if job != 0 {
+                    break;
+                }
             }
         }
     }

@@ -1,22 +1,24 @@
-//! The full audit finds and names each kind of damage to the rows.
+//! The audit finds and names each kind of damage to the rows, also when it continues from a
+//! checkpoint.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::limits::STATEMENT_TAIL_LINES;
+use ledger::limits::{AUDIT_STATEMENT_LINES, STATEMENT_TAIL_LINES};
 use ledger::{
-    Account, AccountKey, Currency, Discrepancy, Fen, HashedPage, IdempotencyKey, JournalEntry,
-    JournalNumber, LedgerView, TransferId,
+    Account, AccountKey, AuditCheckpoint, Currency, Discrepancy, Fen, HashedPage, IdempotencyKey,
+    JournalEntry, JournalNumber, LedgerView, TransferId,
 };
 use machine::{Key, Layout};
+use proptest::prelude::*;
 
 use crate::buckets;
 use crate::shard::{
-    ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, THERE, add_pending, credit, fund, hold, pay,
-    pending_key, share, tags, transfer,
+    ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, THERE, UNLINKED, add_pending, credit, fund, hold,
+    pay, pending_key, share, tags, transfer,
 };
 
-pub(crate) type Rows = BTreeMap<Key, Bytes>;
+type Rows = BTreeMap<Key, Bytes>;
 
 fn shard() -> Shard {
     let mut shard = Shard::with_accounts(HERE);
@@ -37,25 +39,35 @@ fn shard() -> Shard {
     shard
 }
 
-/// Builds the shard above, damages its rows, and returns what the audit reports.
-fn audit_after(damage: impl FnOnce(&mut Rows)) -> Vec<Discrepancy> {
+/// Builds the shard above, damages its rows, and returns what an audit reports that continues from
+/// `checkpoint`.
+fn audit_from(checkpoint: AuditCheckpoint, damage: impl FnOnce(&mut Rows)) -> Vec<Discrepancy> {
     let mut shard = shard();
     let mut rows: Rows =
         shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
     damage(&mut rows);
     shard.store.replace(rows, BTreeMap::new());
-    LedgerView::over(&shard.store).audit().expect("rows decode").discrepancies
+    shard.view().audit_since(checkpoint, &mut |_, _| Ok(())).expect("rows decode").discrepancies
+}
+
+/// What a full audit reports after `damage`. An audit that continues after the first entry must
+/// find it too.
+fn audit_after(damage: impl Fn(&mut Rows)) -> Vec<Discrepancy> {
+    let reported = audit_from(AuditCheckpoint::default(), &damage);
+    let continued = audit_from(Shard::with_accounts(HERE).audit().checkpoint, &damage);
+    assert_eq!(continued.is_empty(), reported.is_empty(), "{continued:?} and {reported:?}");
+    reported
 }
 
 /// The key of the row of the kind `tag` with the id `id`.
-pub(crate) fn row_key(tag: u8, id: &impl Layout) -> Key {
+fn row_key(tag: u8, id: &impl Layout) -> Key {
     let mut key = vec![tag];
     key.extend_from_slice(&id.to_bytes());
     Key::from(key)
 }
 
 /// Decodes a row, changes it and writes it back.
-pub(crate) fn change_row<T: Layout>(rows: &mut Rows, key: &Key, change: impl FnOnce(&mut T)) {
+fn change_row<T: Layout>(rows: &mut Rows, key: &Key, change: impl FnOnce(&mut T)) {
     let row = rows.get_mut(key).expect("the row is there");
     let mut value = T::from_bytes(row).expect("the row decodes");
     change(&mut value);
@@ -165,7 +177,8 @@ fn a_lost_account_is_found() {
 
 #[test]
 fn a_closed_account_with_money_is_found() {
-    let reported = audit_after(|rows| {
+    // The account has no entry, so only a full audit reads it.
+    let reported = audit_from(AuditCheckpoint::default(), |rows| {
         change_row::<Account>(rows, &row_key(tags::ACCOUNT, &customer(EVE)), |account| {
             account.balance = Fen(5);
         });
@@ -196,25 +209,38 @@ fn lost_rows_of_an_account_are_found() {
         reported
             .iter()
             .map(|discrepancy| match discrepancy {
-                Discrepancy::AccountCountDiffers { what, .. }
-                | Discrepancy::CountDiffers { what, .. } => (*what).to_owned(),
+                Discrepancy::ChecksumDiffers { what } | Discrepancy::CountDiffers { what, .. } => {
+                    (*what).to_owned()
+                }
                 other => other.to_string(),
             })
             .collect()
     };
     let reported = audit_after(|rows| drop(rows.remove(&row_key(tags::HOLD, &hold))));
-    assert_eq!(describe(&reported), ["deadlines", "held", "holds", "incoming", "holds", "holds"]);
+    assert_eq!(
+        describe(&reported),
+        [
+            "deadlines",
+            "held amounts",
+            "incoming amounts",
+            "numbers of holds",
+            "holds",
+            "currency 156: the stored sums do not match the balances"
+        ]
+    );
     let reported = audit_after(|rows| drop(rows.remove(&deadline_key(rows))));
     assert_eq!(describe(&reported), ["hold 3 has no deadline", "deadlines"]);
     let reported = audit_after(|rows| drop(rows.remove(&statement_key(rows))));
-    assert_eq!(describe(&reported), ["statement entries", "statement lines"]);
+    let first =
+        Discrepancy::StatementDiffers { account: ledger::AccountId(ANN), number: JournalNumber(1) };
+    assert_eq!(reported, [first, Discrepancy::ChecksumDiffers { what: "statements" }]);
     let reported = audit_after(|rows| {
         drop(rows.remove(&row_key(tags::PENDING_CREDIT, &pending_key(BEN, THERE, share(9, 1)))));
     });
-    assert_eq!(describe(&reported), ["pending credits", "pending credits"]);
+    assert_eq!(describe(&reported), ["numbers of pending credits", "pending credits"]);
     let reported =
         audit_after(|rows| drop(rows.remove(&row_key(tags::PAID_PACKET, &ledger::PacketId(1)))));
-    assert_eq!(describe(&reported), ["paid packets"]);
+    assert_eq!(describe(&reported), ["escrows", "paid packets", "packets"]);
     let reported =
         audit_after(|rows| drop(rows.remove(&row_key(tags::SUSPENSE_ITEM, &JournalNumber(5)))));
     assert_eq!(
@@ -233,11 +259,11 @@ fn a_lost_or_wrong_transfer_is_found() {
     assert_eq!(
         reported,
         [
+            Discrepancy::TransferLost { key, number },
             Discrepancy::CountDiffers { what: "transfers", stored: 21, counted: 20 },
-            Discrepancy::TransferLost { key, number }
         ]
     );
-    assert_eq!(reported[1].to_string(), "transfer 2 is lost: journal entry 2 has no transfer");
+    assert_eq!(reported[0].to_string(), "transfer 2 is lost: journal entry 2 has no transfer");
     let reported = audit_after(|rows| {
         buckets::change(rows, 2, |bucket| {
             // Transfer 2 gets the result of transfer 1.
@@ -273,4 +299,69 @@ fn a_damaged_row_is_an_error_and_not_a_discrepancy() {
     shard.store.replace(rows, BTreeMap::new());
     assert!(LedgerView::over(&shard.store).audit().is_err());
     assert!(shard.view().account(customer(BEN)).is_err());
+}
+
+#[test]
+fn a_changed_escrow_or_running_balance_is_found() {
+    let escrow = row_key(tags::ACCOUNT, &AccountKey::Escrow(ledger::PacketId(1)));
+    let reported =
+        audit_after(|rows| change_row::<Account>(rows, &escrow, |row| row.balance = Fen(201)));
+    assert_eq!(reported[0], Discrepancy::ChecksumDiffers { what: "escrows" });
+    let (account, number) = (customer(BEN), JournalNumber(2));
+    let reported =
+        audit_after(|rows| change_entry(rows, number, |entry| entry.credit_balance = Fen(501)));
+    assert!(reported.contains(&Discrepancy::RunningBalanceDiffers { account, number }));
+}
+
+#[test]
+fn a_checkpoint_belongs_to_its_journal() {
+    let (mut shard, checkpoint) = (Shard::with_accounts(HERE), shard().audit().checkpoint);
+    assert_eq!(self::shard().view().has_checkpoint(&checkpoint), Ok(true));
+    assert_eq!(shard.view().has_checkpoint(&checkpoint), Ok(false), "a shorter journal");
+    for id in 100..130 {
+        shard.apply(fund(id, ANN, 1)).expect("funded");
+    }
+    assert_eq!(shard.view().has_checkpoint(&checkpoint), Ok(false), "another journal");
+}
+
+#[test]
+fn more_lines_than_the_audit_holds_in_memory_are_compared_in_parts() {
+    let mut shard = Shard::with_accounts(HERE);
+    for batch in 1..=u128::try_from(AUDIT_STATEMENT_LINES / 4096).expect("a small number") {
+        let pair = |id| [transfer(2 * id, ANN, BEN, 1), transfer(2 * id + 1, BEN, ANN, 1)];
+        let transfers = (batch * 2048..(batch + 1) * 2048).flat_map(pair);
+        let results = shard.batch(transfers.map(|transfer| (UNLINKED, transfer)).collect());
+        assert!(results.iter().all(Result::is_ok), "Ann has enough");
+    }
+    shard.check();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn audits_from_checkpoints_end_where_a_full_audit_ends(
+        rounds in prop::collection::vec(prop::collection::vec(0_u8..6, 0..24), 1..12),
+    ) {
+        let mut shard = shard();
+        let (mut checkpoint, mut id) = (AuditCheckpoint::default(), 1_000);
+        for kinds in rounds {
+            for kind in kinds {
+                id += 1;
+                // An operation may be refused. The audit must pass either way.
+                let _ = shard.apply(match kind {
+                    0 => fund(id, ANN, 5),
+                    1 => transfer(id, ANN, BEN, 1),
+                    2 => transfer(id, BEN, SHOP, 1),
+                    3 => pay(id, id, ANN, 2),
+                    4 => credit(share(id - 1, 1), ANN, BEN, HERE, 2),
+                    _ => credit(share(id - 1, 1), ANN, BEN, THERE, 1),
+                });
+            }
+            let audit = shard.view().audit_since(checkpoint, &mut |_, _| Ok(())).expect("rows");
+            prop_assert_eq!(&audit.discrepancies, &[]);
+            checkpoint = audit.checkpoint;
+        }
+        prop_assert_eq!(checkpoint, shard.audit().checkpoint);
+    }
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ledger::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
 use ledger::{
-    AccountId, AccountKey, Currency, Discrepancy, Effect, Fen, JournalNumber, LedgerRecord,
-    Operation, PaymentId, PostHold, Refusal, ShardSummary, StatementQuery, TransferId, VoidHold,
-    reconcile,
+    AccountId, AccountKey, AuditCheckpoint, Currency, Effect, Fen, IdempotencyKey, JournalEntry,
+    JournalNumber, LedgerRecord, Operation, PaymentId, PostHold, Refusal, StatementQuery,
+    TransferId, VoidHold,
 };
 use machine::{DeliveryReply, GroupId, Layout, OutboxStream, SystemCommand};
 use proptest::prelude::*;
@@ -93,30 +93,34 @@ impl ShardPair {
         }
     }
 
-    pub(crate) fn summary(&self) -> BTreeMap<GroupId, ShardSummary> {
-        self.shards.iter().map(|(group, shard)| (*group, shard.audit().summary)).collect()
+    /// The number of payments that have left their shard and not arrived.
+    pub(crate) fn in_transit(&self) -> u64 {
+        let checkpoints = || self.shards.values().map(|shard| shard.audit().checkpoint);
+        let sent: u64 = checkpoints().flat_map(|shard| shard.sent.into_values()).sum();
+        sent - checkpoints().flat_map(|shard| shard.received.into_values()).sum::<u64>()
     }
 
     /// Checks each shard, and that no money is lost or created between them.
     pub(crate) fn check(&self) {
-        for shard in self.shards.values() {
+        let (mut clearing, mut in_transit) = (0, 0);
+        for (group, shard) in &self.shards {
             shard.check();
+            let peer = &self.shards[&other(*group)];
+            let arrived = peer.audit().checkpoint.received;
+            let audit = shard.view().audit_since(AuditCheckpoint::default(), &mut |_, entry| {
+                if entry.received_payment().is_some() {
+                    assert!(peer.view().has_sent(*group, entry)?, "{entry:?}");
+                } else if let AccountKey::Clearing(_, currency) = entry.credit
+                    && entry.serial > arrived.get(&(*group, currency)).copied().unwrap_or(0)
+                {
+                    in_transit += i128::from(entry.money.amount.0);
+                }
+                Ok(())
+            });
+            let sums = audit.expect("rows decode").checkpoint.sums;
+            clearing += sums.values().map(|sums| sums.clearing).sum::<i128>();
         }
-        let reconciliation = reconcile(&self.summary());
-        assert_eq!(reconciliation.discrepancies, []);
-        let in_transit: i128 =
-            reconciliation.in_transit.values().flatten().map(|(_, fen)| i128::from(fen.0)).sum();
-        let money_in_shard = |summary: &ShardSummary| {
-            summary
-                .sums
-                .get(&Currency::CNY)
-                .map_or(0, |sums| sums.customers + sums.escrow + sums.suspense)
-        };
-        let money_in_shards: i128 = self.summary().values().map(money_in_shard).sum();
-        assert_eq!(
-            reconciliation.issued.get(&Currency::CNY),
-            Some(&(money_in_shards + in_transit))
-        );
+        assert_eq!(clearing, in_transit);
     }
 }
 
@@ -262,42 +266,19 @@ fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
 }
 
 #[test]
-fn shards_may_be_read_at_different_times_but_a_changed_credit_is_found() {
+fn a_payment_that_differs_from_the_sent_one_is_found() {
     let mut pair = ShardPair::new();
     pair.send_share(HERE, 1, BEN, 10).expect("sent");
     pair.deliver_all();
-    let early = pair.summary();
-    pair.send_share(HERE, 2, BEN, 20).expect("sent");
-    pair.deliver_all();
-    let late = pair.summary();
-    for (here, there) in [(&early, &late), (&late, &early), (&late, &late)] {
-        let mixed = BTreeMap::from([(HERE, here[&HERE].clone()), (THERE, there[&THERE].clone())]);
-        assert_eq!(reconcile(&mixed).discrepancies, []);
-    }
-    let mut changed = late.clone();
-    let summary = changed.get_mut(&THERE).expect("the group is HERE or THERE");
-    let payments = summary.received.get_mut(&(HERE, Currency::CNY)).expect("two were received");
-    payments.payments.insert(2, (PaymentId::Share(share(1, 2)), Fen(21)));
-    payments.sum += 1;
-    assert_eq!(
-        reconcile(&changed).discrepancies,
-        [
-            Discrepancy::PaymentDiffers { source: HERE, target: THERE, serial: 2 },
-            Discrepancy::ClearingDiffers { group: THERE, peer: HERE, currency: Currency::CNY },
-        ]
-    );
-}
-
-#[test]
-fn shards_audited_in_slices_match() {
-    let mut pair = ShardPair::new();
-    pair.send_share(HERE, 1, BEN, 10).expect("sent");
-    pair.deliver_all();
-    for index in 0..3 {
-        let slice = ledger::AuditSlice { index, count: 3 };
-        let summary = |shard: &Shard| shard.view().audit_slice(slice).expect("rows decode").summary;
-        let summary = pair.shards.iter().map(|(group, shard)| (*group, summary(shard))).collect();
-        assert_eq!(reconcile(&summary).discrepancies, []);
+    let key = |number| IdempotencyKey::IncomingShare(HERE, share(1, number));
+    let entry = pair.shards[&THERE].view().entry_of(key(1)).expect("rows decode").expect("booked");
+    for (received, is_sent) in [
+        (entry, true),
+        (JournalEntry { money: ledger::Money::cny(11), ..entry }, false),
+        (JournalEntry { serial: 2, ..entry }, false),
+        (JournalEntry { key: key(2), ..entry }, false),
+    ] {
+        assert_eq!(pair.shards[&HERE].view().has_sent(THERE, &received), Ok(is_sent));
     }
 }
 
@@ -375,7 +356,7 @@ fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
         .collect();
     assert_eq!(codes, table.map(|(_, _, reason)| reason.number()));
     pair.check();
-    assert!(reconcile(&pair.summary()).in_transit.is_empty());
+    assert_eq!(pair.in_transit(), 0);
 }
 
 #[test]
@@ -571,6 +552,6 @@ proptest! {
         pair.deliver_all();
         pair.deliver_all();
         pair.check();
-        prop_assert!(reconcile(&pair.summary()).in_transit.is_empty());
+        prop_assert_eq!(pair.in_transit(), 0);
     }
 }

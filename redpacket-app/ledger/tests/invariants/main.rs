@@ -7,7 +7,6 @@ mod escrows;
 mod golden;
 mod golden_bytes;
 mod holds;
-mod incremental_audits;
 mod model;
 mod orders;
 mod passwords;

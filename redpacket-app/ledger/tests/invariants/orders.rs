@@ -528,8 +528,7 @@ proptest! {
             pair.deliver_all();
         }
         pair.check();
-        let reconciliation = ledger::reconcile(&pair.summary());
-        prop_assert!(reconciliation.in_transit.is_empty(), "no payment is left in transit");
+        prop_assert_eq!(pair.in_transit(), 0);
     }
 }
 

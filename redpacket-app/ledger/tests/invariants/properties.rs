@@ -164,7 +164,7 @@ proptest! {
         let single_results: Vec<OperationResult> =
             items.into_iter().map(|operation| single.apply(operation)).collect();
         prop_assert_eq!(answers, single_results);
-        prop_assert_eq!(batched.audit(), single.audit());
+        prop_assert_eq!(batched.audited_totals(), single.audited_totals());
         batched.check();
     }
 
@@ -185,7 +185,7 @@ proptest! {
             chain.into_iter().map(|operation| single.apply(operation)).collect();
         if answers.iter().all(Result::is_ok) {
             prop_assert_eq!(&answers, &single_results);
-            prop_assert_eq!(chained.audit(), single.audit());
+            prop_assert_eq!(chained.audited_totals(), single.audited_totals());
         } else {
             prop_assert_eq!(chained.audit(), before);
             let has_refusal = single_results.iter().any(Result::is_err);

@@ -4,12 +4,11 @@
 use bytes::Bytes;
 use ledger::{
     Account, AccountId, AccountKey, AddPendingCredit, BatchItem, CloseOrder, Command, CreditShare,
-    CrossShardTransfer, Currency, CustomerKind, Effect, ExternalTransfer, Fen, Hold,
-    IncrementalAudit, IncrementalAuditReport, JournalNumber, LedgerMachine, LedgerView, Money,
-    OpenAccount, Operation, OperationResult, OrderId, PacketId, PayOrder, PayPacket,
-    PendingCreditKey, PlaceOrder, PostHold, RefundOrder, RefundPacket, Refusal, Reply, ReplyBody,
-    RestrictAccount, RetrySuspenseItem, SetSpendingLimit, ShardAudit, ShareId, Transfer,
-    TransferId, VoidHold,
+    CrossShardTransfer, Currency, CustomerKind, Effect, ExternalTransfer, Fen, Hold, JournalNumber,
+    LedgerMachine, LedgerView, Money, OpenAccount, Operation, OperationResult, OrderId, PacketId,
+    PayOrder, PayPacket, PendingCreditKey, PlaceOrder, PostHold, RefundOrder, RefundPacket,
+    Refusal, Reply, ReplyBody, RestrictAccount, RetrySuspenseItem, SetSpendingLimit, ShardAudit,
+    ShareId, Transfer, TransferId, VoidHold,
 };
 use machine::{
     Answer as HostAnswer, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex,
@@ -177,26 +176,17 @@ impl Shard {
         self.view().audit().expect("rows decode")
     }
 
+    /// The result of an audit without the hash, which depends on where the journal's pages end.
+    pub(crate) fn audited_totals(&self) -> impl PartialEq + std::fmt::Debug + use<> {
+        let ShardAudit { discrepancies, checkpoint } = self.audit();
+        (discrepancies, checkpoint.last, checkpoint.sums, checkpoint.sent, checkpoint.received)
+    }
+
     /// Checks every invariant from the rows, and that the state in memory matches them.
     pub(crate) fn check(&self) {
         assert_eq!(self.audit().discrepancies, [], "the audit finds nothing");
-        assert_eq!(
-            incremental_audit(&self.store, 64).discrepancies,
-            [],
-            "the incremental audit finds nothing"
-        );
         let reloaded: Host<LedgerMachine> = self.store.host(self.group).expect("the rows load");
         assert_eq!(reloaded.machine(), self.host.machine(), "the state in memory matches the rows");
-    }
-}
-
-/// Runs the incremental audit to its end, `budget` rows at a time.
-pub(crate) fn incremental_audit(rows: &MemoryStore, budget: usize) -> IncrementalAuditReport {
-    let mut incremental_audit = IncrementalAudit::default();
-    loop {
-        if let Some(report) = incremental_audit.advance(rows, budget).expect("rows decode") {
-            return report;
-        }
     }
 }
 

@@ -14,6 +14,9 @@ type RowMap = BTreeMap<Bytes, Bytes>;
 fn group() -> TestGroup {
     let mut group = TestGroup::with_users(3);
     group.run(&register(UserId(4)));
+    group.settle(5);
+    group.advance(1);
+    group.drop_settled();
     let expired = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 50, 5) });
     let refunded = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
     group.open(expired, 2).expect("a share is left");
@@ -40,7 +43,7 @@ fn rows(group: &TestGroup) -> RowMap {
 fn is_clean(rows: &RowMap) -> bool {
     let mut store = MemoryStore::default();
     store.replace(rows.clone(), BTreeMap::new());
-    audit(&store, &mut |_| {}).is_ok_and(|report| report.is_clean())
+    audit(&store, &mut |_| Ok(())).is_ok_and(|report| report.is_clean())
 }
 
 #[test]

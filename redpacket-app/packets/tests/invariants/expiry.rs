@@ -1,5 +1,4 @@
-//! Expiry and refunds of packets. Two commands close an expired packet: `Tick`, which the leader
-//! proposes, and `CloseExpired`, which a delayed queue message triggers.
+//! Expiry and refunds of packets. The leader proposes a `Tick`, which closes expired packets.
 
 use machine::{Machine, TimestampMs};
 use packets::limits::{DEFAULT_LIFETIME_MS, MAX_TICK_PACKETS};
@@ -43,12 +42,11 @@ fn a_tick_closes_only_expired_packets() {
     let early_tick = Command::Tick { packets: vec![packet, PacketId::new(0xde00)] };
     assert_eq!(group.run(&early_tick), Reply::Closed(vec![]));
     assert_eq!(phase(&group, packet), PacketPhase::Live);
-    assert_eq!(group.expect_refusal(&Command::CloseExpired { packet }), Refusal::NotDue);
     group.check();
 }
 
 #[test]
-fn tick_and_close_expired_return_the_same_refund() {
+fn a_refund_is_pending_until_it_is_marked() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(lucky(1, 300, 3));
     let claimed = group.open(packet, 2).expect("a share is left").fen;
@@ -58,13 +56,11 @@ fn tick_and_close_expired_return_the_same_refund() {
     let closed = Reply::Closed(vec![refund]);
     assert_eq!(group.run(&Command::Tick { packets: vec![packet, packet] }), closed);
     group.advance(1);
-    assert_eq!(group.run(&Command::CloseExpired { packet }), closed);
     assert_eq!(sweep::pending_refunds(&group.store, None, 9).expect("rows"), [refund]);
     let cursor = Some(ListCursor { at: refund.ended, packet });
     assert_eq!(sweep::pending_refunds(&group.store, cursor, 9).expect("rows"), []);
     for _ in 0..2 {
         assert_eq!(group.run(&Command::MarkRefunded { packet }), Reply::Done);
-        assert_eq!(group.run(&Command::CloseExpired { packet }), closed);
         group.check();
     }
     assert_eq!(phase(&group, packet), PacketPhase::Refunded);
@@ -76,13 +72,9 @@ fn a_sold_out_packet_never_expires() {
     let mut group = TestGroup::with_users(3);
     let packet = group.send(lucky(1, 100, 1));
     group.open(packet, 2).expect("a share is left");
-    let ended = group.now;
     group.advance(DEFAULT_LIFETIME_MS);
     assert_eq!(due(&group), None);
     assert_eq!(group.open(packet, 3), Err(Refusal::SoldOut));
-    let empty_refund =
-        Refund { packet, payer: account(SENDER), fen: Fen::ZERO, ended, is_undone: false };
-    assert_eq!(group.run(&Command::CloseExpired { packet }), Reply::Closed(vec![empty_refund]));
     assert_eq!(group.expect_refusal(&Command::MarkRefunded { packet }), Refusal::NothingToRefund);
     group.check();
 }
@@ -111,7 +103,7 @@ fn the_audit_calculates_the_escrow_balance() {
     let mut group = TestGroup::with_users(3);
     let packet = group.send(lucky(1, 300, 3));
     let escrow = |group: &TestGroup| {
-        let fen = audit(&group.store, &mut |_| {}).expect("rows").counts.fen;
+        let fen = audit(&group.store, &mut |_| Ok(())).expect("rows").counts.fen;
         fen.left.plus(fen.uncredited).plus(fen.refunding)
     };
     let first_share = group.open(packet, 2).expect("a share is left").fen;
@@ -120,7 +112,7 @@ fn the_audit_calculates_the_escrow_balance() {
     group.run(&Command::MarkCredited { packet, share: 1 });
     assert_eq!(escrow(&group), Fen(300).minus(first_share));
     group.advance(DEFAULT_LIFETIME_MS);
-    group.run(&Command::CloseExpired { packet });
+    group.run(&Command::Tick { packets: vec![packet] });
     assert_eq!(escrow(&group), Fen(300).minus(first_share));
     group.run(&Command::MarkRefunded { packet });
     group.run(&Command::MarkCredited { packet, share: 2 });

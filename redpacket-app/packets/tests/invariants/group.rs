@@ -1,7 +1,7 @@
 //! The test harness: the state machine of one Raft group of packets with its rows in memory, and
 //! short constructors for commands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
@@ -9,7 +9,7 @@ use packets::limits::DEFAULT_LIFETIME_MS;
 use packets::{
     AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
     OrphanedPayment, PacketId, PacketPasswordHash, PacketTerms, PacketType, PacketsMachine,
-    Passkey, Refusal, Reply, UserId, audit,
+    Passkey, Refusal, Reply, UserId, audit, audit_since, retention,
 };
 
 pub(crate) const GROUP: GroupId = GroupId(7);
@@ -71,7 +71,8 @@ impl TestGroup {
     /// Creates a packet and returns its id.
     pub(crate) fn send(&mut self, terms: PacketTerms) -> PacketId {
         let packet = PacketId::of_order(terms.order);
-        let reply = self.run(&Command::CreatePacket { packet, terms: Box::new(terms) });
+        let fence = self.host.machine().counts().packets;
+        let reply = self.run(&Command::CreatePacket { packet, terms: Box::new(terms), fence });
         assert!(matches!(reply, Reply::Created { .. }), "the packet was refused: {reply:?}");
         packet
     }
@@ -85,6 +86,26 @@ impl TestGroup {
         }
     }
 
+    /// Creates a packet with two random shares, which users 1 and 2 open and receive.
+    pub(crate) fn settle(&mut self, number: u128) -> PacketId {
+        let packet = self.send(lucky(number, 100, 2));
+        for share in 1..=2 {
+            self.open(packet, u128::from(share)).expect("a share is left");
+            assert_eq!(self.run(&Command::MarkCredited { packet, share }), Reply::Done);
+        }
+        packet
+    }
+
+    /// Drops all packets that were settled before now.
+    pub(crate) fn drop_settled(&mut self) {
+        let audited = BTreeMap::from([(GroupId(1), 9)]);
+        while let Some(command) = retention::drop_command(&self.store, self.now, u64::MAX, &audited)
+            .expect("the rows can be read")
+        {
+            assert_eq!(self.run(&command), Reply::Done);
+        }
+    }
+
     /// Advances the time.
     pub(crate) fn advance(&mut self, ms: u64) {
         self.now = self.now.plus(ms);
@@ -92,9 +113,11 @@ impl TestGroup {
 
     /// Checks that the audit is clean, and that the state in memory matches the rows.
     pub(crate) fn check(&self) {
-        let report = audit(&self.store, &mut |_| {}).expect("the rows can be read");
+        let report = audit(&self.store, &mut |_| Ok(())).expect("the rows can be read");
         assert!(report.is_clean(), "after entry {}: {:?}", self.index, report.violations);
         assert_eq!(&report.counts, self.host.machine().counts());
+        let since = audit_since(&self.store, 0, &mut |_| Ok(())).expect("the rows can be read");
+        assert_eq!(since.violations, []);
         let fen = &report.counts.fen;
         let sum = [fen.left, fen.claimed, fen.refunding, fen.refunded].into_iter().sum::<Fen>();
         assert_eq!(sum, fen.sent, "the amounts add up");
@@ -159,6 +182,7 @@ pub(crate) fn orphaned_payment(number: u128, total: i64) -> OrphanedPayment {
         sender: SENDER,
         payer: account(SENDER),
         total: Fen(total),
+        fence: 0,
     }
 }
 

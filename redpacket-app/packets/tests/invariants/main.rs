@@ -14,3 +14,4 @@ mod orphaned_payments;
 mod properties;
 mod refusals;
 mod result_cache;
+mod retention;

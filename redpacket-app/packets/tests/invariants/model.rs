@@ -61,7 +61,7 @@ impl Model {
     /// Checks the reply to `command` and applies it to the model.
     pub(crate) fn check(&mut self, command: &Command, now: TimestampMs, reply: &Reply) {
         let expected = match command {
-            Command::CreatePacket { packet, terms } => self.create(*packet, terms, now),
+            Command::CreatePacket { packet, terms, .. } => self.create(*packet, terms, now),
             Command::OpenPacket(open) => self.open(open.packet, open.user, now, reply),
             Command::MarkQueued { packet, share } | Command::MarkCredited { packet, share } => {
                 let claims = self.find(*packet).map_or(0, |packet| packet.claims.len());
@@ -69,7 +69,6 @@ impl Model {
                 if is_known { Ok(Reply::Done) } else { Err(Refusal::ClaimUnknown) }
             }
             Command::MarkRefunded { packet } => self.mark_refunded(*packet),
-            Command::CloseExpired { packet } => self.close(*packet, now),
             Command::Tick { packets } => Ok(self.tick(packets, now)),
             Command::RefundOrphanedPayment(orphaned_payment) => {
                 Ok(self.refund_orphaned_payment(orphaned_payment, now))
@@ -172,30 +171,13 @@ impl Model {
         if packet.closed.is_some() { Ok(Reply::Done) } else { Err(Refusal::NothingToRefund) }
     }
 
-    fn close(&mut self, id: PacketId, now: TimestampMs) -> Result<Reply, Refusal> {
-        let packet = self.find(id).ok_or(Refusal::PacketUnknown)?;
-        if now < packet.expires() {
-            return Err(Refusal::NotDue);
-        }
-        let ended = if packet.is_sold_out() {
-            let last = packet.claims.last().map(|claim| &claim.reply);
-            let Some(Reply::Opened(credit)) = last else {
-                panic!("a claim has the reply of an open")
-            };
-            credit.claimed
-        } else {
-            *packet.closed.get_or_insert(now)
-        };
-        Ok(Reply::Closed(vec![packet.refund(ended)]))
-    }
-
     /// All payments in the tests have the same payer, so the model never refuses this command.
     fn refund_orphaned_payment(
         &mut self,
         orphaned_payment: &OrphanedPayment,
         now: TimestampMs,
     ) -> Reply {
-        let OrphanedPayment { order, sender, payer, total } = *orphaned_payment;
+        let OrphanedPayment { order, sender, payer, total, .. } = *orphaned_payment;
         let id = PacketId::of_order(order);
         if let Some(existing) = self.find(id) {
             return Reply::Created { created: existing.created, expires: existing.expires() };

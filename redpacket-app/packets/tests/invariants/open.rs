@@ -101,7 +101,7 @@ fn a_packet_that_expired_with_shares_left_has_no_luckiest_user() {
     let packet = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 300, 3) });
     group.open(packet, 2).expect("a share is left");
     group.advance(1);
-    group.run(&Command::CloseExpired { packet });
+    group.run(&Command::Tick { packets: vec![packet] });
     let view = read::packet(&group.store, packet).expect("rows").expect("it exists");
     assert_eq!((view.luckiest(), view.progress.phase), (None, PacketPhase::RefundPending));
     group.check();

@@ -18,7 +18,7 @@ fn an_orphaned_payment_is_refunded_once_even_if_its_record_arrives_late() {
     group.advance(5);
     assert_eq!(group.run(&refund_command), created, "a repeat changes nothing");
 
-    let late_create = Command::CreatePacket { packet, terms: Box::new(lost_terms) };
+    let late_create = Command::CreatePacket { packet, terms: Box::new(lost_terms), fence: 0 };
     assert_eq!(group.expect_refusal(&late_create), Refusal::AlreadyExists);
     assert_eq!(
         group.open(packet, 2),

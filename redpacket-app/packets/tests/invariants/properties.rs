@@ -38,7 +38,7 @@ fn command() -> impl Strategy<Value = Command> {
     let share = || (packet(), 1_u16..=4);
     prop_oneof![
         3 => any_terms().prop_map(|terms| {
-            Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms) }
+            Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms), fence: 0 }
         }),
         12 => (packet(), 1..=USERS + 1).prop_map(|(packet, user)| {
             Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), password: None })
@@ -46,7 +46,6 @@ fn command() -> impl Strategy<Value = Command> {
         2 => share().prop_map(|(packet, share)| Command::MarkQueued { packet, share }),
         3 => share().prop_map(|(packet, share)| Command::MarkCredited { packet, share }),
         1 => packet().prop_map(|packet| Command::MarkRefunded { packet }),
-        1 => packet().prop_map(|packet| Command::CloseExpired { packet }),
         1 => (1_u128..=5, 1_i64..=9).prop_map(|(number, total)| Command::RefundOrphanedPayment(orphaned_payment(number, total))),
         1 => prop::collection::vec(packet(), 0..4).prop_map(|packets| Command::Tick { packets }),
     ]

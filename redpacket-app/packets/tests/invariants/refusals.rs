@@ -38,7 +38,11 @@ fn id(number: u128) -> PacketId {
 }
 
 fn create(terms: PacketTerms) -> Command {
-    Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms) }
+    Command::CreatePacket {
+        packet: PacketId::of_order(terms.order),
+        terms: Box::new(terms),
+        fence: 0,
+    }
 }
 
 fn register_as(user: u128, name: &str) -> Command {
@@ -61,7 +65,7 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
     vec![
         (create(lucky(1, 301, 3)), Refusal::AlreadyExists),
         (
-            Command::CreatePacket { packet: id(9), terms: Box::new(lucky(1, 300, 3)) },
+            Command::CreatePacket { packet: id(9), terms: Box::new(lucky(1, 300, 3)), fence: 0 },
             Refusal::AlreadyExists,
         ),
         (
@@ -103,7 +107,6 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
     let missing_user = UserId(99);
     vec![
         (open(id(9), 2), Refusal::PacketUnknown),
-        (Command::CloseExpired { packet: id(9) }, Refusal::PacketUnknown),
         (Command::MarkRefunded { packet: id(9) }, Refusal::PacketUnknown),
         (Command::MarkCredited { packet: id(1), share: 1 }, Refusal::ClaimUnknown),
         (Command::MarkQueued { packet: id(2), share: 2 }, Refusal::ClaimUnknown),
@@ -141,7 +144,6 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         (open(id(4), 2), Refusal::WrongPassword),
         (open(id(2), 3), Refusal::SoldOut),
         (open(id(3), 3), Refusal::Expired),
-        (Command::CloseExpired { packet: id(1) }, Refusal::NotDue),
         (Command::MarkRefunded { packet: id(1) }, Refusal::NothingToRefund),
         (Command::MarkRefunded { packet: id(2) }, Refusal::NothingToRefund),
         (
@@ -169,8 +171,8 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
 #[test]
 fn every_refusal_has_a_cause_and_changes_nothing() {
     let mut group = group();
-    // `ChatFull` needs a large chat, so it has a test of its own.
-    let mut covered = vec![Refusal::ChatFull];
+    // `ChatFull` needs a large chat, so it has a test of its own. So has `CreationTooLate`.
+    let mut covered = vec![Refusal::ChatFull, Refusal::CreationTooLate];
     for (command, refusal) in refused_creates().into_iter().chain(other_refusals()) {
         let before: Vec<_> =
             group.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();

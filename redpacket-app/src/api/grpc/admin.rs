@@ -18,7 +18,7 @@ use super::convert::packet_status;
 use super::service::ApiService;
 use crate::api::health::{self, node_name};
 use crate::app::App;
-use crate::audit::check::FullAuditReport;
+use crate::audit::JobState;
 use crate::failure::RequestError;
 
 /// Longest wait for a new leader.
@@ -45,9 +45,10 @@ impl Admin for ApiService {
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
     }
 
-    async fn audit(&self, _: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
-        let report = self.app()?.audit().await.map_err(packet_status)?;
-        Ok(Response::new(audit_reply(report)))
+    async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
+        let AuditRequest { full, job } = request.into_inner();
+        let state = self.app()?.auditor.request(job, full).await.map_err(packet_status)?;
+        Ok(Response::new(audit_reply(state)))
     }
 
     async fn state_hash(
@@ -107,7 +108,13 @@ impl Admin for ApiService {
     }
 }
 
-pub(super) fn audit_reply(report: FullAuditReport) -> AuditReply {
+pub(super) fn audit_reply(state: JobState) -> AuditReply {
+    let report = match state {
+        JobState::Running { job, progress } => {
+            return AuditReply { job, progress, ..AuditReply::default() };
+        }
+        JobState::Done(report) => report,
+    };
     let ok = report.is_ok();
     let items = report.items.into_iter().map(|item| AuditItem {
         number: item.number,
@@ -119,16 +126,17 @@ pub(super) fn audit_reply(report: FullAuditReport) -> AuditReply {
             format!("{} differences: {}", item.violations, item.details.join("; "))
         },
     });
-    AuditReply {
-        ok,
-        items: items.collect(),
-        packets: report.packets,
-        fen_in: report.fen_in,
-        fen_out: report.fen_out,
-        credits_now: report.credits_now,
-        credits_queued: report.credits_queued,
-        longest_wait_ms: report.longest_wait_ms,
+    let mut reply = AuditReply { ok, items: items.collect(), ..AuditReply::default() };
+    for counts in report.counts {
+        let credited = counts.claims.saturating_sub(counts.uncredited);
+        reply.packets += counts.packets;
+        reply.fen_in += counts.fen.sent.0;
+        reply.fen_out += counts.fen.claimed.0 + counts.fen.refunded.0;
+        reply.credits_now += credited.saturating_sub(counts.credited_from_queue);
+        reply.credits_queued += counts.credited_from_queue;
+        reply.longest_wait_ms = reply.longest_wait_ms.max(counts.longest_wait_ms);
     }
+    reply
 }
 
 /// Waits until another node leads `group`.

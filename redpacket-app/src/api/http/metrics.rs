@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use machine::GroupId;
-use telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label, seconds};
+use telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label};
 
 use crate::app::{App, AppCell};
 
@@ -79,6 +79,8 @@ fn add_packets(page: &mut MetricsPage, app: &App) {
         "Packets that can be opened",
         by_group(&groups, |counts| counts.live),
     );
+    let dropped = by_group(&groups, |counts| counts.dropped);
+    page.counters("packets_dropped", "Packets dropped after their retention", dropped);
     page.counters("claims", "Shares claimed", by_group(&groups, |counts| counts.claims));
     let uncredited = by_group(&groups, |counts| counts.uncredited);
     page.gauges("claims_uncredited", "Claimed shares that are not credited yet", uncredited);
@@ -107,23 +109,21 @@ fn add_ledger(page: &mut MetricsPage, app: &App) {
 }
 
 fn add_audits(page: &mut MetricsPage, app: &App) {
-    let groups: Vec<_> = app.background_audit.read().into_iter().collect();
-    let rounds = by_group(&groups, |status| status.rounds);
-    page.counters("background_audits", "Completed audits of this node's replica", rounds);
-    let entries = by_group(&groups, |status| status.entries);
-    page.gauges("background_audit_entries", "Journal entries read by the last audit", entries);
-    let durations = by_group(&groups, |status| seconds(status.round_ms));
-    page.gauges("background_audit_duration_seconds", "Duration of the last audit", durations);
-    let invariant = |number: u32| vec![("invariant", number.to_string())];
-    let discrepancies = groups.iter().flat_map(|(group, status)| {
-        let labels = move |number| [group_label(*group), invariant(number)].concat();
-        status.violations.iter().map(move |(number, count)| (labels(*number), *count))
-    });
-    let help = "Discrepancies found by the last audit of this node's replica";
-    page.gauges("background_audit_discrepancies", help, discrepancies);
+    let audit = app.auditor.completed();
+    let age = audit.as_ref().map_or(app.replica.uptime(), |audit| audit.began.elapsed());
+    let help = "Time since the last completed audit began, or since the start of the node";
+    page.gauge("audit_age_seconds", help, age.as_secs());
+    let Some(audit) = audit else { return };
+    page.gauge(
+        "audit_duration_seconds",
+        "Duration of the last audit",
+        audit.duration.as_secs_f64(),
+    );
+    page.gauge("audit_rows_read", "Rows read by the last audit", audit.rows_read);
+    let items = audit.report.items.iter();
     page.gauges(
-        "full_audit_discrepancies",
-        "Discrepancies found by the last audit of all groups",
-        app.full_audit.read().into_iter().map(|(number, count)| (invariant(number), count)),
+        "audit_discrepancies",
+        "Discrepancies found by the last audit of this node's replicas",
+        items.map(|item| (vec![("invariant", item.number.to_string())], item.violations)),
     );
 }

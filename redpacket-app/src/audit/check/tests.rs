@@ -1,308 +1,463 @@
-//! Tests the checks of the full audit on hand-made snapshots. Money in transit must not be
-//! reported, and each violation must be reported under the number of its invariant.
+//! Audits real state machines in memory. A fault is planted as a wrong or missing command, or as a
+//! group that falls back to older rows, as after a recovery.
 //!
-//! The audit reads the packet groups, then the ledger, then the packet groups again. A share is
-//! *claimed* in its packet group, then *booked* in the ledger, and finally *marked* as credited in
-//! the packet group. Until it is booked, the ledger holds its money in the packet's escrow.
+//! A share is *claimed* in its packet group, then *booked* in the ledger, and finally *marked* as
+//! credited in the packet group. Until it is booked, its money is in the packet's escrow.
 
-use ledger::{Currency, Discrepancy, Fen as LedgerFen, PaymentSummary};
-use machine::TimestampMs;
-use packets::{AuditReport, Fen, InvariantViolation, PacketCounts, UserId};
+use std::cell::Cell;
+
+use bytes::Bytes;
+use ledger::{
+    CreditShare, Currency, CustomerKind, ExternalTransfer, LedgerMachine, Money, OpenAccount,
+    Operation, PayPacket, RefundPacket,
+};
+use machine::{
+    BodyRef, EntryWriter, LogIndex, Machine, MemoryStore, OutboxStream, RequestId, RowVisitor,
+    ScanRange, StoreFailure, SystemCommand,
+};
+use packets::{ChatId, Command, Fen, OpenPacket, PacketTerms, PacketType, PacketsMachine, UserId};
 
 use super::*;
 
-const PACKET: u128 = 0x100;
-const PAYER: u128 = 1;
+const LEDGERS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+const PACKETS: GroupId = GroupId(101);
+const CHAT: ChatId = ChatId(9);
 const LATE_AFTER_MS: u64 = 1000;
 
-/// A share of user 7 that was claimed at the time `claimed`, and has had `state` since the time
-/// `since`.
-fn share(fen: i64, state: CreditState, claimed: u64, since: u64) -> Share {
-    Share {
-        user: UserId(7),
-        fen: Fen(fen),
-        claimed: TimestampMs(claimed),
-        state,
-        since: TimestampMs(since),
+/// The rows of all groups. Packets have 100 fen in two equal shares.
+#[derive(Clone, Default)]
+struct Cluster {
+    stores: BTreeMap<GroupId, MemoryStore>,
+    index: u64,
+    now: u64,
+    rows_read: Cell<u64>,
+    /// The rows that replace these when the audit catches up for the second time.
+    later: Option<Box<Self>>,
+    catch_ups: Cell<u32>,
+}
+
+/// The first user with a wallet in a shard, after `skip` others.
+fn user_in(group: GroupId, skip: usize) -> u128 {
+    let mut users = (1..).filter(|id| shard_for(ledger::AccountId(*id), &LEDGERS) == group);
+    users.nth(skip).expect("there are many users")
+}
+
+/// The sender of all packets, another user of the same shard, and a user of the other shard.
+fn users() -> [u128; 3] {
+    [user_in(LEDGERS[0], 0), user_in(LEDGERS[0], 1), user_in(LEDGERS[1], 0)]
+}
+
+fn id(packet: u128) -> PacketId {
+    PacketId::new(packet << 8)
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut cluster = Self { now: 1, ..Self::default() };
+        for user in users() {
+            let (account, name) = (ledger::AccountId(user), "somebody".to_owned());
+            let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
+            let (id, money) = (ledger::TransferId(user), Money::cny(1_000_000));
+            cluster.book(user, Operation::OpenAccount(open));
+            cluster.book(user, Operation::Fund(ExternalTransfer { id, account, money, memo: 0 }));
+            let (user, account) = (UserId(user), AccountId(user));
+            cluster.run(&Command::RegisterUser { user, account, name: name.clone() });
+            cluster.run(&Command::CreateChat { chat: CHAT, owner: user, name });
+            cluster.run(&Command::JoinChat { chat: CHAT, user });
+        }
+        cluster
+    }
+
+    fn apply<M: Machine>(&mut self, group: GroupId, command: &M::Command) -> M::Reply {
+        let store = self.stores.entry(group).or_default();
+        let mut host = store.host::<M>(group).expect("the rows load");
+        self.index += 1;
+        store.run(&mut host, LogIndex(self.index), TimestampMs(self.now), command).expect("applied")
+    }
+
+    fn run(&mut self, command: &Command) {
+        self.apply::<PacketsMachine>(PACKETS, command);
+    }
+
+    fn book(&mut self, account: u128, operation: Operation) {
+        let group = shard_for(ledger::AccountId(account), &LEDGERS);
+        let reply = self.apply::<LedgerMachine>(group, &ledger::Command::Single(operation));
+        assert!(matches!(reply.body, ledger::ReplyBody::Single(Ok(_))), "{reply:?}");
+    }
+
+    fn pay(&mut self, packet: u128, payer: u128, fen: i64) {
+        let (packet, order) = (ledger_packet(id(packet)), ledger::OrderId(packet << 8));
+        let (money, details) = (Money::cny(fen), Bytes::new());
+        let pay = PayPacket { order, packet, payer: ledger::AccountId(payer), money, details };
+        self.book(payer, Operation::PayPacket(pay));
+    }
+
+    fn create(&mut self, packet: u128) {
+        let terms = PacketTerms {
+            order: packets::OrderId(packet << 8),
+            sender: UserId(users()[0]),
+            payer: AccountId(users()[0]),
+            kind: PacketType::GroupEqual { chat: CHAT },
+            total: Fen(100),
+            shares: 2,
+            greeting: String::new(),
+            cover: String::new(),
+            password: None,
+            lifetime_ms: 10,
+        };
+        self.run(&Command::CreatePacket {
+            packet: id(packet),
+            terms: Box::new(terms),
+            fence: u64::MAX,
+        });
+    }
+
+    fn send(&mut self, packet: u128) {
+        self.pay(packet, users()[0], 100);
+        self.create(packet);
+    }
+
+    fn claim(&mut self, packet: u128, user: u128) {
+        let (packet, user) = (id(packet), UserId(user));
+        self.run(&Command::OpenPacket(OpenPacket {
+            packet,
+            user,
+            chat: Some(CHAT),
+            password: None,
+        }));
+    }
+
+    fn credit(&mut self, packet: u128, share: u32, payee: u128, fen: i64) {
+        let (payer, account) = (ledger::AccountId(users()[0]), ledger::AccountId(payee));
+        let share = ShareId { packet: ledger_packet(id(packet)), share };
+        let (to_group, money) = (shard_for(account, &LEDGERS), Money::cny(fen));
+        let credit = CreditShare { share, payer, account, to_group, money };
+        self.book(payer.0, Operation::CreditShare(credit));
+    }
+
+    fn refund(&mut self, packet: u128, payer: u128, fen: i64) {
+        let (packet, money) = (ledger_packet(id(packet)), Money::cny(fen));
+        let refund =
+            RefundPacket { packet, payer: ledger::AccountId(payer), money, is_undone: false };
+        self.book(payer, Operation::RefundPacket(refund));
+    }
+
+    /// Delivers the outbox of the first shard to the second.
+    fn deliver(&mut self) {
+        let [source, target] = LEDGERS;
+        let store = &self.stores[&source];
+        let host = store.host::<LedgerMachine>(source).expect("the rows load");
+        let pending = host.outbox_records(target, 1 << 20, store).expect("the records are read");
+        let Some((first, upto)) = pending.first().zip(pending.last()) else { return };
+        let (first, upto, stream) = (first.sequence, upto.sequence, OutboxStream::default());
+        let records = pending.into_iter().map(|record| record.bytes).collect();
+        for (group, command) in [
+            (target, SystemCommand::Deliver { source, stream, epoch: 1, first, records }),
+            (source, SystemCommand::Acknowledge { target: target.into(), upto }),
+        ] {
+            let (store, mut entry) =
+                (self.stores.entry(group).or_default(), EntryWriter::default());
+            entry.push(RequestId::NONE, &machine::Command::System(command));
+            self.index += 1;
+            let entry = (LogIndex(self.index), entry.finish(TimestampMs(self.now), 0));
+            let mut host = store.host::<LedgerMachine>(group).expect("the rows load");
+            let applied = host.apply(&[entry], &*store).expect("the entry is applied");
+            store.commit(&applied.rows);
+        }
+    }
+
+    fn mark(&mut self, packet: u128, share: u16) {
+        self.run(&Command::MarkCredited { packet: id(packet), share });
+    }
+
+    fn expire(&mut self, packet: u128) {
+        self.now += 10;
+        self.run(&Command::Tick { packets: vec![id(packet)] });
+    }
+
+    /// Sends a packet, and pays its shares to users of both shards.
+    fn settle(&mut self, packet: u128) {
+        self.send(packet);
+        for (share, user) in (1..).zip(&users()[1..]) {
+            self.claim(packet, *user);
+            self.credit(packet, u32::from(share), *user, 50);
+            self.deliver();
+            self.mark(packet, share);
+        }
+    }
+
+    /// Drops all packets that `checkpoint` covers.
+    fn drop_audited(&mut self, checkpoint: &Checkpoint) {
+        let (settled, audited) = (checkpoint.settled[&PACKETS], checkpoint.journal_ends());
+        while let Some(command) = retention::drop_command(
+            &self.stores[&PACKETS],
+            TimestampMs(u64::MAX),
+            settled,
+            &audited,
+        )
+        .expect("the rows are read")
+        {
+            self.run(&command);
+        }
+    }
+
+    /// Makes `change`, which `group` then loses.
+    fn lose(&mut self, group: GroupId, change: impl FnOnce(&mut Self)) {
+        let before = self.stores[&group].clone();
+        change(self);
+        self.stores.insert(group, before);
+    }
+
+    /// Returns the violated invariants and the next checkpoint.
+    fn audit_with(&self, scope: AuditScope, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
+        let (ledger_groups, packet_groups) = (LEDGERS.into(), vec![PACKETS]);
+        let scope =
+            AuditScope { ledger_groups, packet_groups, late_after_ms: LATE_AFTER_MS, ..scope };
+        self.rows_read.set(0);
+        let (report, next) = check(self, &scope, from.clone()).expect("the rows are read");
+        let broken = report.items.iter().filter(|item| item.violations > 0);
+        (broken.map(|item| item.number).collect(), next)
+    }
+
+    fn audit(&self, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
+        self.audit_with(AuditScope::default(), from)
+    }
+
+    /// Runs an audit that must pass, and returns its checkpoint.
+    fn pass(&self, from: &Checkpoint) -> Checkpoint {
+        let (broken, next) = self.audit(from);
+        assert_eq!(broken, [0; 0]);
+        next
     }
 }
 
-/// A group with one packet of 100 fen.
-fn group(phase: PacketPhase, refund: i64, shares: Vec<Share>) -> PacketGroupSnapshot {
-    let payer = packets::AccountId(PAYER);
-    let stored = PacketSnapshot { payer, total: Fen(100), phase, refund: Fen(refund), shares };
-    let report = AuditReport {
-        counts: PacketCounts { packets: 1, ..PacketCounts::default() },
-        ..AuditReport::default()
-    };
-    PacketGroupSnapshot {
-        report,
-        packets: [(PacketId::new(PACKET), stored)].into(),
-        now: TimestampMs(5000),
+struct CountedStore<'a> {
+    store: &'a MemoryStore,
+    rows_read: &'a Cell<u64>,
+}
+
+impl RowSource for CountedStore<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
+        self.rows_read.set(self.rows_read.get() + 1);
+        self.store.get(key)
+    }
+
+    fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
+        self.store.scan_range(range, &mut |key, value| {
+            self.rows_read.set(self.rows_read.get() + 1);
+            visit(key, value)
+        })
+    }
+
+    fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
+        self.store.body(body)
     }
 }
 
-/// A ledger shard that holds `escrow` fen for the packet. `credited` is the amount booked for share
-/// 1, and `refunded` the amount refunded to the payer.
-fn shard(escrow: i64, credited: Option<i64>, refunded: Option<i64>) -> ShardAudit {
-    let packet = LedgerPacket(PACKET);
-    let mut summary = ShardSummary::default();
-    summary.escrows.extend((escrow > 0).then_some((packet, LedgerFen(escrow))));
-    summary.credits.extend(credited.map(|fen| (ShareId { packet, share: 1 }, LedgerFen(fen))));
-    summary.refunds.extend(refunded.map(|fen| (packet, LedgerFen(fen))));
-    ShardAudit { discrepancies: Vec::new(), summary }
-}
-
-fn snapshots(
-    before: PacketGroupSnapshot,
-    shard: ShardAudit,
-    after: PacketGroupSnapshot,
-) -> Snapshots {
-    Snapshots {
-        before: vec![before],
-        ledger: [(GroupId(1), shard)].into(),
-        after: vec![after],
-        late_after_ms: LATE_AFTER_MS,
-        is_read_only: false,
-        in_outbox: BTreeMap::new(),
+impl AuditedGroups for Cluster {
+    fn scan<T>(
+        &self,
+        group: GroupId,
+        scan: impl FnOnce(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
+    ) -> Result<T, LoadError> {
+        let scan = std::cell::Cell::new(Some(scan));
+        self.read(group, |rows| scan.take().expect("one attempt")(rows, TimestampMs(self.now)))
     }
+
+    fn read<T>(
+        &self,
+        group: GroupId,
+        read: impl FnOnce(&dyn RowSource) -> Result<T, LoadError>,
+    ) -> Result<T, LoadError> {
+        let later = self.later.as_deref().filter(|_| self.catch_ups.get() > 1);
+        read(&CountedStore {
+            store: &later.unwrap_or(self).stores[&group],
+            rows_read: &self.rows_read,
+        })
+    }
+
+    fn catch_up(&self) -> Result<(), LoadError> {
+        self.catch_ups.set(self.catch_ups.get() + 1);
+        Ok(())
+    }
+
+    fn show_progress(&self, _: GroupId, _: u64, _: u64) {}
 }
 
-/// Asserts that exactly the invariants with the numbers in `broken` are reported as violated.
-fn assert_broken(what: &str, snapshots: &Snapshots, broken: &[u32]) {
-    let report = check(snapshots);
-    let reported: Vec<u32> =
-        report.items.iter().filter(|item| item.violations > 0).map(|item| item.number).collect();
-    assert_eq!(reported, broken, "{what}: {:?}", report.items);
-    assert_eq!(report.is_ok(), broken.is_empty(), "{what}");
-}
+type Step = fn(&mut Cluster);
 
 #[test]
 fn money_in_transit_is_not_reported() {
-    use CreditState::{Credited, Queued, Waiting};
-    let live = |shares: Vec<Share>| group(PacketPhase::Live, 0, shares);
-    let claim = |state| vec![share(40, state, 4500, 4600)];
-    let empty_group =
-        PacketGroupSnapshot { now: TimestampMs(5000), ..PacketGroupSnapshot::default() };
-    assert_broken("untouched", &snapshots(live(vec![]), shard(100, None, None), live(vec![])), &[]);
-    assert_broken(
-        "paid, not created",
-        &snapshots(empty_group.clone(), shard(100, None, None), empty_group.clone()),
-        &[],
-    );
-    assert_broken(
-        "created after the ledger was read",
-        &snapshots(empty_group.clone(), shard(0, None, None), live(vec![])),
-        &[],
-    );
-    assert_broken(
-        "claimed, not booked",
-        &snapshots(live(claim(Waiting)), shard(100, None, None), live(claim(Waiting))),
-        &[],
-    );
-    assert_broken(
-        "booked, not marked",
-        &snapshots(live(vec![]), shard(60, Some(40), None), live(claim(Queued))),
-        &[],
-    );
-    assert_broken(
-        "marked later",
-        &snapshots(live(claim(Waiting)), shard(100, None, None), live(claim(Credited))),
-        &[],
-    );
-    let closed = group(PacketPhase::RefundPending, 100, vec![]);
-    let refunded = group(PacketPhase::Refunded, 100, vec![]);
-    assert_broken(
-        "refunded, not marked",
-        &snapshots(live(vec![]), shard(0, None, Some(100)), closed),
-        &[],
-    );
-    assert_broken(
-        "marked refunded",
-        &snapshots(refunded.clone(), shard(0, None, Some(100)), refunded),
-        &[],
-    );
-    assert_broken(
-        "refunded, never created",
-        &snapshots(empty_group.clone(), shard(0, None, Some(100)), empty_group),
-        &[],
-    );
-}
-
-#[test]
-fn violation_is_reported_with_its_invariant() {
-    use CreditState::{Credited, Queued, Waiting};
-    let live = |shares: Vec<Share>| group(PacketPhase::Live, 0, shares);
-    let claim = |state, since| vec![share(40, state, since, since)];
-    let marked = || live(claim(Credited, 4500));
-    assert_broken(
-        "marked, not booked",
-        &snapshots(marked(), shard(100, None, None), marked()),
-        &[4],
-    );
-    assert_broken(
-        "booked with another amount",
-        &snapshots(marked(), shard(59, Some(41), None), marked()),
-        &[4],
-    );
-    assert_broken(
-        "booked, not claimed",
-        &snapshots(live(vec![]), shard(60, Some(40), None), live(vec![])),
-        &[4],
-    );
-    for (is_from_other_shard, payee, broken) in
-        [(false, 7, &[][..]), (false, 8, &[4]), (true, 7, &[]), (true, 8, &[4])]
-    {
-        let key = ShareId { packet: LedgerPacket(PACKET), share: 1 };
-        let key = if is_from_other_shard {
-            IdempotencyKey::IncomingShare(GroupId(1), key)
-        } else {
-            IdempotencyKey::Credit(key)
-        };
-        let mut shard = shard(60, Some(40), None);
-        shard.summary.payees.insert(key, AccountId(payee));
-        let what = format!("credited to account {payee}, claimed by user 7");
-        assert_broken(&what, &snapshots(marked(), shard, marked()), broken);
-    }
-    assert_broken("a fen lost", &snapshots(marked(), shard(59, Some(40), None), marked()), &[8]);
-    assert_broken(
-        "a fen too many",
-        &snapshots(marked(), shard(61, Some(40), None), marked()),
-        &[8],
-    );
-    assert_broken(
-        "refunded while live",
-        &snapshots(live(vec![]), shard(0, None, Some(100)), live(vec![])),
-        &[7],
-    );
-    let refunded = || group(PacketPhase::Refunded, 100, vec![]);
-    assert_broken(
-        "marked refunded, not booked",
-        &snapshots(refunded(), shard(100, None, None), refunded()),
-        &[6],
-    );
-    let waiting = |state| live(claim(state, 3000));
-    assert_broken(
-        "late and not queued",
-        &snapshots(waiting(Waiting), shard(100, None, None), waiting(Waiting)),
-        &[9],
-    );
-    assert_broken(
-        "late and queued",
-        &snapshots(waiting(Queued), shard(100, None, None), waiting(Queued)),
-        &[],
-    );
-
-    for (violated, invariant) in
-        [(Invariant::Sums, 5), (Invariant::Lists, 10), (Invariant::Luckiest, 11)]
-    {
-        let mut broken = live(vec![]);
-        broken.report.violations.push(InvariantViolation {
-            packet: None,
-            invariant: violated,
-            what: "a violation",
-        });
-        assert_broken(
-            "invariant of a packet group",
-            &snapshots(live(vec![]), shard(100, None, None), broken),
-            &[invariant],
-        );
-    }
-    let key = ledger::IdempotencyKey::Client(ledger::TransferId(1));
-    let account = ledger::AccountKey::Customer(AccountId(PAYER));
-    for (discrepancy, invariant) in [
-        (Discrepancy::SumNotZero { currency: Currency::CNY, sum: 1 }, 1),
-        (Discrepancy::ChecksumDiffers { what: "balances" }, 2),
-        (Discrepancy::BelowZero { account, available: LedgerFen(-1) }, 3),
-        (Discrepancy::ChecksumDiffers { what: "statements" }, 10),
-        (Discrepancy::ChecksumDiffers { what: "transfers" }, 12),
-        (Discrepancy::TransferEntryDiffers { key }, 12),
-    ] {
-        let mut inconsistent = shard(100, None, None);
-        inconsistent.discrepancies.push(discrepancy);
-        assert_broken(
-            "invariant of a shard",
-            &snapshots(live(vec![]), inconsistent, live(vec![])),
-            &[invariant],
-        );
-    }
-}
-
-#[test]
-fn equal_packet_ids_of_two_payers_are_distinguished() {
-    let groups = [GroupId(1), GroupId(2)];
-    let payer_shard = shard_for(AccountId(PAYER), &groups);
-    let other_shard =
-        groups.into_iter().find(|group| *group != payer_shard).expect("there are two");
-    let live = group(PacketPhase::Live, 0, vec![]);
-    for (what, other_audit) in
-        [("not yet returned", shard(70, None, None)), ("returned", shard(0, None, Some(70)))]
-    {
-        let shards = [(payer_shard, shard(100, None, None)), (other_shard, other_audit)].into();
-        let snapshots = Snapshots {
-            before: vec![live.clone()],
-            ledger: shards,
-            after: vec![live.clone()],
-            ..Snapshots::default()
-        };
-        assert_broken(what, &snapshots, &[]);
-    }
-}
-
-#[test]
-fn totals_distinguish_immediate_and_queued_credits() {
-    let shares = vec![
-        share(10, CreditState::Credited, 100, 120),
-        share(10, CreditState::CreditedFromQueue, 100, 700),
-        share(10, CreditState::Queued, 4900, 4950),
+    let steps: [Step; 17] = [
+        |cluster| cluster.pay(1, users()[0], 100),
+        |cluster| cluster.create(1),
+        // A payer in the other shard has used the same id.
+        |cluster| cluster.pay(1, users()[2], 70),
+        |cluster| cluster.refund(1, users()[2], 70),
+        |cluster| cluster.claim(1, users()[2]),
+        |cluster| cluster.credit(1, 1, users()[2], 50),
+        |cluster| cluster.expire(1),
+        |cluster| cluster.refund(1, users()[0], 50),
+        |cluster| cluster.run(&Command::MarkRefunded { packet: id(1) }),
+        Cluster::deliver,
+        |cluster| cluster.mark(1, 1),
+        |cluster| cluster.send(2),
+        |cluster| cluster.claim(2, users()[1]),
+        |cluster| cluster.claim(2, users()[0]),
+        |cluster| cluster.credit(2, 2, users()[0], 50),
+        |cluster| cluster.mark(2, 2),
+        |cluster| cluster.settle(3),
     ];
-    let report = check(&Snapshots {
-        after: vec![group(PacketPhase::Live, 0, shares)],
-        ..Snapshots::default()
-    });
-    assert_eq!((report.packets, report.credits_now, report.credits_queued), (1, 1, 2));
-    assert_eq!(report.longest_wait_ms, 600);
+    let (mut cluster, mut checkpoint) = (Cluster::new(), Checkpoint::default());
+    let mut history: Vec<(Cluster, Checkpoint)> = Vec::new();
+    for step in steps {
+        step(&mut cluster);
+        checkpoint = cluster.pass(&checkpoint);
+        assert_eq!(checkpoint, cluster.pass(&Checkpoint::default()));
+        // Any number of steps may happen while an audit runs.
+        for (earlier, from) in &mut history {
+            (earlier.later, earlier.catch_ups) = (Some(Box::new(cluster.clone())), Cell::new(0));
+            earlier.pass(from);
+        }
+        history.push((cluster.clone(), checkpoint.clone()));
+    }
 }
 
 #[test]
-fn payments_between_read_only_shards_are_checked_exactly() {
-    let (sender, receiver) = (GroupId(1), GroupId(2));
-    let payments =
-        |count| PaymentSummary { count, sum: i128::from(count) * 5, ..PaymentSummary::default() };
-    // The audit of a shard that has sent `count` payments to `peer`, or received them from it.
-    let shard_audit = |peer, is_sender: bool, count| {
-        let mut audit = shard(0, None, None);
-        let (pair, sum) = ((peer, Currency::CNY), i64::try_from(count).expect("small") * 5);
-        let by_peer = if is_sender { &mut audit.summary.sent } else { &mut audit.summary.received };
-        by_peer.insert(pair, payments(count));
-        audit.summary.clearing.insert(pair, LedgerFen(if is_sender { sum } else { -sum }));
-        audit
-    };
+fn violation_is_reported_with_its_invariant_until_it_is_repaired() {
+    // Packet 1 is live. Its first share is claimed by a user of the payer's shard.
+    let table: [(&str, Step, &[u32]); 14] = [
+        ("marked, not booked", |cluster| cluster.mark(1, 1), &[4]),
+        ("another amount", |cluster| cluster.credit(1, 1, users()[1], 41), &[4]),
+        ("booked, not claimed", |cluster| cluster.credit(1, 2, users()[1], 50), &[4]),
+        ("another payee", |cluster| cluster.credit(1, 1, users()[0], 50), &[4]),
+        (
+            "another payee in another shard",
+            |cluster| {
+                cluster.credit(1, 1, users()[2], 50);
+                cluster.deliver();
+            },
+            &[4],
+        ),
+        ("refunded while live", |cluster| cluster.refund(1, users()[0], 50), &[7]),
+        (
+            "marked as refunded, not booked",
+            |cluster| {
+                cluster.expire(1);
+                cluster.run(&Command::MarkRefunded { packet: id(1) });
+            },
+            &[6],
+        ),
+        ("not paid", |cluster| cluster.create(2), &[8]),
+        (
+            "a fen too many",
+            |cluster| {
+                cluster.pay(2, users()[0], 101);
+                cluster.create(2);
+            },
+            &[8],
+        ),
+        ("late", |cluster| cluster.now += LATE_AFTER_MS + 1, &[9]),
+        (
+            "late and queued",
+            |cluster| {
+                cluster.run(&Command::MarkQueued { packet: id(1), share: 1 });
+                cluster.now += LATE_AFTER_MS + 1;
+            },
+            &[],
+        ),
+        ("lost packet", |cluster| cluster.lose(PACKETS, |cluster| cluster.settle(2)), &[4]),
+        ("lost payment", |cluster| cluster.lose(LEDGERS[0], |it| it.settle(2)), &[1, 4, 8]),
+        (
+            "lost payment of a dropped packet",
+            |cluster| {
+                cluster.lose(LEDGERS[0], |cluster| {
+                    cluster.settle(2);
+                    let checkpoint = cluster.pass(&Checkpoint::default());
+                    cluster.drop_audited(&checkpoint);
+                });
+            },
+            &[1, 4],
+        ),
+    ];
+    let mut start = Cluster::new();
+    start.settle(9);
+    let checkpoint = start.pass(&Checkpoint::default());
+    start.drop_audited(&checkpoint);
+    start.send(1);
+    start.claim(1, users()[1]);
+    let checkpoint = start.pass(&checkpoint);
+    for (name, fault, expected) in table {
+        let mut cluster = start.clone();
+        fault(&mut cluster);
+        for from in [&checkpoint, &Checkpoint::default()] {
+            let (broken, next) = cluster.audit(from);
+            assert_eq!(broken, expected, "{name}");
+            assert_eq!(cluster.audit(&next).0, expected, "{name}, in the next audit");
+        }
+    }
+}
+
+#[test]
+fn damaged_rows_are_reported_with_their_invariant() {
+    // Each case removes the rows with one tag.
     let table = [
-        // Each row has the numbers of payments that were sent, received and are still in the
-        // outbox, whether the shards are read-only, and the violated invariants.
-        (3, 3, 0, true, &[][..]),
-        // The missing payment is in the outbox.
-        (3, 2, 1, true, &[]),
-        // The missing payment is lost.
-        (3, 2, 0, true, &[1]),
-        (3, 2, 0, false, &[]),
-        (2, 3, 0, false, &[]),
-        (2, 3, 0, true, &[1]),
+        (LEDGERS[0], 0x10, &[1, 2, 10][..]),
+        (LEDGERS[1], 0x11, &[12]),
+        (PACKETS, 0x22, &[5, 10]),
+        (PACKETS, 0x41, &[10]),
     ];
-    for (sent, received, in_outbox, is_read_only, broken) in table {
-        let shards = [
-            (sender, shard_audit(receiver, true, sent)),
-            (receiver, shard_audit(sender, false, received)),
-        ]
-        .into();
-        let in_outbox = [((sender, receiver), in_outbox)].into();
-        let snapshots =
-            Snapshots { ledger: shards, is_read_only, in_outbox, ..Snapshots::default() };
-        assert_broken(
-            &format!("{sent} sent, {received} received, read-only: {is_read_only}"),
-            &snapshots,
-            broken,
-        );
+    for (group, tag, expected) in table {
+        let mut cluster = Cluster::new();
+        cluster.settle(1);
+        let store = cluster.stores.get_mut(&group).expect("the group exists");
+        let rows = store.rows().filter(|(key, _)| key.first() != Some(&tag));
+        let rows = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
+        store.replace(rows, BTreeMap::new());
+        assert_eq!(cluster.audit(&Checkpoint::default()).0, expected, "tag {tag:#x}");
+    }
+}
+
+#[test]
+fn payments_between_read_only_shards_are_counted_exactly() {
+    let mut cluster = Cluster::new();
+    cluster.lose(LEDGERS[1], |cluster| cluster.settle(1));
+    let outbox = |waiting| Some([((LEDGERS[0], LEDGERS[1]), waiting)].into());
+    for (in_outbox, expected) in [(None, &[][..]), (outbox(1), &[]), (outbox(0), &[1])] {
+        let scope = AuditScope { in_outbox, ..AuditScope::default() };
+        assert_eq!(cluster.audit_with(scope, &Checkpoint::default()).0, expected);
+    }
+}
+
+#[test]
+fn checkpoint_of_another_history_is_discarded() {
+    let (mut cluster, mut other) = (Cluster::new(), Cluster::new());
+    other.settle(1);
+    cluster.create(2);
+    let (broken, next) = cluster.audit(&other.pass(&Checkpoint::default()));
+    assert_eq!((broken, next), (vec![8], Checkpoint::default()));
+}
+
+#[test]
+fn audit_reads_what_is_new_or_open_and_a_full_audit_is_linear() {
+    for is_dropping in [false, true] {
+        // Both histories fill whole rows of each statement, so the new lines are stored alike.
+        let [short, long] = [16, 160].map(|old_packets| {
+            let mut cluster = Cluster::new();
+            cluster.send(1);
+            (10..10 + old_packets).for_each(|packet| cluster.settle(packet));
+            let checkpoint = cluster.pass(&Checkpoint::default());
+            if is_dropping {
+                cluster.drop_audited(&checkpoint);
+            }
+            cluster.settle(2);
+            let next = cluster.pass(&checkpoint);
+            let continued = cluster.rows_read.get();
+            assert_eq!(next, cluster.pass(&Checkpoint::default()));
+            (continued, cluster.rows_read.get())
+        });
+        assert_eq!(short.0, long.0, "rows read from the checkpoint");
+        assert!(long.1 <= 10 * short.1, "rows read in full: {} and {}", short.1, long.1);
+        assert!(long.1 > 10 * long.0, "{long:?}");
     }
 }

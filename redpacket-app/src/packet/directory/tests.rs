@@ -73,7 +73,8 @@ async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies()
         password: None,
         lifetime_ms: 3_600_000,
     });
-    let (shard, create) = (shards.packet_for(packet), Command::CreatePacket { packet, terms });
+    let (shard, create) =
+        (shards.packet_for(packet), Command::CreatePacket { packet, terms, fence: 0 });
     assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));
     repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("the copies are repaired");
     let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("the group replies").reply;

@@ -67,7 +67,13 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
     }
     let refund = |number: u128, id| {
         let (order, sender, payer) = (OrderId(number << 8), UserId(id), AccountId(id));
-        run(Command::RefundOrphanedPayment(OrphanedPayment { order, sender, payer, total: Fen(5) }))
+        run(Command::RefundOrphanedPayment(OrphanedPayment {
+            order,
+            sender,
+            payer,
+            total: Fen(5),
+            fence: 0,
+        }))
     };
     let hanging = (1..=HANGING_REFUNDS).map(|number| refund(number, unlucky));
     try_join_all(hanging).await.expect("the group serves");
@@ -107,7 +113,7 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
         password: None,
         lifetime_ms: 3_600_000,
     });
-    run(Command::CreatePacket { packet, terms }).await.expect("the group serves");
+    run(Command::CreatePacket { packet, terms, fence: 0 }).await.expect("the group serves");
     let open = OpenPacket { packet, user, chat: None, password: None };
     run(Command::OpenPacket(open)).await.expect("the group serves");
     timeout(DEADLINE, queue.accept()).await.expect("the credit is sent").expect("a connection");

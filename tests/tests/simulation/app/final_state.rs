@@ -73,7 +73,10 @@ pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
     }
     let result = read_from_leader(&env.packets, |view| {
         let mut ids = Vec::new();
-        let report = packets::audit(view.rows, &mut |packet| ids.push(packet.id))?;
+        let report = packets::audit(view.rows, &mut |packet| {
+            ids.push(packet.id);
+            Ok(())
+        })?;
         let views = ids
             .into_iter()
             .map(|id| packets::read::packet(view.rows, id))

@@ -86,7 +86,7 @@ pub(crate) async fn create_packet(
     packet: PacketId,
     terms: PacketTerms,
 ) -> bool {
-    let command = Command::CreatePacket { packet, terms: Box::new(terms) };
+    let command = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 };
     match client.call(env, &env.packets, &command).await.map(|response| response.reply) {
         Some(Reply::Created { .. }) => true,
         None => false,

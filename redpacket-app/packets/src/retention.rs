@@ -1,0 +1,189 @@
+//! Drops packets some time after they were settled. A packet is *settled* when it has ended and the
+//! ledger has booked all its credits and its refund. Only settled packets are dropped.
+//!
+//! All rows of the packet are deleted. Its amounts stay in the counts of the group and in the
+//! totals of its users. The ledger keeps the journal, and the packet's empty escrow account.
+//!
+//! A dropped packet must never be created again. A server creates a packet only after it has seen
+//! money in the escrow, but its command may arrive much later. So the command carries a *fence*:
+//! the number of packets that the group had created before the server saw the money. If the packet
+//! was created and dropped meanwhile, its number is above the fence, and the command is refused.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use machine::{GroupId, Key, Layout, LoadError, RowSource, TimestampMs};
+
+use crate::claim::Share;
+use crate::command::{Command, Reply};
+use crate::counts::PacketCounts;
+use crate::ids::{PacketId, UserId};
+use crate::limits::{MAX_DROP_PACKETS, MAX_SHARES};
+use crate::machine::CommandContext;
+use crate::packet::{Packet, PacketProgress, Settled};
+use crate::read::{self, PacketView};
+use crate::refusal::Refusal;
+use crate::rows::{self, ScanDirection};
+use crate::user::year_of;
+
+/// What remains of all dropped packets of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[layout(version = 1)]
+pub struct DroppedPackets {
+    /// Their part of the counts of the group.
+    pub counts: PacketCounts,
+    /// How many of them had a luckiest user.
+    pub luckiest: u64,
+    /// The highest [`Packet::number`].
+    pub last_number: u64,
+    /// The highest [`Settled::number`]. The search for more packets to drop begins after it.
+    pub last_settled: u64,
+    /// For each ledger shard, the journal entry up to which an audit had compared the journal with
+    /// these packets. No later entry belongs to a dropped packet.
+    pub audited: BTreeMap<GroupId, u64>,
+}
+
+/// A packet to drop, with the parts of the keys of its rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub struct SettledPacket {
+    /// The packet.
+    pub packet: PacketId,
+    /// The number of claimed shares.
+    pub taken: u16,
+    /// The luckiest user, and the year in which the packet counts.
+    pub luckiest: Option<(UserId, u16)>,
+}
+
+impl SettledPacket {
+    fn of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Self {
+        let luckiest = progress.luckiest(packet).map(|user| (user, year_of(progress.ended)));
+        Self { packet: id, taken: progress.taken, luckiest }
+    }
+
+    pub(crate) fn add_keys(&self, keys: &mut Vec<Key>) {
+        keys.extend([rows::packet(self.packet), rows::progress(self.packet)]);
+        keys.extend((1..=self.taken.min(MAX_SHARES)).map(|share| rows::share(self.packet, share)));
+        keys.extend(self.luckiest.map(|(user, year)| rows::luckiest_in(user, year)));
+    }
+}
+
+/// What remains of the dropped packets.
+pub fn dropped(source: &dyn RowSource) -> Result<DroppedPackets, LoadError> {
+    Ok(rows::read(source, &rows::dropped())?.unwrap_or_default())
+}
+
+/// A command that drops the oldest packets that were settled before `before`, or `None` if there
+/// are none. An audit has checked the first `settled` packets, and no others are dropped. `audited`
+/// is as in [`DroppedPackets`].
+pub fn drop_command(
+    source: &dyn RowSource,
+    before: TimestampMs,
+    settled: u64,
+    audited: &BTreeMap<GroupId, u64>,
+) -> Result<Option<Command>, LoadError> {
+    let from = rows::settled_after(dropped(source)?.last_settled.min(settled));
+    let range = (&*from, &*rows::settled_after(settled));
+    let keys = rows::scan(source, range, ScanDirection::Forward, MAX_DROP_PACKETS, |key, _| {
+        <(u64, PacketId)>::decode(key)
+    })?;
+    let mut packets = Vec::new();
+    for (_, id) in keys {
+        match read::read_packet(source, id)? {
+            Some((packet, progress)) if progress.settled.is_some_and(|it| it.at < before) => {
+                packets.push(SettledPacket::of(id, &packet, &progress));
+            }
+            _ => break,
+        }
+    }
+    Ok((!packets.is_empty()).then(|| Command::DropPackets { packets, audited: audited.clone() }))
+}
+
+/// Stores the progress of a packet. If the packet has just become settled, it is added to the index
+/// of settled packets.
+pub(crate) fn put_progress(
+    context: &mut CommandContext<'_>,
+    id: PacketId,
+    mut progress: PacketProgress,
+) {
+    if progress.settled.is_none() && progress.is_settled() {
+        context.counts.settle();
+        let number = context.counts.settled;
+        progress.settled = Some(Settled { number, at: context.now() });
+        context.rows.put(rows::settled(number, id), Bytes::new());
+    }
+    context.rows.put(rows::progress(id), progress.to_bytes());
+}
+
+/// Checks that no packet above `fence` was dropped. Refuses: `CreationTooLate`.
+pub(crate) fn check_fence(context: &CommandContext<'_>, fence: u64) -> Result<(), Refusal> {
+    let dropped = rows::get::<DroppedPackets>(context.rows, &rows::dropped()).unwrap_or_default();
+    if dropped.last_number > fence { Err(Refusal::CreationTooLate) } else { Ok(()) }
+}
+
+/// Drops each listed packet that is settled.
+pub(crate) fn drop_packets(
+    context: &mut CommandContext<'_>,
+    packets: &[SettledPacket],
+    audited: &BTreeMap<GroupId, u64>,
+) -> Reply {
+    let before = rows::get::<DroppedPackets>(context.rows, &rows::dropped()).unwrap_or_default();
+    let mut dropped = before.clone();
+    for listed in packets.iter().take(MAX_DROP_PACKETS) {
+        let Some((view, settled)) = read_settled(context, listed) else { continue };
+        delete_rows(context, &view, settled);
+        if let Some((user, year)) = listed.luckiest {
+            let key = rows::luckiest_in(user, year);
+            let count = rows::get::<u64>(context.rows, &key).unwrap_or_default();
+            context.rows.put(key, count.saturating_add(1).to_bytes());
+            context.rows.delete(rows::luckiest(user, year, view.id));
+            dropped.luckiest = dropped.luckiest.saturating_add(1);
+        }
+        context.counts.drop_packet();
+        dropped.counts.add_packet(&view);
+        dropped.counts.drop_packet();
+        dropped.last_number = dropped.last_number.max(view.packet.number);
+        dropped.last_settled = dropped.last_settled.max(settled.number);
+    }
+    if dropped != before {
+        for (group, entry) in audited {
+            let stored = dropped.audited.entry(*group).or_default();
+            *stored = (*stored).max(*entry);
+        }
+        context.rows.put(rows::dropped(), dropped.to_bytes());
+    }
+    Reply::Done
+}
+
+/// A settled packet. Returns `None` if it is missing, is not settled,
+/// or has other rows than the command has declared.
+fn read_settled(
+    context: &CommandContext<'_>,
+    listed: &SettledPacket,
+) -> Option<(PacketView, Settled)> {
+    let id = listed.packet;
+    let packet = rows::get::<Packet>(context.rows, &rows::packet(id))?;
+    let progress = rows::get::<PacketProgress>(context.rows, &rows::progress(id))?;
+    let settled =
+        progress.settled.filter(|_| SettledPacket::of(id, &packet, &progress) == *listed)?;
+    let shares = (1..=listed.taken.min(MAX_SHARES))
+        .map(|share| rows::get::<Share>(context.rows, &rows::share(id, share)))
+        .collect::<Option<_>>()?;
+    Some((PacketView { id, packet, progress, shares }, settled))
+}
+
+fn delete_rows(context: &mut CommandContext<'_>, view: &PacketView, settled: Settled) {
+    let (id, packet) = (view.id, &view.packet);
+    let of_packet = [
+        rows::packet(id),
+        rows::progress(id),
+        rows::order(packet.terms.order),
+        rows::settled(settled.number, id),
+        rows::listed(rows::SENT, packet.terms.sender.0, packet.created, id),
+        rows::recipient_list_entry(packet, id),
+    ];
+    let of_shares = (1..).zip(&view.shares).flat_map(|(number, share)| {
+        let received = rows::listed(rows::RECEIVED, share.user.0, share.claimed, id);
+        [rows::share(id, number), rows::claim(id, share.user), received]
+    });
+    of_packet.into_iter().chain(of_shares).for_each(|key| context.rows.delete(key));
+}

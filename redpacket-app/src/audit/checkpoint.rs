@@ -1,0 +1,77 @@
+//! The point from which the next audit continues. Each node keeps its own in a file, because it
+//! audits its own replicas, and because read-only groups cannot store one.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use bytes::Bytes;
+use ledger::AuditCheckpoint;
+use machine::{GroupId, Layout};
+use sha2::{Digest as _, Sha256};
+
+/// What has passed an audit. The default is the empty checkpoint, from which an audit is full.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[layout(version = 1)]
+pub(crate) struct Checkpoint {
+    pub(crate) ledger: BTreeMap<GroupId, AuditCheckpoint>,
+    /// The number of settled packets of each group. `ledger` includes all their journal entries.
+    pub(crate) settled: BTreeMap<GroupId, u64>,
+}
+
+impl Checkpoint {
+    /// The last audited journal entry of each shard.
+    pub(crate) fn journal_ends(&self) -> BTreeMap<GroupId, u64> {
+        self.ledger.iter().map(|(group, shard)| (*group, shard.last.0)).collect()
+    }
+
+    /// Reads the file. If it is missing or damaged, the checkpoint is empty.
+    pub(super) fn load(file: &Path) -> Self {
+        let decode = |content: Vec<u8>| {
+            let (hash, body) = content.split_first_chunk::<32>()?;
+            let is_intact = *hash == <[u8; 32]>::from(Sha256::digest(body));
+            Self::from_bytes(&Bytes::copy_from_slice(body)).ok().filter(|_| is_intact)
+        };
+        match fs::read(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
+            content => content.ok().and_then(decode).unwrap_or_else(|| {
+                tracing::warn!("cannot read the checkpoint of the audit; the next audit is full");
+                Self::default()
+            }),
+        }
+    }
+
+    /// Replaces the file atomically. It has the SHA-256 of the checkpoint, and then the checkpoint.
+    pub(super) fn save(&self, file: &Path) -> io::Result<()> {
+        let (body, temporary) = (self.to_bytes(), file.with_extension("new"));
+        let mut out = File::create(&temporary)?;
+        out.write_all(&Sha256::digest(&body))?;
+        out.write_all(&body)?;
+        out.sync_all()?;
+        fs::rename(temporary, file)?;
+        file.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_or_damaged_file_is_the_empty_checkpoint() {
+        let directory = tempfile::tempdir().expect("a folder can be made");
+        let file = directory.path().join("checkpoint");
+        assert_eq!(Checkpoint::load(&file), Checkpoint::default());
+        let saved = Checkpoint { settled: [(GroupId(101), 7)].into(), ..Checkpoint::default() };
+        saved.save(&file).expect("the file is written");
+        assert_eq!(Checkpoint::load(&file), saved);
+        let content = fs::read(&file).expect("the file is read");
+        for position in 0..content.len() {
+            let mut damaged = content.clone();
+            damaged[position] ^= 1;
+            fs::write(&file, damaged).expect("the file is written");
+            assert_eq!(Checkpoint::load(&file), Checkpoint::default(), "byte {position}");
+        }
+    }
+}

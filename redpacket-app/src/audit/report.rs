@@ -1,0 +1,119 @@
+//! The result of an audit, by the number of each invariant. Reports and metrics use these numbers.
+
+use ledger::Discrepancy;
+use packets::{Invariant, PacketCounts};
+
+use crate::limits::MAX_AUDIT_DETAILS;
+
+/// The number and the text of each invariant.
+const INVARIANTS: [(u32, &str); 12] = [
+    (
+        1,
+        "the sum of all balances is the issued money, and shards agree on the payments between them",
+    ),
+    (2, "each balance is the sum of its journal entries, and the journal has no gaps"),
+    (3, "no customer's balance is negative, holds included"),
+    (4, "booked credits and claims that are marked as credited match, with user and amount"),
+    (
+        5,
+        "claimed + left + refunded = total for each packet, with at most one claim per user and share",
+    ),
+    (6, "the escrow of an ended packet has only its uncredited claims"),
+    (7, "only ended packets are refunded, once, and with the amount that was left"),
+    (8, "the payment of each packet is in its escrow, credited or refunded"),
+    (9, "every claim is booked or queued within the time of a retry"),
+    (10, "lists and statements match the packets and the journal"),
+    (11, "each packet has one luckiest share: the largest, and of equal ones the first"),
+    (12, "every acknowledged transfer is stored, and no refused one"),
+];
+
+/// The invariant that is violated only for a while: a late claim is booked in the end.
+const LATE_CLAIMS: u32 = 9;
+
+/// The result for one invariant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct InvariantResult {
+    pub(crate) number: u32,
+    pub(crate) name: &'static str,
+    pub(crate) violations: u64,
+    pub(crate) details: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) items: Vec<InvariantResult>,
+    /// The counts of each packet group.
+    pub(crate) counts: Vec<PacketCounts>,
+}
+
+impl Report {
+    pub(super) fn new() -> Self {
+        let item = |(number, name)| InvariantResult { number, name, ..InvariantResult::default() };
+        Self { items: INVARIANTS.map(item).into(), counts: Vec::new() }
+    }
+
+    /// Whether all invariants hold.
+    pub(crate) fn is_ok(&self) -> bool {
+        self.items.iter().all(|item| item.violations == 0)
+    }
+
+    /// Whether an invariant is violated that time does not repair.
+    pub(super) fn has_damage(&self) -> bool {
+        self.items.iter().any(|item| item.violations > 0 && item.number != LATE_CLAIMS)
+    }
+
+    pub(super) fn add_violation(&mut self, number: u32, detail: String) {
+        if let Some(item) = self.items.iter_mut().find(|item| item.number == number) {
+            item.violations += 1;
+            if item.details.len() < MAX_AUDIT_DETAILS {
+                item.details.push(detail);
+            }
+        }
+    }
+
+    /// Adds information to the result of an invariant without counting a violation.
+    pub(super) fn add_note(&mut self, number: u32, detail: String) {
+        if let Some(item) = self.items.iter_mut().find(|item| item.number == number) {
+            item.details.push(detail);
+        }
+    }
+}
+
+/// The number of an invariant that a packet group checks in its own rows.
+pub(super) const fn packets_invariant(invariant: Invariant) -> u32 {
+    match invariant {
+        Invariant::Sums => 5,
+        Invariant::Lists => 10,
+        Invariant::Luckiest => 11,
+    }
+}
+
+/// The number of the invariant that a discrepancy in a ledger shard violates.
+pub(super) fn ledger_invariant(discrepancy: &Discrepancy) -> u32 {
+    match discrepancy {
+        Discrepancy::StatementDiffers { .. }
+        | Discrepancy::ChecksumDiffers { what: "statements" | "statement lengths" } => 10,
+        // A transfer's id is stored without its journal entry, or the entry without the id.
+        Discrepancy::TransferEntryDiffers { .. }
+        | Discrepancy::TransferLost { .. }
+        | Discrepancy::CountDiffers { what: "transfers", .. } => 12,
+        Discrepancy::SumNotZero { .. }
+        | Discrepancy::SumsDiffer { .. }
+        | Discrepancy::SuspenseDiffers { .. }
+        | Discrepancy::AmountNotPositive { .. }
+        | Discrepancy::PaymentDiffers { .. }
+        | Discrepancy::OrderDiffers { .. }
+        | Discrepancy::ChecksumDiffers { what: "payments of orders" | "refunds of orders" }
+        | Discrepancy::SerialGap { .. } => 1,
+        Discrepancy::JournalGap { .. }
+        | Discrepancy::ChainBroken { .. }
+        | Discrepancy::RunningBalanceDiffers { .. }
+        | Discrepancy::BalanceDiffers { .. }
+        | Discrepancy::ChecksumDiffers { .. }
+        | Discrepancy::AccountMissing { .. }
+        | Discrepancy::CountDiffers { .. }
+        | Discrepancy::HoldWithoutDeadline { .. }
+        | Discrepancy::ClosedNotEmpty { .. } => 2,
+        Discrepancy::BelowZero { .. } => 3,
+    }
+}
