@@ -67,6 +67,12 @@ pub struct ClusterFile {
     /// Number of queue groups, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_groups: Option<u32>,
+    /// Further arguments of each queue node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queue_flags: Vec<String>,
+    /// Further arguments of each app node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub app_flags: Vec<String>,
 }
 
 impl ClusterFile {
@@ -256,7 +262,7 @@ pub(crate) mod tests {
         ClusterFile {
             queue: vec![node("1", 100, Some(102))],
             app: vec![node("a1", 200, None)],
-            queue_groups: None,
+            ..ClusterFile::default()
         }
     }
 

@@ -148,6 +148,8 @@ fn arguments(
             arguments.push("--open-registration".to_owned());
         }
     }
+    let flags = if kind == NodeKind::Queue { &cluster.queue_flags } else { &cluster.app_flags };
+    arguments.extend_from_slice(flags);
     arguments
 }
 
@@ -202,6 +204,16 @@ mod tests {
              --queue 127.0.0.1:100 --ledger-groups 2 --packet-groups 2 --journal-topic journal \
              --open-registration"
         );
+    }
+
+    #[test]
+    fn further_flags_reach_the_nodes_of_their_kind() {
+        let (queue_flags, app_flags) = (vec!["--q=1".to_owned()], vec!["--a=2".to_owned()]);
+        let cluster = ClusterFile { queue_flags, app_flags, ..sample() };
+        for ((kind, entry), flag) in cluster.nodes().zip(["--q=1", "--a=2"]) {
+            let arguments = arguments(&cluster, kind, entry, &Security::default());
+            assert_eq!(arguments.last().map(String::as_str), Some(flag));
+        }
     }
 
     #[test]

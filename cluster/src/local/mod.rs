@@ -51,6 +51,20 @@ pub struct LocalClusterOptions {
     /// Number of groups that hold queues [default: 2].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub queue_groups: Option<u32>,
+    /// Further arguments of the servers.
+    #[command(flatten)]
+    pub flags: ServerFlags,
+}
+
+/// Further arguments of the servers of a local cluster. They are kept until others are given.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ServerFlags {
+    /// An argument for each queue node, as in --queue-flag=--linger-ms=2. Repeatable.
+    #[arg(long = "queue-flag", value_name = "FLAG", allow_hyphen_values = true)]
+    pub queue_flags: Vec<String>,
+    /// An argument for each app node. Repeatable.
+    #[arg(long = "app-flag", value_name = "FLAG", allow_hyphen_values = true)]
+    pub app_flags: Vec<String>,
 }
 
 /// The node that gets a signal.
@@ -93,6 +107,17 @@ pub async fn up(
         });
     }
     add_missing_nodes(&mut cluster, options)?;
+    let ServerFlags { queue_flags, app_flags } = &options.flags;
+    if !app_flags.is_empty() && cluster.app.is_empty() {
+        return Err(Error::InvalidArgument("--app-flag needs a cluster with app nodes".to_owned()));
+    }
+    for (kept, given) in
+        [(&mut cluster.queue_flags, queue_flags), (&mut cluster.app_flags, app_flags)]
+    {
+        if !given.is_empty() {
+            kept.clone_from(given);
+        }
+    }
     let result = match launch_all(directory, &mut cluster) {
         Ok(()) => ready::wait_until_all_ready(directory, &cluster).await,
         Err(error) => Err(error),
