@@ -6,11 +6,14 @@
 //!  queue ─> phases on a queue: send, drain, end to end ──> recorder ──> a JSON line per phase
 //!            └─> messages: which message was confirmed, delivered, acknowledged    ^
 //!  process ─> processor time, memory and written bytes of the servers ─────────────┘
+//!  sqs ───> a client of SQS and SNS ──> deliveries: delays, visibility timeouts, order
 //! ```
 
+pub mod deliveries;
 pub mod load;
 pub mod messages;
 pub mod process;
 pub mod queue;
 pub mod recorder;
+pub mod sqs;
 pub mod tercet_queue;

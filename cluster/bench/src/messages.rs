@@ -5,8 +5,11 @@
 //!
 //! ```text
 //!  sent ──> confirmed ──> delivered (once or more) ──> acknowledged
-//!     └──> no reply: the queue may hold the message, but not twice
+//!     ├──> no reply: the queue may hold the message, but not twice
+//!     └──> refused: the queue must not hold the message
 //! ```
+//!
+//! Memory depends on the messages that are under way, not on the length of the run.
 
 use std::time::{Duration, Instant};
 
@@ -14,23 +17,57 @@ use serde::Serialize;
 
 /// The number of the first message.
 const FIRST_NUMBER: u64 = 1;
+/// The states of this many consecutive messages are freed together.
+const CHUNK_MESSAGES: usize = 1024;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct MessageState {
     /// The id that the queue assigned to the message, or 0 if it is not known.
     id: u64,
     is_confirmed: bool,
+    is_refused: bool,
     is_delivered: bool,
     is_acknowledged: bool,
     /// An acknowledgement was sent but got no reply, so the queue may have applied it.
     may_be_acknowledged: bool,
 }
 
+impl MessageState {
+    /// The state of each message of a freed chunk. Any further delivery of it is an error.
+    const FINISHED: Self = Self {
+        id: 0,
+        is_confirmed: true,
+        is_refused: false,
+        is_delivered: true,
+        is_acknowledged: true,
+        may_be_acknowledged: false,
+    };
+
+    const fn is_finished(self) -> bool {
+        self.is_refused || self.is_confirmed && self.is_acknowledged
+    }
+
+    const fn is_outstanding(self) -> bool {
+        self.is_confirmed && !self.is_acknowledged && !self.may_be_acknowledged
+    }
+}
+
+/// Consecutive messages.
+#[derive(Debug)]
+struct MessageChunk {
+    /// Empty when all messages are finished.
+    states: Vec<MessageState>,
+    finished: usize,
+}
+
 /// All messages of a run.
 #[derive(Debug)]
 pub struct MessageLog {
-    messages: Vec<MessageState>,
+    chunks: Vec<MessageChunk>,
+    sent: u64,
     confirmed: u64,
+    refused: u64,
+    consumed: u64,
     /// Confirmed messages that no consumer has acknowledged. An acknowledgement counts even if it
     /// got no reply.
     outstanding: u64,
@@ -56,7 +93,7 @@ pub struct MessageSummary {
     pub redelivered: u64,
     /// Confirmed messages that were never consumed.
     pub lost: u64,
-    /// Messages that exist twice, or were consumed twice.
+    /// Messages that exist twice or although they were refused, or were consumed twice.
     pub duplicated: u64,
     /// Deliveries of messages that had been consumed.
     pub delivered_after_ack: u64,
@@ -78,8 +115,11 @@ impl MessageSummary {
 impl Default for MessageLog {
     fn default() -> Self {
         Self {
-            messages: Vec::new(),
+            chunks: Vec::new(),
+            sent: 0,
             confirmed: 0,
+            refused: 0,
+            consumed: 0,
             outstanding: 0,
             duplicates: 0,
             delivered_after_ack: 0,
@@ -93,8 +133,12 @@ impl Default for MessageLog {
 impl MessageLog {
     /// Returns the number of the first of `count` messages that are about to be sent.
     pub(crate) fn start_send(&mut self, count: usize) -> u64 {
-        let first = self.sent() + FIRST_NUMBER;
-        self.messages.resize(self.messages.len() + count, MessageState::default());
+        let first = self.sent + FIRST_NUMBER;
+        self.sent += count as u64;
+        while ((self.chunks.len() * CHUNK_MESSAGES) as u64) < self.sent {
+            let states = vec![MessageState::default(); CHUNK_MESSAGES];
+            self.chunks.push(MessageChunk { states, finished: 0 });
+        }
         first
     }
 
@@ -105,53 +149,76 @@ impl MessageLog {
         self.last_confirm = Instant::now();
         for (index, number) in numbers.enumerate() {
             self.record_id(number, ids.get(index).copied().unwrap_or(0));
-            let Some(message) = self.message_mut(number) else { continue };
-            if !std::mem::replace(&mut message.is_confirmed, true) {
-                let is_outstanding = !message.is_acknowledged && !message.may_be_acknowledged;
-                self.confirmed += 1;
-                self.outstanding += u64::from(is_outstanding);
-            }
+            let before = self.update(number, |message| message.is_confirmed = true);
+            self.confirmed += u64::from(before.is_some_and(|message| !message.is_confirmed));
         }
     }
 
-    /// Records a delivery. A message that was never sent counts as a duplicate.
+    /// Records that the queue has certainly not stored a message.
+    pub(crate) fn refuse(&mut self, number: u64) {
+        let Some(before) = self.update(number, |message| message.is_refused = true) else { return };
+        self.refused += 1;
+        self.duplicates += u64::from(before.is_delivered);
+    }
+
+    /// Records a delivery. A message that was never sent, or was refused, counts as a duplicate.
     pub(crate) fn deliver(&mut self, number: u64, id: u64) {
         self.record_id(number, id);
-        let Some(message) = self.message_mut(number) else {
-            self.duplicates += 1;
-            return;
-        };
-        let was_delivered = std::mem::replace(&mut message.is_delivered, true);
-        if message.is_acknowledged {
-            self.delivered_after_ack += 1;
-        } else if was_delivered {
-            self.redelivered += 1;
+        match self.update(number, |message| message.is_delivered = true) {
+            None | Some(MessageState { is_refused: true, .. }) => self.duplicates += 1,
+            Some(MessageState { is_acknowledged: true, .. }) => self.delivered_after_ack += 1,
+            Some(before) => self.redelivered += u64::from(before.is_delivered),
         }
     }
 
     /// Records an acknowledgement. `is_certain` is `false` if the consumer got no reply to it.
     pub(crate) fn acknowledge(&mut self, number: u64, is_certain: bool) {
-        let Some(message) = self.message_mut(number) else { return };
-        let was_outstanding =
-            message.is_confirmed && !message.is_acknowledged && !message.may_be_acknowledged;
-        let was_acknowledged = message.is_acknowledged;
-        message.is_acknowledged |= is_certain;
-        message.may_be_acknowledged |= !is_certain;
-        self.duplicates += u64::from(is_certain && was_acknowledged);
-        self.outstanding -= u64::from(was_outstanding);
+        let before = self.update(number, |message| {
+            message.is_acknowledged |= is_certain;
+            message.may_be_acknowledged |= !is_certain;
+        });
+        match before {
+            Some(before) if is_certain && before.is_acknowledged => self.duplicates += 1,
+            Some(_) if is_certain => self.consumed += 1,
+            _ => {}
+        }
     }
 
-    fn message_mut(&mut self, number: u64) -> Option<&mut MessageState> {
-        self.messages.get_mut(usize::try_from(number.checked_sub(FIRST_NUMBER)?).ok()?)
+    /// Whether the queue has confirmed an acknowledgement of the message.
+    pub(crate) fn is_acknowledged(&mut self, number: u64) -> bool {
+        self.update(number, |_| {}).is_some_and(|message| message.is_acknowledged)
+    }
+
+    /// Changes the state of a message. Returns its previous state, or `None` if it was never sent.
+    fn update(
+        &mut self,
+        number: u64,
+        change: impl FnOnce(&mut MessageState),
+    ) -> Option<MessageState> {
+        let index = number.checked_sub(FIRST_NUMBER).filter(|index| *index < self.sent)?;
+        let index = usize::try_from(index).ok()?;
+        let chunk = &mut self.chunks[index / CHUNK_MESSAGES];
+        let Some(message) = chunk.states.get_mut(index % CHUNK_MESSAGES) else {
+            return Some(MessageState::FINISHED);
+        };
+        let before = *message;
+        change(message);
+        self.outstanding += u64::from(message.is_outstanding());
+        self.outstanding -= u64::from(before.is_outstanding());
+        chunk.finished += usize::from(message.is_finished() && !before.is_finished());
+        if chunk.finished == CHUNK_MESSAGES {
+            chunk.states = Vec::new();
+        }
+        Some(before)
     }
 
     /// Stores the queue's id of a message. If the message already has a different id, the queue
     /// holds it twice, which counts as a duplicate.
     fn record_id(&mut self, number: u64, id: u64) {
-        let Some(message) = self.message_mut(number) else { return };
-        let is_second_id = id != 0 && message.id != 0 && message.id != id;
-        message.id = if id == 0 { message.id } else { id };
-        self.duplicates += u64::from(is_second_id);
+        if id != 0 {
+            let before = self.update(number, |message| message.id = id);
+            self.duplicates += u64::from(before.is_some_and(|old| old.id != 0 && old.id != id));
+        }
     }
 
     fn update_gap(&mut self) {
@@ -169,8 +236,9 @@ impl MessageLog {
         self.longest_gap
     }
 
-    fn sent(&self) -> u64 {
-        count(self.messages.iter())
+    /// The longest time between two confirmed sends.
+    pub(crate) const fn longest_closed_gap(&self) -> Duration {
+        self.longest_gap
     }
 
     /// Messages that the queue has confirmed.
@@ -189,12 +257,11 @@ impl MessageLog {
     /// send ended.
     #[must_use]
     pub fn counts(&self, longest_gap: Duration, is_drained: bool) -> MessageSummary {
-        let sent = self.sent();
         MessageSummary {
-            sent,
+            sent: self.sent,
             confirmed: self.confirmed,
-            unknown: sent - self.confirmed,
-            consumed: count(self.messages.iter().filter(|message| message.is_acknowledged)),
+            unknown: self.sent - self.confirmed - self.refused,
+            consumed: self.consumed,
             redelivered: self.redelivered,
             lost: self.outstanding,
             duplicated: self.duplicates,
@@ -203,10 +270,6 @@ impl MessageLog {
             is_drained,
         }
     }
-}
-
-fn count<T>(items: impl Iterator<Item = T>) -> u64 {
-    u64::try_from(items.count()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -289,6 +352,29 @@ mod tests {
             );
             assert_eq!(summary.is_correct(), expected == [0, 0, 0], "{name}");
         }
+    }
+
+    #[test]
+    fn finished_messages_take_no_memory_and_are_still_checked() {
+        let (mut log, lost) = (MessageLog::default(), 5_000);
+        for _ in 0..100 * CHUNK_MESSAGES {
+            let number = log.start_send(1);
+            if number.is_multiple_of(7) {
+                log.refuse(number);
+                continue;
+            }
+            log.confirm(number..number + 1, &[number]);
+            if number != lost {
+                log.deliver(number, number);
+                log.acknowledge(number, true);
+            }
+        }
+        let states: usize = log.chunks.iter().map(|chunk| chunk.states.capacity()).sum();
+        assert_eq!(states, CHUNK_MESSAGES);
+        log.deliver(1, 1);
+        let counts = log.counts(Duration::ZERO, true);
+        assert_eq!((counts.lost, counts.delivered_after_ack, counts.unknown), (1, 1, 0));
+        assert_eq!(counts.consumed, counts.confirmed - 1);
     }
 
     #[test]

@@ -72,6 +72,30 @@ impl ProcessUsage {
         (usage.processes > 0).then_some(usage)
     }
 
+    /// Processor time since the start of the processes, in milliseconds.
+    #[must_use]
+    pub const fn cpu_ms(&self) -> u64 {
+        self.cpu_ticks * MS_PER_TICK
+    }
+
+    /// Memory of the largest process.
+    #[must_use]
+    pub const fn resident_mib(&self) -> u64 {
+        self.resident_kib / 1024
+    }
+
+    /// The most memory that a process has had since its start or since [`Self::reset_peak`].
+    #[must_use]
+    pub const fn peak_resident_mib(&self) -> u64 {
+        self.peak_resident_kib / 1024
+    }
+
+    /// Sets the peak memory of a process to its current memory. If that fails the peak stays, which
+    /// is an upper bound.
+    pub fn reset_peak(pid: u32) {
+        let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
+    }
+
     /// Processor time since `before`, in milliseconds. Returns `None` if the counter has decreased,
     /// which means that a process was restarted.
     fn cpu_ms_since(&self, before: &Self) -> Option<u64> {
@@ -115,8 +139,8 @@ impl CostMeasurement {
             server_cpu_percent: server_usage.and_then(percent),
             client_cpu_ms_per_1000: client_usage.and_then(cpu_ms),
             written_bytes_per_operation: server_usage.and_then(written),
-            resident_mib: now.map(|now| now.resident_kib / 1024),
-            peak_resident_mib: now.map(|now| now.peak_resident_kib / 1024),
+            resident_mib: now.map(|now| now.resident_mib()),
+            peak_resident_mib: now.map(|now| now.peak_resident_mib()),
         }
     }
 }

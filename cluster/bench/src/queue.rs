@@ -6,10 +6,11 @@
 //! and with the delivery in an end-to-end phase.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -21,7 +22,7 @@ use crate::process::CostMeasurement;
 use crate::recorder::{PhaseResult, Recorder};
 
 /// A body begins with the number of the message and the time at which it should have been sent.
-const HEADER_BYTES: usize = 16;
+pub const HEADER_BYTES: usize = 16;
 /// Producers run this long before the measurement starts, to warm up connections and caches.
 const WARM_UP: Duration = Duration::from_millis(1500);
 /// The lower bound of a consumer's prefetch count.
@@ -165,6 +166,27 @@ impl<C: QueueClient> QueueLoad<C> {
         self.send("fill", until_filled).await
     }
 
+    /// Sends `count` messages, rounded up to whole calls, without a warm-up. Returns the last error
+    /// if the queue confirms nothing for `max_idle`.
+    pub async fn fill_to(&self, count: u64, max_idle: Duration) -> Result<(), String> {
+        let (phase, started) = (self.new_phase(PhaseKind::OneWay), AtomicU64::new(0));
+        let QueueLoadShape { producers, batch, size, .. } = self.shape;
+        let produce = async |client: &Arc<C>| {
+            while started.fetch_add(batch as u64, Ordering::Relaxed) < count {
+                while !phase.send(&**client, batch, size, Instant::now()).await {
+                    if phase.recorder.idle() > max_idle {
+                        let PhaseResult { operations, last_error, .. } = phase.recorder.result("");
+                        let error = last_error.unwrap_or_default();
+                        return Err(format!("after {operations} messages: {error}"));
+                    }
+                }
+            }
+            Ok(())
+        };
+        let clients = self.clients.iter().cycle().take(producers.clients * producers.window);
+        try_join_all(clients.map(produce)).await.map(drop)
+    }
+
     /// Sends single messages until one is confirmed.
     pub async fn wait_until_available(&self) {
         let (phase, before) = (self.new_phase(PhaseKind::OneWay), self.messages.lock().confirmed());
@@ -186,6 +208,16 @@ impl<C: QueueClient> QueueLoad<C> {
         result.costs = costs.finish(result.operations);
         phase.stop(consumers).await;
         result
+    }
+
+    /// Receives and acknowledges until the queue is empty, or until no message has arrived for
+    /// `max_idle`. Returns whether it became empty.
+    pub async fn drain_until_idle(&self, max_idle: Duration) -> bool {
+        let phase = self.new_phase(PhaseKind::OneWay);
+        let consumers = self.start_consumers(&phase);
+        let is_drained = self.wait_until_drained(&phase, max_idle).await;
+        phase.stop(consumers).await;
+        is_drained
     }
 
     /// Sends and receives at the same time until the future `until` completes. Then waits until the
@@ -218,7 +250,9 @@ impl<C: QueueClient> QueueLoad<C> {
         let call = move |producer: usize, intended| {
             let client = Arc::clone(&clients[producer % clients.len()]);
             let phase = Arc::clone(&shared);
-            async move { phase.send(&*client, batch, size, intended).await }
+            async move {
+                phase.send(&*client, batch, size, intended).await;
+            }
         };
         let measured = async {
             sleep(WARM_UP).await;
@@ -267,17 +301,17 @@ impl<C: QueueClient> QueueLoad<C> {
 }
 
 impl QueuePhase {
-    /// Sends one batch.
+    /// Sends one batch. Returns whether it was confirmed.
     async fn send<C: QueueClient>(
         &self,
         client: &C,
         batch: usize,
         size: usize,
         mut intended: Instant,
-    ) {
+    ) -> bool {
         if let Some(unacknowledged) = &self.unacknowledged {
             let permits = unacknowledged.acquire_many(u32::try_from(batch).unwrap_or(u32::MAX));
-            let Ok(permits) = permits.await else { return };
+            let Ok(permits) = permits.await else { return false };
             permits.forget();
             intended = Instant::now();
         }
@@ -292,11 +326,13 @@ impl QueuePhase {
                 if !self.is_end_to_end {
                     self.recorder.record(intended.elapsed(), count);
                 }
+                true
             }
             Err(error) => {
                 self.recorder.fail(&error);
                 self.unacknowledged.iter().for_each(|permits| permits.add_permits(batch));
                 sleep(RETRY_PAUSE).await;
+                false
             }
         }
     }

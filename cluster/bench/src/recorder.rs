@@ -81,6 +81,19 @@ impl Recorder {
         state.last_operation = state.started;
     }
 
+    /// Returns everything that was recorded so far, and starts anew.
+    #[must_use]
+    pub fn take(&self) -> Self {
+        let taken = Self::default();
+        std::mem::swap(&mut *self.0.lock(), &mut *taken.0.lock());
+        taken
+    }
+
+    /// The longest latency so far.
+    pub fn slowest(&self) -> Duration {
+        Duration::from_micros(self.0.lock().latencies.max())
+    }
+
     /// Records `operations` that succeeded in one call, with that call's latency.
     pub fn record(&self, latency: Duration, operations: u64) {
         self.record_latency(latency, operations);
