@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::faults::{FaultResult, LocalFault, inject};
 use crate::payments::{PaymentResults, seconds};
+use crate::temporary_cluster::default_parent;
 use crate::users::run_small_load;
 
 /// The example shop. It is compiled in, so that the demo needs no checkout.
@@ -93,16 +94,13 @@ impl Demo {
     }
 }
 
-/// A path for a temporary cluster. The default is `/var/tmp`, because `/tmp` is often in memory,
-/// where an fsync has no effect.
+/// A path for a temporary cluster.
 fn temporary_dir(seed: u64) -> PathBuf {
-    let parent =
-        std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
-    parent.join(format!("tercet-demo-{}-{seed:016x}", std::process::id()))
+    default_parent().join(format!("tercet-demo-{}-{seed:016x}", std::process::id()))
 }
 
-/// Stops every server, and deletes the directory if the demo created it.
-async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
+/// Stops every server, and deletes the directory if it is temporary.
+pub(crate) async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
     match local::stop_all(directory).await {
         Ok(_) | Err(Error::NoCluster { .. }) => {}
         Err(error) => output::note(&format!("error: {error}")),

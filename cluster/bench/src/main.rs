@@ -5,9 +5,12 @@
 //!  scenario        simulated users with a load profile, a fault and a very popular red packet
 //!  demo            payments on a local cluster while parts of it fail; every account is checked
 //!  check           accounts for every message or payment while other programs break the cluster
+//!  soak            an hour of SQS messages or payments with faults; nothing may wear out
+//!  backlog         a very deep queue is backed up, copied, restarted and drained
 //!  simulate        seeds of the deterministic simulation
 //! ```
 
+mod backlog;
 mod check;
 mod demo;
 mod faults;
@@ -20,7 +23,10 @@ mod reference_model;
 mod scenario;
 mod settings;
 mod simulate;
+mod soak;
+mod temporary_cluster;
 mod users;
+mod volume;
 
 use std::process::ExitCode;
 
@@ -63,6 +69,10 @@ enum BenchCommand {
     /// Check every message or payment while other programs break the cluster; see cluster/chaos.
     #[command(subcommand)]
     Check(check::Check),
+    /// Run a steady load for an hour while faults strike; check that nothing is lost or wears out.
+    Soak(soak::Soak),
+    /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
+    Backlog(backlog::BacklogBenchmark),
     /// Run seeds of the simulation of whole clusters; exit 0 only if every invariant held.
     Simulate(simulate::Simulate),
 }
@@ -80,6 +90,8 @@ impl BenchCommand {
             Self::Scenario(scenario) => Box::pin(scenario.run()).await,
             Self::Demo(demo) => Box::pin(demo.run()).await,
             Self::Check(check) => Box::pin(check.run()).await,
+            Self::Soak(soak) => Box::pin(soak.run()).await,
+            Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
             Self::Simulate(simulate) => simulate.run(),
         }
     }
@@ -117,6 +129,12 @@ mod tests {
             ("check messages --lease-secs 0", false),
             ("check payments --dir D --secs 20 --seed 7 -o json", true),
             ("demo --keep --json F --dir D --secs 20 --seed 7", true),
+            ("soak --secs 600 --rate 500 --faults kill,pause --queue-flag=--linger-ms=2", true),
+            ("soak --faults --results D", true),
+            ("soak --faults fire", false),
+            ("soak --payments --users 100 --app-flag --linger-ms=2", true),
+            ("soak --payments --size 200", false),
+            ("backlog --messages 1000 --groups fifo --delay 20m -o json", true),
             ("simulate --seeds 1000 --from 7 --jobs 2", true),
             ("", false),
         ] {

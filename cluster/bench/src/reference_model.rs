@@ -29,7 +29,11 @@ struct ExpectedPosting {
 
 /// The expected postings of every user.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReferenceModel(BTreeMap<Id, BTreeMap<PostingKey, ExpectedPosting>>);
+pub(crate) struct ReferenceModel {
+    postings: BTreeMap<Id, BTreeMap<PostingKey, ExpectedPosting>>,
+    /// The sender and the total in fen of each packet with a short lifetime.
+    expiring: BTreeMap<Id, (Id, i64)>,
+}
 
 /// Totals over all users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,6 +96,36 @@ impl ReferenceModel {
         self.insert(offer.sender, (StatementLineKind::PacketSent, offer.order), posting);
     }
 
+    /// Records the id of a packet that was sent, if it has a short lifetime.
+    pub(crate) fn add_expiry(&mut self, offer: &PacketOffer, packet: Id) {
+        if offer.lifetime_ms > 0 {
+            self.expiring.insert(packet, (offer.sender, offer.total_fen));
+        }
+    }
+
+    /// Whether a packet has a short lifetime.
+    pub(crate) fn has_expiry(&self, packet: Id) -> bool {
+        self.expiring.contains_key(&packet)
+    }
+
+    /// Expects that each packet with a short lifetime has refunded what was not opened. Returns the
+    /// number of refunds.
+    pub(crate) fn expect_refunds(&mut self) -> usize {
+        let mut remainders = self.expiring.clone();
+        for ((kind, packet), posting) in self.postings.values().flatten() {
+            if *kind == StatementLineKind::ShareReceived {
+                remainders.entry(*packet).and_modify(|(_, fen)| *fen -= posting.fen);
+            }
+        }
+        for (packet, (sender, fen)) in &remainders {
+            // A packet that is empty must refund nothing, so any such posting has a wrong amount.
+            let posting =
+                ExpectedPosting { is_certain: *fen != 0, ..ExpectedPosting::certain(*fen) };
+            self.insert(*sender, (StatementLineKind::PacketRefunded, *packet), posting);
+        }
+        remainders.values().filter(|(_, fen)| *fen != 0).count()
+    }
+
     /// Records that a user opened a share.
     pub(crate) fn add_share(&mut self, user: Id, packet: Id, claim: &Claim) {
         let posting = ExpectedPosting {
@@ -103,17 +137,17 @@ impl ReferenceModel {
     }
 
     fn insert(&mut self, user: Id, key: PostingKey, posting: ExpectedPosting) {
-        self.0.entry(user).or_default().insert(key, posting);
+        self.postings.entry(user).or_default().insert(key, posting);
     }
 
     /// The simulated users.
     pub(crate) fn users(&self) -> impl Iterator<Item = Id> {
-        self.0.keys().copied()
+        self.postings.keys().copied()
     }
 
     /// The user's shares that were credited through the queue: the packet and the amount in fen.
     pub(crate) fn queued_shares(&self, user: Id) -> impl Iterator<Item = (Id, i64)> {
-        let postings = self.0.get(&user).into_iter().flatten();
+        let postings = self.postings.get(&user).into_iter().flatten();
         postings
             .filter(|(_, posting)| posting.is_queued)
             .map(|((_, packet), posting)| (*packet, posting.fen))
@@ -121,11 +155,11 @@ impl ReferenceModel {
 
     /// Adds up all postings.
     pub(crate) fn totals(&self) -> PaymentTotals {
-        let mut totals = PaymentTotals { users: self.0.len(), ..PaymentTotals::default() };
-        for user in self.0.keys() {
+        let mut totals = PaymentTotals { users: self.postings.len(), ..PaymentTotals::default() };
+        for user in self.postings.keys() {
             totals.waiting_users += usize::from(self.queued_shares(*user).next().is_some());
         }
-        for ((kind, _), posting) in self.0.values().flatten() {
+        for ((kind, _), posting) in self.postings.values().flatten() {
             match kind {
                 StatementLineKind::PacketSent => totals.packets += usize::from(posting.is_certain),
                 StatementLineKind::ShareReceived => {
@@ -142,7 +176,7 @@ impl ReferenceModel {
     /// Compares a user's statement, newest line first, with the expected postings.
     pub(crate) fn compare(&self, user: Id, statement: &[StatementLine]) -> StatementDifferences {
         let mut differences = StatementDifferences::default();
-        let expected = self.0.get(&user).cloned().unwrap_or_default();
+        let expected = self.postings.get(&user).cloned().unwrap_or_default();
         let (mut unmatched, mut refunds) = (expected.clone(), BTreeMap::new());
         for line in statement {
             let id = match line.kind() {
@@ -151,9 +185,9 @@ impl ReferenceModel {
                 _ => to_id(&line.packet),
             };
             let description = describe(user, (line.kind(), id), line.amount_fen);
-            if line.kind() == StatementLineKind::PacketRefunded {
-                // The model has no record of packets that expired with shares left. The audit
-                // checks those refunds.
+            let is_expected = expected.contains_key(&(line.kind(), id));
+            if line.kind() == StatementLineKind::PacketRefunded && !is_expected {
+                // The audit checks the refunds that the model does not expect.
                 if refunds.insert(id, line.amount_fen).is_some() {
                     differences.duplicate.push(description);
                 }
@@ -168,7 +202,7 @@ impl ReferenceModel {
                     differences.longest_wait_ms = differences.longest_wait_ms.max(wait_ms);
                 }
                 Some(_) => {}
-                None if expected.contains_key(&(line.kind(), id)) => {
+                None if is_expected => {
                     differences.duplicate.push(description);
                 }
                 None => differences.other.push(format!("{description}: not expected")),
@@ -294,6 +328,29 @@ mod tests {
             let counts =
                 (differences.missing.len(), differences.duplicate.len(), differences.other.len());
             assert_eq!(counts, (missing, duplicate, other), "{postings:?}: {differences:?}");
+        }
+    }
+
+    #[test]
+    fn expected_refund_is_the_remainder_of_its_packet() {
+        let wrong_amount = (StatementLineKind::PacketRefunded, PACKET, 41);
+        // Each row has the total of the packet, of which 60 fen were opened, and its refunds.
+        let table: [(i64, &[ExpectedLine], [usize; 3]); 6] = [
+            (100, &[REFUNDED], [0, 0, 0]),
+            (100, &[], [1, 0, 0]),
+            (100, &[REFUNDED, REFUNDED], [0, 1, 0]),
+            (100, &[wrong_amount], [0, 0, 1]),
+            (60, &[], [0, 0, 0]),
+            (60, &[REFUNDED], [0, 0, 1]),
+        ];
+        for (total_fen, refunds, expected) in table {
+            let mut model = model();
+            model.expiring.insert(PACKET, (ANN, total_fen));
+            assert_eq!(model.expect_refunds(), usize::from(total_fen > 60));
+            let found =
+                model.compare(ANN, &statement(&[&[FUNDED, SENT, RECEIVED], refunds].concat()));
+            let counts = [found.missing.len(), found.duplicate.len(), found.other.len()];
+            assert_eq!(counts, expected, "{total_fen} {refunds:?}");
         }
     }
 

@@ -38,6 +38,8 @@ const SHORT_LIFETIME_ONE_IN: u32 = 8;
 const SHORT_LIFETIME_MS: u64 = 3_000;
 /// Pause before accounts with missing credits are read again.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
+/// The number of the refusal "no such packet".
+const PACKET_UNKNOWN: u16 = 1;
 
 /// The size of [`run_small_load`], which the demo and `check payments` use.
 const CHATS: usize = 5;
@@ -235,6 +237,7 @@ impl SimulatedUsers {
         match &sent {
             Ok(packet) => {
                 self.model.lock().add_packet(&offer, true);
+                self.model.lock().add_expiry(&offer, *packet);
                 self.unopened.lock().extend(openers.iter().map(|user| (*user, *packet)));
                 let mut recent = self.recent.lock();
                 recent.push_front((chat, *packet));
@@ -260,6 +263,30 @@ impl SimulatedUsers {
             Err(_) => self.unanswered.lock().push((user, packet)),
         }
         opened
+    }
+
+    /// Repeats the opens with an unknown outcome. Those that stay unknown are kept.
+    pub(crate) async fn repeat_unanswered_opens(&self) {
+        let unanswered = self.unanswered.lock().clone();
+        let repeated = stream::iter(unanswered).map(|(user, packet)| async move {
+            let is_answered = match self.client(user).open(user, packet).await {
+                Ok(claim) => {
+                    self.model.lock().add_share(user, packet, &claim);
+                    claim.credit() != CreditState::Unknown
+                }
+                Err(error) => matches!(error, CallError::Refused { .. }),
+            };
+            if is_answered {
+                self.unanswered.lock().retain(|open| *open != (user, packet));
+            }
+        });
+        repeated.buffer_unordered(CONCURRENT_USER_CALLS).count().await;
+    }
+
+    /// Makes [`Self::check`] expect the refund of each packet with a short lifetime. All opens must
+    /// have ended. Returns the number of refunds.
+    pub(crate) fn expect_refunds(&self) -> usize {
+        self.model.lock().expect_refunds()
     }
 
     /// Adds a payment that was made outside of [`Self::perform`].
@@ -353,6 +380,8 @@ async fn check_user(
     for (packet, fen) in model.queued_shares(user) {
         match client.open(user, packet).await {
             Ok(claim) if (claim.fen, claim.credit()) == (fen, CreditState::Arrived) => {}
+            // The servers drop a packet some time after it has ended. The statement has the share.
+            Err(CallError::Refused { number: PACKET_UNKNOWN, .. }) if model.has_expiry(packet) => {}
             reply => differences.missing.push(format!(
                 "account {}: the share of packet {} is not shown as arrived: {reply:?}",
                 hex(&user),
