@@ -37,7 +37,7 @@ impl Run<PacketsMachine> {
             lifetime_ms: 2 * MINUTE_MS,
         };
         let packet = PacketId::of_order(order);
-        self.accept("create", &Command::CreatePacket { packet, terms: Box::new(terms) });
+        self.accept("create", &Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 });
         let open = OpenPacket { packet, user: USER, chat: Some(CHAT), password: None };
         let reply = self.accept("open", &Command::OpenPacket(open));
         let Reply::Opened(credit) = reply else { panic!("{reply:?}") };

@@ -37,7 +37,7 @@ impl Run<QueueMachine> {
     }
 
     fn create(&mut self, name: &str, attributes: Attributes) -> QueueId {
-        let create = Command::CreateQueue { name: name.to_owned(), attributes };
+        let create = Command::CreateQueue { name: name.to_owned(), attributes, token: 0 };
         let Reply::Created { queue } = self.accept("manage", &create) else { panic!("{name}") };
         queue
     }
@@ -72,8 +72,11 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
     let (queue, count) = ("dead".to_owned(), DeadLetterCount::Received);
     let dead_letter = Some(DeadLetterPolicy { group: None, queue, count, limit: 1 });
     let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
-    let create =
-        TopicCommand::Create { name: "news".into(), attributes: TopicAttributes::default() };
+    let create = TopicCommand::Create {
+        name: "news".into(),
+        attributes: TopicAttributes::default(),
+        token: 0,
+    };
     let Reply::TopicCreated { topic } = run.accept("manage", &Command::Topic(create)) else {
         panic!("the topic is created")
     };
