@@ -43,6 +43,7 @@ mod restart;
 mod scenario;
 mod sick_nodes;
 mod small_volume;
+mod soak;
 mod sqs;
 mod tls_and_keys;
 mod topics;

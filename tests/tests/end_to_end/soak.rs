@@ -1,0 +1,120 @@
+//! `tercet-bench soak` and `tercet-bench backlog` in very short runs. They account for everything,
+//! and leave no process and no mount behind.
+//!
+//! Goals about time are not asserted, because they depend on the machine.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Signal, geteuid};
+use serde_json::Value;
+use tests::local::{binary, output_text, signal, temp_dir};
+
+/// Exit code of an interrupted command.
+const EXIT_INTERRUPTED: i32 = 3;
+
+fn bench(dir: &Path, line: &str) -> Command {
+    let mut command = Command::new(binary("tercet-bench"));
+    command.args(line.split_whitespace()).arg("--dir").arg(dir).current_dir(dir);
+    command
+}
+
+/// The disk faults need root and loop devices. Without them, the tests use the other faults.
+fn can_mount() -> bool {
+    geteuid().is_root() && Path::new("/dev/loop-control").exists()
+}
+
+/// The state of each process that has `dir` in its command line, followed by that line.
+fn processes(dir: &Path) -> Vec<String> {
+    let describe = |process: fs::DirEntry| {
+        let read = |name| fs::read_to_string(process.path().join(name)).ok();
+        let line = read("cmdline").filter(|line| line.contains(&*dir.to_string_lossy()))?;
+        Some(format!("{} {line}", read("stat")?.rsplit_once(") ")?.1.get(..1)?))
+    };
+    fs::read_dir("/proc").expect("list the processes").flatten().filter_map(describe).collect()
+}
+
+fn assert_nothing_is_left(dir: &Path) {
+    let mounts = fs::read_to_string("/proc/mounts").expect("list the mounts");
+    assert!(!mounts.contains(&*dir.to_string_lossy()), "{mounts}");
+    assert_eq!(processes(dir), [""; 0]);
+}
+
+/// Runs a soak test, and returns its report.
+fn soak(workload: &str, arguments: &str) -> Value {
+    let dir = temp_dir();
+    let output = bench(dir.path(), &format!("soak {arguments}")).output().expect("run it");
+    let text = output_text(&output);
+    assert_nothing_is_left(dir.path());
+    let read = |extension| {
+        fs::read_to_string(dir.path().join(format!("soak-{workload}.{extension}"))).expect(&text)
+    };
+    assert!(read("svg").ends_with("</svg>\n"));
+    let report: Value = serde_json::from_str(&read("json")).expect("parse the report");
+    for (goal, name) in ["accounting", "nodes"].into_iter().enumerate() {
+        let goal = &report["goals"][goal];
+        assert!(goal["name"] == name && goal["is_met"] == true, "{text}");
+    }
+    assert_eq!(output.status.code(), Some(i32::from(report["ok"] != true)), "{text}");
+    assert!(report["faults"][0].is_object(), "{text}");
+    report
+}
+
+#[test]
+fn soak_accounts_for_the_messages_of_each_queue() {
+    let faults = if can_mount() { "hanging-disk,kill,low-disk" } else { "pause,kill,restart" };
+    let load = "--secs 12 --rate 30 --consumers 8 --timeout-secs 4 --fault-every-secs 3";
+    let report = soak("messages", &format!("{load} --faults {faults}"));
+    let queues = report["accounting"].as_object().expect("the queues");
+    assert_eq!(queues.len(), 8);
+    assert!(queues.values().all(|queue| queue["confirmed"].as_u64() > Some(0)), "{queues:?}");
+}
+
+#[test]
+fn soak_accounts_for_each_payment_and_refund() {
+    let load = "--payments --secs 10 --rate 50 --users 20 --timeout-secs 3 --fault-every-secs 3";
+    let report = soak("payments", &format!("{load} --faults pause,restart"));
+    assert!(report["accounting"]["refunds"].as_u64() > Some(0), "{}", report["accounting"]);
+}
+
+#[test]
+fn soak_that_is_interrupted_during_a_fault_removes_its_cluster() {
+    let dir = temp_dir();
+    let fault = if can_mount() { "hanging-disk" } else { "pause" };
+    let line =
+        format!("soak --secs 40 --rate 5 --consumers 1 --fault-every-secs 6 --faults {fault}");
+    let mut soak = bench(dir.path(), &line).stderr(Stdio::null()).spawn().expect("start it");
+    // A process is stopped, or the script that holds a file system frozen is running.
+    let is_fault = |process: &String| process.starts_with('T') || process.contains("fsfreeze -f");
+    let deadline = Instant::now() + Duration::from_secs(180);
+    let has_struck = loop {
+        let has_struck = processes(dir.path()).iter().any(is_fault);
+        if has_struck || Instant::now() > deadline {
+            break has_struck;
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    };
+    std::thread::sleep(Duration::from_millis(300));
+    signal(soak.id(), Signal::INT);
+    assert_eq!(soak.wait().expect("wait for it").code(), Some(EXIT_INTERRUPTED));
+    assert!(has_struck);
+    assert_nothing_is_left(dir.path());
+    assert_eq!(fs::read_dir(dir.path()).expect("list the directory").count(), 0);
+}
+
+#[test]
+fn backlog_comes_out_of_its_copy_after_a_restart() {
+    let dir = temp_dir();
+    let line = "backlog --messages 2048 --groups fifo --delay 2s --rate 20 -o json";
+    let output = bench(dir.path(), line).output().expect("run it");
+    assert_nothing_is_left(dir.path());
+    assert!(output.status.success(), "{}", output_text(&output));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let lines: Vec<Value> =
+        text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let (summary, phases) = lines.split_last().expect("a summary");
+    assert_eq!((summary["messages"].as_u64(), phases.len()), (Some(2048), 7), "{text}");
+    assert!(phases.iter().all(|phase| phase["peak_memory_mib"].as_u64() > Some(0)), "{text}");
+}
