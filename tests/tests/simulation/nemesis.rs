@@ -176,7 +176,12 @@ async fn inject_disk_fault<M: Machine>(
     rng: &mut StdRng,
     node: u64,
 ) -> Result<String, String> {
-    Ok(match rng.random_range(0..6) {
+    Ok(match rng.random_range(0..8) {
+        5 | 6 => {
+            let victim = harness.cluster.leader().filter(|_| rng.random()).unwrap_or(node);
+            harness.cluster.hang_disk(victim);
+            format!("the disk of {victim} hangs")
+        }
         0 => {
             harness.cluster.fail_log_writes(node);
             format!("fsyncs of {node} fail")
