@@ -62,7 +62,7 @@ pub enum Command {
     /// repeat. Reply: `Sent`.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `DelayOutOfRange`, `BodyEmpty`, `BodyTooLarge`,
-    /// `HeadersOutOfRange`, `SendTooLarge`, `QueueFull`, `TooManyDelayed`, `NumbersExhausted`,
+    /// `HeadersOutOfRange`, `SendTooLarge`, `QueueFull`, `NumbersExhausted`,
     /// `PriorityOutOfRange`, `TenantOutOfRange`, `MessageGroupOutOfRange`, `DedupIdOutOfRange`,
     /// `TooManyLanes`, `DelayInTransaction`, `NotTransactional`,
     /// `TooManyHalfMessages`.

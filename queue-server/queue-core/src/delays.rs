@@ -1,25 +1,26 @@
 //! Delayed messages in memory: how many there are, and when the next of them may be due.
 //!
-//! A delay can last 400 days, and a queue can hold a million delayed messages. So the messages stay
+//! A delay can last 400 days, and a queue can hold millions of delayed messages. So they stay
 //! on disk, and memory holds only a count for each span: a time bucket of about a second.
 //!
 //! The key of a delayed message contains an *epoch*. A purge drops all delayed messages at once by
 //! starting a new epoch and forgetting the spans. The row of a span from an old epoch is deleted
 //! when the first of its messages is erased.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use machine::{Layout, Rows, TimestampMs};
 
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::DELAY_SPAN_BITS;
+use crate::packed_map::{PackedMap, narrow};
 
 /// The delayed messages of one queue, counted by spans of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DelayedCounts {
     /// The number of messages that are due in each span.
-    spans: BTreeMap<u64, u32>,
+    spans: PackedMap<1, 1>,
     count: u64,
     /// The spans for which the row has to be written or deleted.
     dirty: BTreeSet<u64>,
@@ -32,13 +33,13 @@ impl DelayedCounts {
     }
 
     /// The number of spans in memory.
-    pub(crate) fn spans(&self) -> usize {
+    pub(crate) const fn spans(&self) -> usize {
         self.spans.len()
     }
 
     /// Lower bound of when the next message is due. It is early by less than a span.
     pub(crate) fn next_due(&self) -> Option<TimestampMs> {
-        self.spans.first_key_value().map(|(span, _)| TimestampMs(*span << DELAY_SPAN_BITS))
+        self.spans.first().map(|([span], _)| TimestampMs(span << DELAY_SPAN_BITS))
     }
 
     pub(crate) fn add(&mut self, due: TimestampMs) {
@@ -51,17 +52,15 @@ impl DelayedCounts {
         let span = due.0 >> DELAY_SPAN_BITS;
         self.dirty.insert(span);
         self.count = self.count.saturating_sub(1);
-        if let Some(count) = self.spans.get_mut(&span) {
-            *count = count.saturating_sub(1);
-            if *count == 0 {
-                self.spans.remove(&span);
-            }
+        match self.spans.get([span]) {
+            Some([count]) if count > 1 => self.spans.insert([span], [count.saturating_sub(1)]),
+            _ => self.spans.remove([span]),
         }
     }
 
     /// Forgets all spans: a new epoch begins. Returns the number of messages.
     pub(crate) fn clear(&mut self) -> u64 {
-        self.spans.clear();
+        self.spans = PackedMap::default();
         std::mem::take(&mut self.count)
     }
 
@@ -73,8 +72,8 @@ impl DelayedCounts {
 
     /// Adds messages to the count of a span, without marking its row as changed.
     pub(crate) fn load(&mut self, span: u64, added: u32) {
-        let count = self.spans.entry(span).or_insert(0);
-        *count = count.saturating_add(added);
+        let count = self.spans.get([span]).map_or(0, |[count]| narrow::<u32>(count));
+        self.spans.insert([span], [count.saturating_add(added).into()]);
         self.count = self.count.saturating_add(u64::from(added));
     }
 
@@ -82,8 +81,8 @@ impl DelayedCounts {
     pub(crate) fn write(&mut self, queue: QueueId, epoch: u32, rows: &mut Rows) {
         for span in std::mem::take(&mut self.dirty) {
             let key = keys::delays(queue, span);
-            match self.spans.get(&span) {
-                Some(count) => rows.put(key, DelaySpanRow { epoch, count: *count }.to_bytes()),
+            match self.spans.get([span]).map(|[count]| narrow(count)) {
+                Some(count) => rows.put(key, DelaySpanRow { epoch, count }.to_bytes()),
                 None => rows.delete(key),
             }
         }

@@ -134,6 +134,13 @@ pub enum DueWork {
         /// The messages.
         batch: MigrationBatch,
     },
+    /// A migration to this replication group has ended, and further message groups can deliver the
+    /// messages that were sent meanwhile.
+    #[layout(tag = 13)]
+    ResumeLanes {
+        /// The queue.
+        queue: QueueId,
+    },
 }
 
 /// The part of a queue that one step of a redrive has scanned.
@@ -185,6 +192,7 @@ impl DueWork {
             | Self::HalfMessage { .. }
             | Self::Events { .. }
             | Self::Redrive { .. }
+            | Self::ResumeLanes { .. }
             | Self::Migrate { .. } => None,
         }
     }

@@ -8,44 +8,41 @@
 //!
 //! The *service time* of a lane or tenant is when it was last served. It is a logical time: the
 //! value of the queue's delivery counter. A lane or tenant that is new or was just served goes to
-//! the back, so each waits for at most one round.
+//! the back, so each waits for at most one round. Among equal times, the lower lane number is first.
+//!
+//! A tenant has no state of its own, because in a fair queue most tenants have a single lane. Its
+//! service time is in its first lane (see `lane_table`).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-use crate::lane::{LaneName, ServiceTime};
+use crate::lane::QueueLane;
+use crate::lane_table::LaneTable;
 use crate::limits::MAX_PRIORITY;
+use crate::packed_map::{PackedSet, narrow};
 
-/// The lanes of one tenant with one priority.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct TenantLanes {
-    served: u64,
-    lanes: BTreeSet<u32>,
-    /// Lanes that can be served now, by when they were last served.
-    ready: BTreeSet<(u64, u32)>,
-}
+/// The sort key of a tenant in the order of service: the reverse of its priority, its service time,
+/// and the number of its next lane.
+type TenantKey = [u64; 3];
 
-/// The reverse of a priority: 0 is served first.
-type Rank = u8;
-
-/// The sort key of a lane in the order of service: its rank, the service time of its tenant, the
-/// tenant's name, the service time of the lane, and the lane's number.
-pub(crate) type ServiceKey = (Rank, u64, Arc<str>, u64, u32);
+/// The sort key of a lane in the order of service: that of its tenant, the service time of the
+/// lane, and the lane's number.
+pub(crate) type ServiceKey = (TenantKey, u64, u32);
 
 /// The order in which the lanes of a queue are served.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FairScheduler {
-    /// Boxed to save memory: a `BTreeMap` allocates room for eleven values at once, and most queues
-    /// have one tenant.
-    tenants: BTreeMap<(Rank, Arc<str>), Box<TenantLanes>>,
-    /// Tenants with a lane that can be served now, in the order of service.
-    ready: BTreeSet<(Rank, u64, Arc<str>)>,
+    /// Tenants with a lane that can be served now, by their [`TenantKey`].
+    tenants: PackedSet<3>,
+    /// The lanes of message groups that can be served now, by priority and tenant, service time and
+    /// number. A tenant has at most one other lane, which is its first.
+    groups: PackedSet<5>,
     /// The number of lanes that can be served now, over all tenants.
     ready_lanes: u64,
 }
 
-fn rank(name: &LaneName) -> Rank {
-    MAX_PRIORITY.saturating_sub(name.priority)
+/// The key of a lane in [`FairScheduler::groups`], if it belongs there.
+fn group_key(lane: u32, state: &QueueLane) -> Option<[u64; 5]> {
+    let [priority, high, low] = state.name.tenant_key();
+    let served = state.turn().filter(|_| state.name.has_group())?;
+    Some([priority, high, low, served, lane.into()])
 }
 
 impl FairScheduler {
@@ -55,99 +52,75 @@ impl FairScheduler {
 
     /// The next lane, and whether it is the only one that can be served.
     pub(crate) fn next(&self) -> Option<(u32, bool)> {
-        let (rank, _, tenant) = self.ready.first()?;
-        let tenant = self.tenants.get(&(*rank, Arc::clone(tenant)))?;
-        tenant.ready.first().map(|(_, lane)| (*lane, self.ready_lanes == 1))
+        self.tenants.first().map(|([.., lane], [])| (narrow(lane), self.ready_lanes == 1))
     }
 
     /// The lanes that can be served, in the order of service.
-    pub(crate) fn in_order(&self) -> impl Iterator<Item = u32> {
-        let tenants = self
-            .ready
-            .iter()
-            .filter_map(|(rank, _, tenant)| self.tenants.get(&(*rank, Arc::clone(tenant))));
-        tenants.flat_map(|tenant| tenant.ready.iter().map(|(_, lane)| *lane))
-    }
-
-    /// The sort key of a lane that was last served at `served`.
-    pub(crate) fn service_key(
-        &self,
-        lane: u32,
-        name: &LaneName,
-        served: u64,
-    ) -> Option<ServiceKey> {
-        let key = (rank(name), Arc::clone(&name.tenant));
-        let tenant_served = self.tenants.get(&key)?.served;
-        Some((key.0, tenant_served, key.1, served, lane))
-    }
-
-    /// The service time of a lane that is created at `now`.
-    pub(crate) fn initial_service_time(&self, name: &LaneName, now: u64) -> ServiceTime {
-        let has_tenant = self.tenants.contains_key(&(rank(name), Arc::clone(&name.tenant)));
-        ServiceTime { lane: now, tenant: if has_tenant { 0 } else { now } }
-    }
-
-    /// Adds a lane that is not ready.
-    pub(crate) fn insert(&mut self, lane: u32, name: &LaneName, served: ServiceTime) {
-        self.change(name, |tenant| {
-            tenant.lanes.insert(lane);
-            tenant.served = tenant.served.max(served.tenant);
+    pub(crate) fn in_order(&self, table: &LaneTable) -> impl Iterator<Item = u32> {
+        let first_lanes = self.tenants.iter().filter_map(|([.., lane], [])| {
+            Some(table.first_of_tenant(narrow(lane), &table.get(narrow(lane))?))
         });
+        first_lanes.flat_map(|first| self.lanes_in_order(first))
     }
 
-    /// Removes a lane that is not ready. A tenant has no row, so its service time is stored in the
-    /// row of one of its lanes. If that was the removed lane, returns another lane of the tenant
-    /// together with the time, and the caller stores the time in that lane.
-    pub(crate) fn remove(
-        &mut self,
-        lane: u32,
-        name: &LaneName,
-        served: ServiceTime,
-    ) -> Option<(u32, u64)> {
-        let key = (rank(name), Arc::clone(&name.tenant));
-        let tenant = self.tenants.get_mut(&key)?;
-        tenant.lanes.remove(&lane);
-        let successor = tenant.lanes.first().map(|successor| (*successor, tenant.served));
-        if successor.is_none() {
-            self.tenants.remove(&key);
-        }
-        successor.filter(|(_, tenant_served)| served.tenant == *tenant_served)
+    /// The sort key of a lane. Returns `None` if the lane has nothing to deliver.
+    pub(crate) fn service_key(&self, table: &LaneTable, lane: u32) -> Option<ServiceKey> {
+        let state = table.get(lane)?;
+        Some((self.tenant_key(table.first_of_tenant(lane, &state))?, state.turn()?, lane))
     }
 
-    /// Moves a lane in the order of service. `before` and `after` are its old and new service time,
-    /// or `None` while it has nothing to deliver.
+    /// The lanes of a tenant that can be served, in the order of service. The argument is its first
+    /// lane.
+    fn lanes_in_order(&self, (first, state): (u32, QueueLane)) -> impl Iterator<Item = u32> {
+        let tenant @ [priority, high, low] = state.name.tenant_key();
+        let groups = self.groups.iter_from([priority, high, low, 0, 0]);
+        let groups = groups.take_while(move |(key, [])| key.starts_with(&tenant));
+        let mut groups = groups.map(|([.., served, lane], [])| (served, narrow(lane))).peekable();
+        let mut ungrouped =
+            state.turn().filter(|_| !state.name.has_group()).map(|served| (served, first));
+        std::iter::from_fn(move || {
+            let earlier = groups.next_if(|group| ungrouped.is_none_or(|other| *group < other));
+            earlier.or_else(|| ungrouped.take()).map(|(_, lane)| lane)
+        })
+    }
+
+    /// The sort key of the tenant with this first lane. Returns `None` if it has nothing to
+    /// deliver.
+    fn tenant_key(&self, first: (u32, QueueLane)) -> Option<TenantKey> {
+        let rank = MAX_PRIORITY.saturating_sub(first.1.name.priority);
+        let next = self.lanes_in_order(first).next()?;
+        Some([rank.into(), first.1.served.tenant, next.into()])
+    }
+
+    /// Moves a lane and its tenant in the order of service. `table` still has the state `before`.
     pub(crate) fn update(
         &mut self,
+        table: &LaneTable,
         lane: u32,
-        name: &LaneName,
-        before: Option<u64>,
-        after: Option<u64>,
+        before: &QueueLane,
+        after: &QueueLane,
     ) {
-        self.change(name, |tenant| {
-            before.map(|served| tenant.ready.remove(&(served, lane)));
-            after.map(|served| tenant.ready.insert((served, lane)));
-        });
-        let (removed, added) = (u64::from(before.is_some()), u64::from(after.is_some()));
-        self.ready_lanes = self.ready_lanes.saturating_sub(removed).saturating_add(added);
-    }
-
-    /// Records that a lane of the tenant was served at `now`.
-    pub(crate) fn set_served(&mut self, name: &LaneName, now: u64) {
-        self.change(name, |tenant| tenant.served = now);
-    }
-
-    /// Changes the tenant of the lane `name`, and updates its place among the ready tenants.
-    fn change(&mut self, name: &LaneName, change: impl FnOnce(&mut TenantLanes)) {
-        let rank = rank(name);
-        let tenant = self.tenants.entry((rank, Arc::clone(&name.tenant))).or_default();
-        let served_if_ready =
-            |tenant: &TenantLanes| (!tenant.ready.is_empty()).then_some(tenant.served);
-        let before = served_if_ready(tenant);
-        change(tenant);
-        let after = served_if_ready(tenant);
-        if before != after {
-            before.map(|served| self.ready.remove(&(rank, served, Arc::clone(&name.tenant))));
-            after.map(|served| self.ready.insert((rank, served, Arc::clone(&name.tenant))));
+        if (before.turn(), before.served.tenant) == (after.turn(), after.served.tenant) {
+            return;
         }
+        let first = table.first_of_tenant(lane, before);
+        let tenant_before = self.tenant_key(first);
+        self.groups.replace(group_key(lane, before), group_key(lane, after));
+        let tenant_after = self.tenant_key(if first.0 == lane { (lane, *after) } else { first });
+        self.tenants.replace(tenant_before, tenant_after);
+        let (removed, added) = (before.turn().is_some(), after.turn().is_some());
+        self.ready_lanes =
+            self.ready_lanes.saturating_sub(removed.into()).saturating_add(added.into());
+    }
+
+    /// Adds a loaded lane. Call [`Self::load_tenant`] for its tenant afterwards.
+    pub(crate) fn load_lane(&mut self, lane: u32, state: &QueueLane) {
+        self.groups.replace(None, group_key(lane, state));
+        self.ready_lanes = self.ready_lanes.saturating_add(state.turn().is_some().into());
+    }
+
+    /// Adds the tenant with this first lane, after all its lanes were added.
+    pub(crate) fn load_tenant(&mut self, first: (u32, QueueLane)) {
+        self.tenants.replace(None, self.tenant_key(first));
     }
 }

@@ -10,18 +10,19 @@
 //! a *lane*, its ordered list of messages (see `lanes`). The lane stores how many of its messages
 //! can be delivered. That number is recomputed after each command for the lanes that have changed.
 
+use crate::lane::QueueLane;
 use crate::lanes::lane_of;
 use crate::queue::Queue;
 
 impl Queue {
     /// Updates the lanes after the attribute `group_batches` was set or loaded. If its value has
-    /// changed, this scans every lane and lease.
+    /// changed, this scans every lease.
     pub(crate) fn apply_group_batches(&mut self) {
         let is_enabled = self.definition.attributes.group_batches;
         if is_enabled == self.lanes.has_batches() {
             return;
         }
-        self.lanes.set_batches(is_enabled);
+        self.lanes.set_batches(is_enabled, self.leases.iter().map(|(_, lease)| lane_of(lease.seq)));
         let leases = self.leases.iter().map(|(delivery, lease)| (lease.seq, delivery));
         self.batch_leases = leases.filter(|(seq, _)| self.is_in_batch_lane(*seq)).collect();
         self.update_group_batches();
@@ -39,9 +40,12 @@ impl Queue {
             // expired, and blocks no other message.
             let (from, to) = self.visible_span(lane, 0);
             let first_leased = self.batch_leases.range(from.min(to)..to).next();
-            let count =
-                first_leased.map_or(u64::MAX, |(seq, _)| self.index.count_ready((from, *seq)));
-            self.lanes.set_max_batch(lane, Some(count));
+            let is_blocked = |lane: &QueueLane| lane.leased > 0 && lane.name.has_group();
+            let state = self.lanes.get(lane).filter(is_blocked);
+            let count = state.filter(|_| self.lanes.has_batches()).map_or(0, |state| {
+                first_leased.map_or(state.visible, |(seq, _)| self.index.count_ready((from, *seq)))
+            });
+            self.lanes.set_max_batch(lane, count);
         }
     }
 }

@@ -2,20 +2,44 @@
 //! same priority, tenant and message group; `lanes` explains how lanes work. Each message has a
 //! *position* (`seq`) in its lane. A lane is *served* when a receive takes a message from it.
 
-use std::sync::Arc;
-
 use machine::{Layout, TimestampMs};
+use sha2::{Digest, Sha256};
 
 use crate::limits::PRIORITY_DEFAULT;
 
+/// Stands for a tenant or a message group, so that a lane takes the same memory for any name. The
+/// names themselves are in the rows of the messages.
+///
+/// It is 96 bits of SHA-256 over a random key of the queue and the name. No client learns the key,
+/// so none can choose names that collide. The default, all zeros, stands for the empty name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Layout)]
+pub(crate) struct NameHash {
+    pub(crate) high: u32,
+    pub(crate) low: u64,
+}
+
+impl NameHash {
+    pub(crate) fn new(key: u64, name: &str) -> Self {
+        if name.is_empty() {
+            return Self::default();
+        }
+        let digest = Sha256::new().chain_update(key.to_be_bytes()).chain_update(name).finalize();
+        let [a, b, c, d, low @ .., _, _, _, _]: [u8; 16] =
+            digest.first_chunk().copied().unwrap_or_default();
+        Self { high: u32::from_be_bytes([a, b, c, d]), low: u64::from_be_bytes(low).max(1) }
+    }
+
+    const fn is_empty(self) -> bool {
+        self.low == 0
+    }
+}
+
 /// What the messages of a lane have in common.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub(crate) struct LaneName {
     pub(crate) priority: u8,
-    /// The tenant, or empty if the messages have none.
-    pub(crate) tenant: Arc<str>,
-    /// The message group, or empty if the messages have none.
-    pub(crate) group: Arc<str>,
+    pub(crate) tenant: NameHash,
+    pub(crate) group: NameHash,
     /// Whether this lane holds new messages that have to wait for the older messages of a
     /// migration, see `deferred_lanes`.
     pub(crate) is_deferred: bool,
@@ -23,23 +47,30 @@ pub(crate) struct LaneName {
 
 impl Default for LaneName {
     fn default() -> Self {
-        Self::new(PRIORITY_DEFAULT, "", "")
+        let none = NameHash::default();
+        Self { priority: PRIORITY_DEFAULT, tenant: none, group: none, is_deferred: false }
     }
 }
 
 impl LaneName {
-    pub(crate) fn new(priority: u8, tenant: &str, group: &str) -> Self {
-        Self { priority, tenant: tenant.into(), group: group.into(), is_deferred: false }
+    /// Whether the messages of the lane have a message group.
+    pub(crate) const fn has_group(&self) -> bool {
+        !self.group.is_empty()
+    }
+
+    /// The priority and the tenant, as the start of a key.
+    pub(crate) fn tenant_key(&self) -> [u64; 3] {
+        [self.priority.into(), self.tenant.high.into(), self.tenant.low]
     }
 
     /// The name of the deferred lane with the same priority, tenant and message group.
-    pub(crate) fn to_deferred(&self) -> Self {
-        Self { is_deferred: true, ..self.clone() }
+    pub(crate) fn to_deferred(self) -> Self {
+        Self { is_deferred: true, ..self }
     }
 
     /// The name of the regular lane with the same priority, tenant and message group.
-    pub(crate) fn to_regular(&self) -> Self {
-        Self { is_deferred: false, ..self.clone() }
+    pub(crate) fn to_regular(self) -> Self {
+        Self { is_deferred: false, ..self }
     }
 
     /// Whether this is the default lane: default priority, no tenant, no message group.
@@ -85,13 +116,13 @@ pub(crate) struct OldestMessage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub(crate) struct ServiceTime {
     pub(crate) lane: u64,
-    /// When the lane's tenant was last served. The value may be outdated: the tenant's actual
-    /// service time is the maximum of this field over all its lanes.
+    /// When the lane's tenant was last served. Only the first lane of a tenant holds it (see
+    /// `lane_table`); in the others it has no meaning.
     pub(crate) tenant: u64,
 }
 
 /// A lane of a queue.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct QueueLane {
     pub(crate) name: LaneName,
@@ -102,6 +133,10 @@ pub(crate) struct QueueLane {
     pub(crate) reserved: u64,
     /// When the last delayed message of the lane is due, or 0 if there is none.
     pub(crate) last_due: TimestampMs,
+    /// The epoch in which the lane was last changed, see `lane_table`.
+    pub(crate) epoch: u32,
+    /// Whether this is a deferred lane that has not been resumed after its migration yet.
+    pub(crate) awaits_arrival: bool,
     /// Messages that have a position in the lane: visible, leased, retained or stale.
     #[layout(skip)]
     pub(crate) stored: u64,
@@ -117,23 +152,27 @@ pub(crate) struct QueueLane {
     /// Whether this is a deferred lane that cannot be served yet, see `deferred_lanes`.
     #[layout(skip)]
     pub(crate) is_paused: bool,
-    /// Maximum number of messages that a receive can take, see `group_batches`. It is `None` if
-    /// group batches do not apply to this lane.
+    /// The visible messages before the first leased one, see `group_batches`. It is 0 if no message
+    /// is leased, or group batches do not apply to this lane.
     #[layout(skip)]
-    pub(crate) max_batch: Option<u64>,
+    pub(crate) max_batch: u64,
 }
 
-/// The part of a lane's state that [`crate::lanes::Lanes`] keeps sums and indexes of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The part of a lane's state that [`crate::lanes::Lanes`] keeps sums and indexes of. The default
+/// is that of a lane that does not exist.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneSummary {
     pub(crate) visible: u64,
     pub(crate) stale: u64,
     /// Lower bound of when its visible messages were enqueued.
     pub(crate) oldest: Option<TimestampMs>,
-    /// When the lane was last served, or `None` if it has nothing to deliver now.
-    pub(crate) served: Option<u64>,
-    /// Visible messages that one receive could take now.
+    /// Visible messages that one receive could take now, without and with group batches.
     pub(crate) ready: u64,
+    pub(crate) ready_in_batches: u64,
+    pub(crate) is_deferred: bool,
+    pub(crate) awaits_arrival: bool,
+    /// Whether a tick has to visit the lane, to erase its stale messages or the lane itself.
+    pub(crate) needs_erasing: bool,
 }
 
 impl QueueLane {
@@ -145,41 +184,62 @@ impl QueueLane {
             served,
             reserved: 0,
             last_due: TimestampMs(0),
+            epoch: 0,
+            awaits_arrival: false,
             stored: 0,
             visible: 0,
             stale: 0,
             leased: 0,
             is_paused: false,
-            max_batch: None,
+            max_batch: 0,
         }
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.stored == 0 && self.reserved == 0
+    /// Whether nothing keeps the lane from being removed.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.stored == 0 && self.reserved == 0 && !self.name.is_default()
     }
 
-    /// Visible messages that one receive could take now.
-    pub(crate) fn ready(&self) -> u64 {
-        if self.name.group.is_empty() {
+    /// Visible messages that one receive could take now, with or without group batches.
+    pub(crate) fn ready(&self, has_batches: bool) -> u64 {
+        if !self.name.has_group() {
             self.visible
         } else if self.is_paused {
             0
+        } else if self.leased > 0 {
+            self.max_batch.min(self.visible)
+        } else if has_batches {
+            self.visible
         } else {
-            // Without batches, the messages of a message group are delivered one after another.
-            self.max_batch.unwrap_or(u64::from(self.leased == 0)).min(self.visible)
+            self.visible.min(1)
         }
     }
 
-    pub(crate) fn summary(&self) -> LaneSummary {
+    /// When the lane was last served, or `None` if it has nothing to deliver now.
+    pub(crate) fn turn(&self) -> Option<u64> {
+        (self.ready(false) > 0).then_some(self.served.lane)
+    }
+
+    /// `epoch` is the current epoch of the queue.
+    pub(crate) fn summary(&self, epoch: u32) -> LaneSummary {
         let oldest = self.watermarks.oldest.filter(|_| self.visible > 0);
-        let ready = self.ready();
         LaneSummary {
             visible: self.visible,
             stale: self.stale,
             oldest: oldest.map(|oldest| oldest.enqueued),
-            served: (ready > 0).then_some(self.served.lane),
-            ready,
+            ready: self.ready(false),
+            ready_in_batches: self.ready(true),
+            is_deferred: self.name.is_deferred,
+            awaits_arrival: self.awaits_arrival,
+            needs_erasing: self.stale > 0 || self.epoch != epoch || self.is_unused(),
         }
+    }
+
+    /// Drops the visible messages, and the reservations for delayed and half messages.
+    pub(crate) const fn purge(&mut self) {
+        self.watermarks.purged_below = self.watermarks.next;
+        self.stale = self.stale.saturating_add(self.visible);
+        (self.visible, self.reserved, self.last_due) = (0, 0, TimestampMs(0));
     }
 
     /// Appends a visible message. Returns its position.

@@ -43,6 +43,7 @@
 //! | `work_finder` | what the next tick has to do |
 //! | `read`, `topic_read`, `peek`, `search`, `find_message`, `message_trace` | reads |
 //! | `queue`, `lane`, `lanes`, `fair_scheduler`, `message_index`, `leases`, `delays` | state in memory |
+//! | `lane_table`, `range_set`, `run_map`, `packed_map`, `packed_block` | compact containers for that state |
 //! | `keys`, `rows`, `load`, `packed_messages` | state on disk |
 //! | `directory`, `key_pairs`, `partition_counts` | the state machine of the directory |
 #![deny(
@@ -78,6 +79,7 @@ mod ids;
 mod key_pairs;
 mod keys;
 mod lane;
+mod lane_table;
 mod lanes;
 mod leases;
 pub mod limits;
@@ -96,6 +98,8 @@ mod name_records;
 mod name_release;
 mod names;
 mod outbox_record;
+mod packed_block;
+mod packed_map;
 mod packed_messages;
 mod partition;
 mod partition_counts;
@@ -169,6 +173,7 @@ pub use redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use refusal::Refusal;
 pub use reply::{LeasedMessage, Reply, TransactionCheck};
 pub use retry::{RetryStrategy, next_retry};
+pub use rewind::RewindRound;
 pub use search::{SearchCandidates, SearchCursor, SearchFilter, SearchPage};
 pub use subscription::{
     DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionChanges,

@@ -12,7 +12,7 @@ pub const MAX_NAMES: usize = 100_000;
 pub const NAME_CHECK_DELAY_MS: u64 = 60_000;
 /// Names that one tick of the directory checks.
 pub const MAX_TICK_NAME_CHECKS: usize = 256;
-/// Queues of one replication group: a queue takes about 4 KiB of memory.
+/// Queues of one replication group: a queue takes about 5 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
 /// Topics of one replication group (CMQ: 1000 per account).
 pub const MAX_TOPICS: usize = 1_000;
@@ -43,15 +43,16 @@ pub const DELIVERY_BITS: u32 = 44;
 /// therefore never exhaust the ids.
 pub const ID_SKIP_DIVISOR: u64 = 16;
 /// Bits of the lane in a position.
-pub const LANE_BITS: u32 = 24;
+pub const LANE_BITS: u32 = 25;
 /// Bits of the number within the lane in a position.
-pub const LANE_NUMBER_BITS: u32 = 40;
-/// Lanes of one queue besides its default lane. Each combination of priority, tenant and message
-/// group that has messages needs one. The migration of a queue from another replication group may
-/// create more.
-pub const MAX_LANES_PER_QUEUE: u64 = 100_000;
-/// Lanes of all queues of a replication group together: about 400 bytes of memory each.
-pub const MAX_LANES: u64 = 500_000;
+pub const LANE_NUMBER_BITS: u32 = 39;
+/// Lanes of all queues of a replication group together, besides their default lanes: 40 to 70 bytes
+/// of memory each. Each combination of priority, tenant and message group that has messages needs
+/// one. A queue leaves as many lanes free as it has, so a single one gets half of them.
+pub const MAX_LANES: u64 = 32_000_000;
+/// Lanes that one step changes, of work that concerns all lanes of a queue: erasing after a purge,
+/// and resuming after a migration.
+pub const MAX_LANES_PER_STEP: usize = 1_024;
 /// The highest priority; 0 is the lowest.
 pub const MAX_PRIORITY: u8 = 9;
 /// Priority of a message that has none (JMS: 4).
@@ -190,8 +191,6 @@ pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
 /// Longest lease. `Settle` cannot extend a lease beyond this time after the receive.
 pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
-/// Delayed messages of one queue (CMQ, 2020: 1,000,000).
-pub const MAX_DELAYED_PER_QUEUE: u64 = 1_000_000;
 /// Messages of one queue that were received and are not acked: leased, or ready again.
 pub const MAX_UNSETTLED_PER_QUEUE: u64 = 200_000;
 /// Unsettled messages of all queues of a replication group together: about 150 bytes of memory
@@ -204,7 +203,7 @@ pub const MAX_HALF_MESSAGES_PER_QUEUE: u64 = 10_000;
 pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// Commits and rollbacks that a queue remembers, so that repeating one succeeds.
 pub const MAX_TRANSACTION_OUTCOMES: usize = 1_024;
-/// Positions in one rewind command: at most one for each lane.
+/// Lanes that one round of a rewind looks at. Its command has at most one position for each.
 pub const MAX_REWIND_POSITIONS: usize = 1_024;
 
 /// Events that one queue keeps.
@@ -290,10 +289,6 @@ const _: () = assert!(MAX_TOPICS * 2 + MAX_QUEUE_SLOTS < MAX_QUEUE_ID as usize);
 const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
 const _: () = assert!(PAGE <= u16::MAX as u64 && MAX_PAGE_PIECES as u64 == PAGE);
 const _: () = assert!(PAGE.is_multiple_of(PACK_SIZE) && PACK_SIZE <= u8::MAX as u64);
-
-// During a migration, each lane may have a second, deferred lane (see `deferred_lanes`), and new
-// messages may create up to half of the per-queue limit in addition.
-const _: () = assert!(2 * MAX_LANES_PER_QUEUE + MAX_LANES_PER_QUEUE / 2 <= MAX_LANES);
 
 // Attributes.
 const _: () = assert!(PRIORITY_DEFAULT <= MAX_PRIORITY);

@@ -65,7 +65,8 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
         }
     }
     for queue in machine.queues.values_mut() {
-        queue.lanes.load_arrival(machine.incoming.contains_key(&queue.id));
+        queue.lanes.finish_loading(machine.incoming.contains_key(&queue.id));
+        queue.retained.finish_loading();
         queue.apply_group_batches();
         queue.update_due_index(&mut machine.due_queues);
         machine.lanes = machine.lanes.saturating_add(queue.lanes.count());
@@ -172,12 +173,13 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
     scan(rows, keys::COUNTERS, &mut |mut key, value| {
         let queue = queue_of(machine, &mut key)?;
         let row = CountersRow::from_bytes(value)?;
-        queue.lanes.load_default(row.default_lane, row.new_lane_start);
+        queue.lanes.load_counters(&row);
+        queue.retained.epoch = row.retained_epoch;
         queue.counters = row.counters;
         key.end()
     })?;
     for_each_row(rows, keys::LANE, machine, |queue, lane, value| {
-        queue.lanes.load(lane, QueueLane::from_bytes(value)?)
+        queue.lanes.load(lane, &QueueLane::from_bytes(value)?)
     })
 }
 

@@ -8,7 +8,6 @@ use machine::{GroupId, Layout, Rows, TimestampMs};
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
 use crate::ids::{MessageId, QueueId, TopicId};
-use crate::lane::LaneName;
 use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, PRIORITY_DEFAULT};
 use crate::names::stored_name;
 use crate::partition::split_partition_name;
@@ -135,10 +134,6 @@ impl MessageRow {
             self.origin.is_some() || self.published.is_some() || self.enqueued != self.sent;
         let has_only_body = self.headers.is_empty() && self.attribute_bytes == 0;
         self.is_in_default_lane() && has_only_body && !was_moved_or_delayed
-    }
-
-    pub(crate) fn lane_name(&self) -> LaneName {
-        LaneName::new(self.priority, &self.tenant, &self.group)
     }
 }
 

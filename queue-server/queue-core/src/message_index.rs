@@ -18,14 +18,15 @@
 //! that were purged or have expired, and so are not visible, until they are erased (see the floor
 //! in `lanes`).
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine::{DecodeError, Key, Layout, Rows};
 
 use crate::ids::{MessageId, QueueId};
 use crate::keys::{self, pack_of, pack_start};
+use crate::lanes::split_position;
 use crate::limits::{MAX_PAGE_PIECES, PAGE};
+use crate::packed_map::{PackedMap, narrow};
 use crate::range_set::RangeSet;
 use crate::run_map::{MessageRun, RunMap};
 
@@ -52,6 +53,38 @@ struct PageSummary {
     packing: Packing,
 }
 
+/// The summaries of the pages with messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Pages {
+    summaries: PackedMap<2, 2>,
+}
+
+impl Pages {
+    fn key(page: u64) -> [u64; 2] {
+        let [lane, number] = split_position(page_span(page).0);
+        [lane, page_of(number)]
+    }
+
+    /// The summary of a page. Its count is 0 if the page has no messages.
+    fn get(&self, page: u64) -> PageSummary {
+        let [count, packing] = self.summaries.get(Self::key(page)).unwrap_or_default();
+        let packing = match packing {
+            0 => Packing::None,
+            1 => Packing::All,
+            _ => Packing::Some,
+        };
+        PageSummary { count: narrow(count), packing }
+    }
+
+    fn put(&mut self, page: u64, PageSummary { count, packing }: PageSummary) {
+        self.summaries.insert(Self::key(page), [count.into(), packing as u64]);
+    }
+
+    fn remove(&mut self, page: u64) {
+        self.summaries.remove(Self::key(page));
+    }
+}
+
 /// A message that was removed from its position.
 pub(crate) struct RemovedMessage {
     pub(crate) id: MessageId,
@@ -65,8 +98,7 @@ pub(crate) struct RemovedMessage {
 pub(crate) struct MessageIndex {
     ready: RangeSet,
     ids: RunMap,
-    /// Pages with messages.
-    pages: BTreeMap<u64, PageSummary>,
+    pages: Pages,
     /// The bitmaps of the pages with [`Packing::Some`].
     bitmaps: BTreeMap<u64, PackedBitmap>,
     /// Pages for which the row of ready ranges has changed.
@@ -104,7 +136,7 @@ impl PackedBitmap {
 
 impl MessageIndex {
     /// The number of ready ranges and the number of id runs in memory.
-    pub(crate) fn pieces(&self) -> (usize, usize) {
+    pub(crate) const fn pieces(&self) -> (usize, usize) {
         (self.ready.ranges(), self.ids.run_count())
     }
 
@@ -139,7 +171,7 @@ impl MessageIndex {
         self.ids.get(seq)
     }
 
-    /// The present and former positions of `id`. Looks at every run; former positions are forgotten
+    /// The present and former positions of `id`. May look at every run; former positions are forgotten
     /// with their page.
     pub(crate) fn positions_of(&self, id: MessageId) -> impl Iterator<Item = u64> {
         self.ids.positions_of(id)
@@ -147,7 +179,7 @@ impl MessageIndex {
 
     pub(crate) fn is_packed(&self, seq: u64) -> bool {
         let page = page_of(seq);
-        match self.pages.get(&page).copied().unwrap_or_default().packing {
+        match self.pages.get(page).packing {
             Packing::None => false,
             Packing::All => true,
             Packing::Some => {
@@ -162,7 +194,10 @@ impl MessageIndex {
         let page = page_of(seq);
         self.dirty_ids.insert(page);
         let packing = if is_packed { Packing::All } else { Packing::None };
-        let summary = self.pages.entry(page).or_insert(PageSummary { count: 0, packing });
+        let mut summary = self.pages.get(page);
+        if summary.count == 0 {
+            summary.packing = packing;
+        }
         summary.count = summary.count.saturating_add(1);
         if summary.packing != packing {
             let were_packed = summary.packing == Packing::All;
@@ -176,6 +211,7 @@ impl MessageIndex {
                 bitmap.set(offset);
             }
         }
+        self.pages.put(page, summary);
         self.make_ready(seq, seq.saturating_add(1));
     }
 
@@ -195,15 +231,13 @@ impl MessageIndex {
     /// Removes a message that is not ready.
     pub(crate) fn remove(&mut self, seq: u64) -> RemovedMessage {
         let (id, page) = (self.id(seq), page_of(seq));
-        let mut packs = Vec::new();
-        if let Entry::Occupied(mut summary) = self.pages.entry(page) {
-            let count = summary.get().count.saturating_sub(1);
-            summary.get_mut().count = count;
-            if count == 0 {
-                let packing = summary.remove().packing;
-                packs = self.remove_page(page, packing);
-            }
+        let PageSummary { count, packing } = self.pages.get(page);
+        if count > 1 {
+            self.pages.put(page, PageSummary { count: count.saturating_sub(1), packing });
+            return RemovedMessage { id, packs: Vec::new() };
         }
+        self.pages.remove(page);
+        let packs = self.remove_page(page, packing);
         RemovedMessage { id, packs }
     }
 
@@ -237,7 +271,7 @@ impl MessageIndex {
                 count: u16::try_from(run.count).unwrap_or(u16::MAX),
                 first: run.id,
             };
-            let packing = self.pages.get(&page).copied().unwrap_or_default().packing;
+            let packing = self.pages.get(page).packing;
             let bitmap = self.bitmaps.get(&page).cloned();
             let row =
                 IdsRow { packing, bitmap, runs: self.ids.within(from, to).map(run).collect() };
@@ -264,7 +298,7 @@ impl MessageIndex {
     pub(crate) fn load_ids(&mut self, page: u64, row: IdsRow) -> Result<(), DecodeError> {
         let page_start = page_span(page).0;
         let mut previous_end = 0;
-        self.pages.entry(page).or_default().packing = row.packing;
+        self.pages.put(page, PageSummary { packing: row.packing, ..self.pages.get(page) });
         self.bitmaps.extend(row.bitmap.map(|bitmap| (page, bitmap)));
         for IdRun { start, count, first } in row.runs {
             let (start, count) = (u64::from(start), u64::from(count));
@@ -287,8 +321,9 @@ impl MessageIndex {
 
     /// Adds `count` loaded messages to the message count of a page.
     pub(crate) fn count_loaded_messages(&mut self, page: u64, count: u64) {
-        let summary = self.pages.entry(page).or_default();
+        let mut summary = self.pages.get(page);
         summary.count = summary.count.saturating_add(u16::try_from(count).unwrap_or(u16::MAX));
+        self.pages.put(page, summary);
     }
 }
 

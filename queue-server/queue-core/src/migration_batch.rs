@@ -308,9 +308,8 @@ impl Queue {
     /// Up to `count` visible messages. Those of deferred lanes come last, since they were sent
     /// later.
     fn visible_for_migration(&self, count: usize) -> Vec<u64> {
-        let is_deferred = |lane: &u32| self.lanes.is_deferred(*lane);
-        let regular = self.lanes.numbers_from(0).filter(|lane| !is_deferred(lane));
-        let deferred = self.lanes.numbers_from(0).filter(is_deferred);
+        let (regular, deferred) =
+            (self.lanes.visible_lanes(false, 0), self.lanes.visible_lanes(true, 0));
         self.list_visible(regular.chain(deferred), 0, count)
     }
 }

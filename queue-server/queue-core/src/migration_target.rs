@@ -14,7 +14,7 @@ use crate::half_messages::HalfMessage;
 use crate::ids::QueueId;
 use crate::keys;
 use crate::leases::Lease;
-use crate::limits::{MAX_LANES, MAX_LANES_PER_QUEUE, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
+use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
 use crate::message::MessageRow;
 use crate::migration::IncomingMigration;
 use crate::migration_messages::{
@@ -95,9 +95,8 @@ impl QueueMachine {
         Refusal::TooManyLeased
             .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
         Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
-        let lanes_fit =
-            request.lanes <= self.free_lanes() && request.lanes <= MAX_LANES_PER_QUEUE / 2;
-        Refusal::TooManyLanes.unless(lanes_fit)?;
+        // As any queue, it has to leave as many lanes free as it takes.
+        Refusal::TooManyLanes.unless(request.lanes.saturating_mul(2) <= self.free_lanes())?;
         let id = self.assign_id(rows)?;
         let attributes = request.attributes.relative_to(context.group);
         self.forget_located(&request.name, rows);
@@ -182,8 +181,8 @@ impl QueueMachine {
     /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
     /// from the group `from`.
     ///
-    /// Half of the queue's lanes are reserved for the migration. Transfers from the source of the
-    /// migration may use the reserved lanes, too. Transfers from other groups may not.
+    /// The lanes that a queue has to leave free are open to its migration. Transfers from the source
+    /// of the migration may use them, too. Transfers from other groups may not.
     pub(crate) fn accepts_before_opening(
         &self,
         from: GroupId,
@@ -245,21 +244,21 @@ impl QueueMachine {
 impl Queue {
     /// Whether there is a lane for a migrated message, or one can be created.
     ///
-    /// The limit per queue does not apply here, because waiting for a free lane could block the
+    /// The queue may take all free lanes here, because waiting for one could block the
     /// migration for ever: no lane is removed before the queue is open, and no deferred lane is
     /// removed before all messages have arrived.
     fn has_lane_for_migrated(&self, row: &MessageRow, free_lanes: u64) -> bool {
         let can_create_lane = free_lanes > 0 && self.lanes.count() < MAX_LANES;
         can_create_lane
-            || (self.lanes.exists(&row.lane_name())
-                && self.lanes.exists(&self.lanes.lane_for_new(row.lane_name())))
+            || (self.lanes.exists(&self.lanes.name_of(row))
+                && self.lanes.exists(&self.lanes.lane_for_new(self.lanes.name_of(row))))
     }
 
     /// Whether the lane for a new message exists, or the queue has fewer than `MAX_LANES` lanes.
-    /// The lower limit per queue is ignored.
+    /// How many lanes are free is ignored.
     fn has_lane_within_hard_limit(&self, row: &MessageRow) -> bool {
         self.lanes.count() < MAX_LANES
-            || self.lanes.exists(&self.lanes.lane_for_new(row.lane_name()))
+            || self.lanes.exists(&self.lanes.lane_for_new(self.lanes.name_of(row)))
     }
 
     /// Stores a migrated message in its former state.

@@ -1,7 +1,7 @@
 //! Purges a queue in two phases. The command *drops* the messages: it only marks them as deleted,
-//! by raising the floor of each lane (see `lanes`). Later ticks *erase* the rows and bodies of
-//! these *stale* messages in small steps. So the cost of the command does not depend on the number
-//! of visible messages, only on the number of lanes, leases and half messages.
+//! by raising the floor of each lane (see `lanes` and `lane_table`). Later ticks *erase* the rows and
+//! bodies of these *stale* messages in small steps. So the command does not visit each message or
+//! lane, only the leases and half messages.
 
 use machine::{Rows, TimestampMs};
 
@@ -10,7 +10,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::ids::DeliveryNumber;
 use crate::lanes::lane_start;
 use crate::leases::Lease;
-use crate::limits::MAX_ERASED_MESSAGES;
+use crate::limits::{MAX_ERASED_MESSAGES, MAX_LANES_PER_STEP};
 use crate::queue::Queue;
 
 impl Queue {
@@ -44,6 +44,7 @@ impl Queue {
     /// Erases a limited number of dropped messages. If the queue is deleted, it also erases leased
     /// messages.
     pub(crate) fn erase_batch(&mut self, rows: &mut Rows) -> WorkOutcome {
+        let has_stale_lanes = self.lanes.first_stale().is_some();
         let mut stale = self.take_stale(MAX_ERASED_MESSAGES);
         stale
             .append(&mut self.retained.take_stale(MAX_ERASED_MESSAGES.saturating_sub(stale.len())));
@@ -53,7 +54,7 @@ impl Queue {
         } else {
             Vec::new()
         };
-        if stale.is_empty() && leased.is_empty() {
+        if !has_stale_lanes && stale.is_empty() && leased.is_empty() {
             return WorkOutcome::NotDue;
         }
         for seq in stale {
@@ -77,10 +78,12 @@ impl Queue {
         leases.map(|(delivery, lease)| (delivery, lease.seq)).take(count).collect()
     }
 
-    /// Takes up to `count` messages below the floors out of the ready set.
+    /// Takes up to `count` messages below the floors out of the ready set, from a limited number
+    /// of lanes.
     fn take_stale(&mut self, count: usize) -> Vec<u64> {
         let mut seqs = Vec::new();
-        while let Some(lane) = self.lanes.first_stale().filter(|_| seqs.len() < count) {
+        for _ in 0..MAX_LANES_PER_STEP {
+            let Some(lane) = self.lanes.first_stale().filter(|_| seqs.len() < count) else { break };
             let span = (lane_start(lane), self.lanes.floor(lane));
             let stale = self.index.take_ready(span, count.saturating_sub(seqs.len()));
             self.lanes.take_stale(lane, u64::try_from(stale.len()).unwrap_or(u64::MAX));

@@ -26,19 +26,14 @@ use crate::half_messages::HalfMessages;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys::{self, pack_of};
 use crate::lane::LaneName;
-use crate::lanes::{DEFAULT_LANE, Lanes, lane_end, lane_of};
+use crate::lanes::{DEFAULT_LANE, Lanes, lane_end, lane_of, lane_start};
 use crate::leases::{Lease, Leases};
-use crate::limits::MAX_LANES_PER_QUEUE;
 use crate::message::{self, MessageRow};
 use crate::message_index::{MessageIndex, RemovedMessage};
 use crate::packed_messages::{MessagePack, OpenPack};
 use crate::queue_kind::QueueKind;
 use crate::retained::RetainedMessages;
 use crate::rows::{CountersRow, QueueCounters, QueueDefinition};
-
-/// The lane limit of a queue while it is migrated here. The other half of the usual limit is
-/// reserved for messages that have not arrived yet.
-const MAX_ARRIVING_LANES: u64 = MAX_LANES_PER_QUEUE / 2;
 
 /// A queue, live or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,6 +119,7 @@ impl Queue {
     pub(crate) fn is_erased(&self) -> bool {
         self.count() == 0
             && self.stale() == 0
+            && self.lanes.count() == 0
             && self.counters.dedup_ids.count == 0
             && self.events.is_erased()
     }
@@ -172,7 +168,7 @@ impl Queue {
 
     /// Up to `count` visible messages from `seq` on, in the order of positions.
     pub(crate) fn visible_from(&self, seq: u64, count: usize) -> Vec<u64> {
-        self.list_visible(self.lanes.numbers_from(lane_of(seq)), seq, count)
+        self.list_visible(self.lanes.visible_from(lane_of(seq)), seq, count)
     }
 
     /// Number of visible messages within `from..to`.
@@ -181,11 +177,15 @@ impl Queue {
             let (start, end) = self.visible_span(lane, from);
             if start < end.min(to) { self.index.count_ready((start, end.min(to))) } else { 0 }
         };
-        self.lanes.by_age().fold(0, |total, (_, lane)| total.saturating_add(count_in_lane(lane)))
+        let lanes = self.lanes.visible_from(lane_of(from));
+        lanes
+            .take_while(|lane| lane_start(*lane) < to)
+            .map(count_in_lane)
+            .fold(0, u64::saturating_add)
     }
 
     pub(crate) fn is_message_group(&self, lane: u32) -> bool {
-        self.lanes.get(lane).is_some_and(|lane| !lane.name.group.is_empty())
+        self.lanes.get(lane).is_some_and(|lane| lane.name.has_group())
     }
 
     pub(crate) fn is_visible(&self, seq: u64) -> bool {
@@ -198,16 +198,16 @@ impl Queue {
     }
 
     /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole state
-    /// machine may still create.
+    /// machine may still create. A queue leaves as many free as it has, so that it cannot keep the
+    /// other queues from creating any.
     pub(crate) fn has_lane_capacity(&self, count: usize, free_lanes: u64) -> bool {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
-        let max = if self.lanes.is_arriving { MAX_ARRIVING_LANES } else { MAX_LANES_PER_QUEUE };
-        count <= free_lanes && self.lanes.count().saturating_add(count) <= max
+        self.lanes.count().saturating_add(count) <= free_lanes.saturating_sub(count)
     }
 
     /// Whether there is a lane for a message from another queue, or one can be created.
     pub(crate) fn has_lane_for(&self, row: &MessageRow, free_lanes: u64) -> bool {
-        let name = self.lanes.lane_for_new(row.lane_name());
+        let name = self.lanes.lane_for_new(self.lanes.name_of(row));
         self.lanes.has_position_for_transfer(&name)
             && (self.lanes.exists(&name) || self.has_lane_capacity(1, free_lanes))
     }
@@ -217,7 +217,7 @@ impl Queue {
         if row.is_in_default_lane() {
             return DEFAULT_LANE;
         }
-        let name = self.lanes.lane_for_new(row.lane_name());
+        let name = self.lanes.lane_for_new(self.lanes.name_of(row));
         self.get_or_create_lane(&name)
     }
 
@@ -235,7 +235,7 @@ impl Queue {
 
     /// As [`Self::append`], to the regular lane even if there is a deferred one.
     pub(crate) fn append_migrated(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
-        let lane = self.get_or_create_lane(&row.lane_name());
+        let lane = self.get_or_create_lane(&self.lanes.name_of(row));
         self.append_to(lane, row, rows)
     }
 
@@ -392,6 +392,9 @@ impl Queue {
             default_lane: self.lanes.default_lane(),
             new_lane_start: self.lanes.new_lane_start(),
             counters: self.counters.clone(),
+            hash_key: self.lanes.hash_key,
+            lane_epoch: self.lanes.epoch(),
+            retained_epoch: self.retained.epoch,
         };
         rows.put(keys::counters(self.id), row.to_bytes());
         self.lanes.write(self.id, rows);

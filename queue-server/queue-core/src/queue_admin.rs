@@ -73,6 +73,7 @@ impl QueueMachine {
         rows.put(keys::definition(id), definition.to_bytes());
         let mut queue = Queue::new(id, definition);
         queue.counters.next_delivery = next_delivery;
+        queue.lanes.hash_key = context.seed;
         queue.apply_group_batches();
         self.queues.insert(id, queue);
         self.dirty.insert(id);
@@ -140,6 +141,7 @@ impl QueueMachine {
         self.forget_incoming(id, rows);
         self.change_queue(id, |queue| {
             queue.purge(now, rows);
+            queue.lanes.is_arriving = false;
             queue.forget_outcomes(rows);
             queue.events.drop_all(id, rows);
             queue.definition.is_deleted = true;

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use machine::{GroupId, TimestampMs};
 
 use crate::ids::{QueueId, TopicId};
-use crate::limits::MAX_LANES;
 use crate::migration::{IncomingMigration, OutgoingMigration};
 use crate::names::stored_name;
 use crate::queue::Queue;
@@ -130,6 +129,6 @@ impl QueueMachine {
 
     /// How many lanes may still be created.
     pub(crate) const fn free_lanes(&self) -> u64 {
-        MAX_LANES.saturating_sub(self.lanes)
+        self.row.lane_limit.lanes.saturating_sub(self.lanes)
     }
 }

@@ -2,13 +2,20 @@
 //!
 //! Invariant: adjacent ranges are merged, so sets with the same numbers compare equal.
 
-use std::collections::BTreeMap;
+use crate::lanes::{join_position, split_position};
+use crate::packed_map::PackedMap;
 
-/// A set of `u64`. `ranges` maps the start of each range to its exclusive end.
+/// A set of `u64`. `ranges` maps the start of each range to its length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RangeSet {
-    ranges: BTreeMap<u64, u64>,
+    ranges: PackedMap<2, 1>,
     len: u64,
+}
+
+/// The start and the exclusive end of a stored range.
+const fn to_range((start, [len]): ([u64; 2], [u64; 1])) -> (u64, u64) {
+    let start = join_position(start);
+    (start, start.saturating_add(len))
 }
 
 impl RangeSet {
@@ -18,26 +25,42 @@ impl RangeSet {
     }
 
     /// How many ranges are stored.
-    pub(crate) fn ranges(&self) -> usize {
+    pub(crate) const fn ranges(&self) -> usize {
         self.ranges.len()
     }
 
     pub(crate) fn contains(&self, number: u64) -> bool {
-        self.ranges.range(..=number).next_back().is_some_and(|(_, end)| number < *end)
+        self.last_starting_by(number).is_some_and(|(_, end)| number < end)
+    }
+
+    /// The last range that starts at `number` or before.
+    fn last_starting_by(&self, number: u64) -> Option<(u64, u64)> {
+        self.ranges.last_up_to(split_position(number)).map(to_range)
+    }
+
+    /// The ranges that start at `number` or later.
+    fn starting_from(&self, number: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.ranges.iter_from(split_position(number)).map(to_range)
+    }
+
+    fn put(&mut self, start: u64, end: u64) {
+        self.ranges.insert(split_position(start), [end.saturating_sub(start)]);
+    }
+
+    /// Adds or removes a number, if `was_member` and `is_member` differ.
+    pub(crate) fn update(&mut self, number: u32, was_member: bool, is_member: bool) {
+        let (start, end) = (u64::from(number), u64::from(number).saturating_add(1));
+        match (was_member, is_member) {
+            (false, true) => self.insert(start, end),
+            (true, false) => self.cut(start, end),
+            _ => {}
+        }
     }
 
     /// Adds `start..end`. None of it may be in the set.
     pub(crate) fn insert(&mut self, start: u64, end: u64) {
-        let preceding = self
-            .ranges
-            .range(..=start)
-            .next_back()
-            .map(|(other_start, other_end)| (*other_start, *other_end));
-        let following = self
-            .ranges
-            .range(start..)
-            .next()
-            .map(|(other_start, other_end)| (*other_start, *other_end));
+        let (preceding, following) =
+            (self.last_starting_by(start), self.starting_from(start).next());
         let is_free = preceding.is_none_or(|(_, other_end)| other_end <= start)
             && following.is_none_or(|(other_start, _)| end <= other_start);
         assert!(start < end && is_free, "a number is inserted twice");
@@ -47,20 +70,18 @@ impl RangeSet {
             .map_or(start, |(other_start, _)| other_start);
         let end = match following.filter(|(other_start, _)| *other_start == end) {
             Some((other_start, other_end)) => {
-                self.ranges.remove(&other_start);
+                self.ranges.remove(split_position(other_start));
                 other_end
             }
             None => end,
         };
-        self.ranges.insert(start, end);
+        self.put(start, end);
     }
 
     /// The first range that ends after `floor`, clipped to start at `floor` or later.
     fn range_from(&self, floor: u64) -> Option<(u64, u64)> {
-        let containing = self.ranges.range(..=floor).next_back().filter(|(_, end)| floor < **end);
-        containing
-            .map(|(_, end)| (floor, *end))
-            .or_else(|| self.ranges.range(floor..).next().map(|(start, end)| (*start, *end)))
+        let containing = self.last_starting_by(floor).filter(|(_, end)| floor < *end);
+        containing.map(|(_, end)| (floor, end)).or_else(|| self.starting_from(floor).next())
     }
 
     /// The first number that is not less than `floor`.
@@ -75,11 +96,10 @@ impl RangeSet {
 
     /// The ranges within `from..to`, clipped to it.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
-        let containing = self.range_from(from).filter(|(start, _)| *start == from && from < to);
-        let following = self
-            .ranges
-            .range(from.saturating_add(1).min(to)..to)
-            .map(|(start, end)| (*start, *end));
+        let containing = self.last_starting_by(from).filter(|(_, end)| from < to.min(*end));
+        let containing = containing.map(|(_, end)| (from, end));
+        let following =
+            self.starting_from(from.saturating_add(1)).take_while(move |(start, _)| *start < to);
         containing.into_iter().chain(following).map(move |(start, end)| (start, end.min(to)))
     }
 
@@ -121,24 +141,20 @@ impl RangeSet {
 
     /// The last number less than `ceiling`.
     pub(crate) fn last_below(&self, ceiling: u64) -> Option<u64> {
-        let (_, end) = self.ranges.range(..ceiling).next_back()?;
-        Some((*end).min(ceiling).saturating_sub(1))
+        let (_, end) = self.last_starting_by(ceiling.checked_sub(1)?)?;
+        Some(end.min(ceiling).saturating_sub(1))
     }
 
     /// Removes `start..end`, which must lie within one range.
     fn cut(&mut self, start: u64, end: u64) {
-        let containing = self
-            .ranges
-            .range(..=start)
-            .next_back()
-            .map(|(range_start, range_end)| (*range_start, *range_end));
-        let Some((range_start, range_end)) = containing else { return };
-        self.ranges.remove(&range_start);
+        let Some((range_start, range_end)) = self.last_starting_by(start) else { return };
         if range_start < start {
-            self.ranges.insert(range_start, start);
+            self.put(range_start, start);
+        } else {
+            self.ranges.remove(split_position(range_start));
         }
         if end < range_end {
-            self.ranges.insert(end, range_end);
+            self.put(end, range_end);
         }
         self.len = self.len.saturating_sub(end.saturating_sub(start));
     }

@@ -80,8 +80,8 @@ pub struct MessageCounts {
     pub arriving: u64,
 }
 
-/// What a queue has in memory. It does not grow with the backlog, only with gaps in it and with
-/// messages that are being processed.
+/// What a queue has in memory. It does not grow with the backlog, only with its lanes, with gaps in
+/// it and with messages that are being processed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
     /// Ranges of ready positions.
@@ -274,7 +274,7 @@ impl QueueMachine {
 
     /// When the oldest visible or leased message was enqueued (CMQ: minMsgTime). This scans every
     /// lease in memory. It reads one row for each lane with leases (at most 1,000), and one for
-    /// each lane that may contain the oldest visible message.
+    /// each lane that may contain the oldest visible message (as many).
     ///
     /// Errors: as [`Self::message`].
     pub fn oldest_unconsumed(
@@ -292,7 +292,7 @@ impl QueueMachine {
         let seqs: Vec<u64> = first_leased.into_values().take(MAX_SEARCH_ROWS).collect();
         let leased = self.messages(rows, queue.id, &seqs)?;
         let oldest = leased.into_iter().flatten().map(|row| row.enqueued).min();
-        self.min_with_oldest_visible(rows, queue, oldest, usize::MAX)
+        self.min_with_oldest_visible(rows, queue, oldest, MAX_SEARCH_ROWS)
     }
 
     /// When the oldest visible message was enqueued: how far consumers are behind. Errors: as

@@ -11,7 +11,6 @@ use crate::dedup::{DedupEntry, DedupKey, FirstResult};
 use crate::event::{EventKind, NewEvent};
 use crate::fair_scheduler::ServiceKey;
 use crate::ids::DeliveryNumber;
-use crate::lane::QueueLane;
 use crate::lanes::{lane_end, lane_of};
 use crate::leases::Lease;
 use crate::limits::{MAX_BATCH, MAX_LEASE_MS, MAX_UNSETTLED_PER_QUEUE};
@@ -172,7 +171,7 @@ impl Queue {
     /// The first lane in service order with a message that was received before, searching at most
     /// `max_lanes` lanes.
     ///
-    /// There may be 100,000 lanes without redeliveries, or 100,000 with them. So two searches are
+    /// There may be millions of lanes without redeliveries, or 200,000 with them. So two searches are
     /// interleaved, one through the lanes in service order and one through the redeliveries. The
     /// first to finish gives the result.
     fn next_redelivery_lane(&self, max_lanes: usize) -> Option<u32> {
@@ -205,7 +204,7 @@ impl Queue {
         capacity: &mut u64,
     ) -> Result<Vec<u64>, Refusal> {
         let limit = if self.is_message_group(lane) {
-            let ready = self.lanes.get(lane).map_or(0, QueueLane::ready);
+            let ready = self.lanes.get(lane).map_or(0, |lane| lane.ready(self.lanes.has_batches()));
             usize::try_from(ready).unwrap_or(usize::MAX).min(wanted)
         } else if is_only {
             wanted

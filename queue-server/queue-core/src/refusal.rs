@@ -51,7 +51,6 @@ refusals! {
     HeadersOutOfRange = 19, "the message has too many headers or attributes, or one that is too long or has no name";
     SendTooLarge = 20, "the batch of messages is too large";
     QueueFull = 21, "the queue is full";
-    TooManyDelayed = 22, "the queue has too many delayed messages";
     TooManyLeased = 23, "too many messages were received and not acked";
     StaleReceipt = 24, "the receipt is unknown, or its lease has ended";
     NumbersExhausted = 25, "ids are exhausted, or the replication group id is too large";
@@ -60,7 +59,7 @@ refusals! {
     MessageGroupOutOfRange = 28, "the message group name is longer than 128 bytes";
     DedupIdOutOfRange = 29, "the deduplication id or the idempotency key is longer than 128 bytes";
     DedupWindowOutOfRange = 30, "dedup_window_s is out of range";
-    TooManyLanes = 31, "too many combinations of priority, tenant and message group are in use";
+    TooManyLanes = 31, "the queues of this Raft group hold too many message groups and tenants: consume messages, or move a queue to another group";
     IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
     TransactionOutOfRange = 35, "the transaction policy is out of range";
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";

@@ -18,7 +18,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::ids::QueueId;
 use crate::keys::{self, pack_of, pack_start};
 use crate::lane::OldestMessage;
-use crate::lanes::lane_of;
+use crate::lanes::{lane_of, lane_start};
 use crate::limits::MAX_REWIND_POSITIONS;
 use crate::load::row_error;
 use crate::message::MessageRow;
@@ -27,6 +27,15 @@ use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
+
+/// The part of a rewind that fits into one command.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RewindRound {
+    /// The positions for [`crate::Command::Rewind`].
+    pub positions: Vec<u64>,
+    /// Where the next round starts, or `None` if this is the last one.
+    pub next: Option<u64>,
+}
 
 impl Queue {
     /// For the refusals, see [`crate::Command::Rewind`].
@@ -94,8 +103,8 @@ impl QueueMachine {
     /// has messages to restore. Each is the position of the first message in the lane that was
     /// enqueued at `to` or later, whether that message is retained or not.
     ///
-    /// At most [`MAX_REWIND_POSITIONS`] are returned. For the remaining lanes, call this again with
-    /// the last returned position as `after`. Do not start from the first lane again: consumers may
+    /// A round looks at [`MAX_REWIND_POSITIONS`] lanes. For the remaining lanes, call this again
+    /// with [`RewindRound::next`] as `from`. Do not start from the first lane again: consumers may
     /// have acked the restored messages by then, and these would be restored a second time.
     ///
     /// Reads a few dozen rows for each lane. Errors: the store failed, or a row is damaged.
@@ -104,20 +113,17 @@ impl QueueMachine {
         rows: &dyn RowSource,
         queue: QueueId,
         to: TimestampMs,
-        after: Option<u64>,
-    ) -> Result<Vec<u64>, StoreFailure> {
-        let Some(queue) = self.live_queue(queue) else { return Ok(Vec::new()) };
+        from: Option<u64>,
+    ) -> Result<RewindRound, StoreFailure> {
+        let Some(queue) = self.live_queue(queue) else { return Ok(RewindRound::default()) };
         let mut positions = Vec::new();
-        let is_after = |lane: &u32| after.is_none_or(|seq| lane_of(seq) < *lane);
-        for lane in queue.retained.lanes().filter(is_after) {
+        let mut lanes = queue.retained.lanes_from(from.map_or(0, lane_of));
+        for lane in lanes.by_ref().take(MAX_REWIND_POSITIONS) {
             let first = first_enqueued_since(rows, queue, lane, to)?;
             positions
                 .extend(first.filter(|first| queue.retained.first_from(lane, *first).is_some()));
-            if positions.len() == MAX_REWIND_POSITIONS {
-                break;
-            }
         }
-        Ok(positions)
+        Ok(RewindRound { positions, next: lanes.next().map(lane_start) })
     }
 }
 

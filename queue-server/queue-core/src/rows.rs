@@ -7,6 +7,7 @@ use crate::address::BlockedReason;
 use crate::attributes::Attributes;
 use crate::ids::QueueId;
 use crate::lane::{ServiceTime, Watermarks};
+use crate::limits::MAX_LANES;
 use crate::subscription::DeliveryFailure;
 use crate::totals::QueueTotals;
 
@@ -20,6 +21,20 @@ pub(crate) struct MachineRow {
     pub(crate) min_token: u64,
     /// The greatest token or epoch that this group has seen.
     pub(crate) last_epoch: u64,
+    pub(crate) lane_limit: LaneLimit,
+}
+
+/// The limit on the lanes of all queues of a replication group. It is stored, so that the replicas
+/// refuse the same sends even while their releases have different defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub(crate) struct LaneLimit {
+    pub(crate) lanes: u64,
+}
+
+impl Default for LaneLimit {
+    fn default() -> Self {
+        Self { lanes: MAX_LANES }
+    }
 }
 
 /// The state of a queue that only management commands change.
@@ -56,6 +71,12 @@ pub(crate) struct CountersRow {
     pub(crate) default_lane: (Watermarks, ServiceTime),
     /// See [`crate::lanes::Lanes::new_lane_start`].
     pub(crate) new_lane_start: u64,
+    /// See [`crate::lane::NameHash`].
+    pub(crate) hash_key: u64,
+    /// See `lane_table`.
+    pub(crate) lane_epoch: u32,
+    /// See `retained`.
+    pub(crate) retained_epoch: u32,
 }
 
 /// Counters over all lanes of a queue.

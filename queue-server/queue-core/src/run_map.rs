@@ -7,9 +7,9 @@
 //! Invariant: runs that continue each other are merged, so maps with the same contents compare
 //! equal.
 
-use std::collections::BTreeMap;
-
 use crate::ids::MessageId;
+use crate::lanes::{join_position, split_position};
+use crate::packed_map::PackedMap;
 
 /// Consecutive positions with consecutive ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,39 +23,64 @@ pub(crate) struct MessageRun {
 /// Message ids by position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunMap {
-    runs: BTreeMap<u64, MessageRun>,
+    /// The first position of each run, with its id and its count.
+    runs: PackedMap<2, 2>,
+}
+
+const fn to_run((first, [id, count]): ([u64; 2], [u64; 2])) -> (u64, MessageRun) {
+    (join_position(first), MessageRun { id: MessageId(id), count })
 }
 
 impl RunMap {
     /// How many runs are stored.
-    pub(crate) fn run_count(&self) -> usize {
+    pub(crate) const fn run_count(&self) -> usize {
         self.runs.len()
+    }
+
+    /// The last run that starts at `seq` or before.
+    fn last_starting_by(&self, seq: u64) -> Option<(u64, MessageRun)> {
+        self.runs.last_up_to(split_position(seq)).map(to_run)
+    }
+
+    /// The runs that overlap `from..to`.
+    fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, MessageRun)> {
+        let contains = |(first, run): &(u64, MessageRun)| from < first.saturating_add(run.count);
+        let start = self.last_starting_by(from).filter(contains).map_or(from, |(first, _)| first);
+        let runs = self.runs.iter_from(split_position(start)).map(to_run);
+        runs.take_while(move |(first, _)| from.max(*first) < to)
+    }
+
+    fn put(&mut self, seq: u64, run: MessageRun) {
+        self.runs.insert(split_position(seq), [run.id.0, run.count]);
     }
 
     /// Adds a run at unused positions. It is merged with the preceding run only, so the caller must
     /// ensure that no existing run continues it.
     pub(crate) fn push(&mut self, seq: u64, run: MessageRun) {
-        if let Some((previous_start, previous)) = self.runs.range_mut(..=seq).next_back() {
+        if let Some((previous_start, previous)) = self.last_starting_by(seq) {
             let end = previous_start.saturating_add(previous.count);
             assert!(end <= seq, "a position is used twice");
             if end == seq && previous.id.plus(previous.count) == run.id {
-                previous.count = previous.count.saturating_add(run.count);
-                return;
+                let count = previous.count.saturating_add(run.count);
+                return self.put(previous_start, MessageRun { count, ..previous });
             }
         }
-        self.runs.insert(seq, run);
+        self.put(seq, run);
     }
 
     /// The id at `seq`.
     pub(crate) fn get(&self, seq: u64) -> Option<MessageId> {
-        let (first, run) = self.runs.range(..=seq).next_back()?;
-        let steps = seq.saturating_sub(*first);
+        let (first, run) = self.last_starting_by(seq)?;
+        let steps = seq.saturating_sub(first);
         (steps < run.count).then(|| run.id.plus(steps))
     }
 
-    /// The positions of `id`. Reads all runs.
+    /// The positions of `id`. Reads the runs of all blocks whose ids are around it.
     pub(crate) fn positions_of(&self, id: MessageId) -> impl Iterator<Item = u64> {
-        self.runs.iter().filter_map(move |(first, run)| {
+        let runs = self.runs.iter_where(move |([min_id, _], [max_id, max_count])| {
+            (min_id..=max_id.saturating_add(max_count)).contains(&id.0)
+        });
+        runs.map(to_run).filter_map(move |(first, run)| {
             let steps = id.0.checked_sub(run.id.0).filter(|steps| *steps < run.count)?;
             Some(first.saturating_add(steps))
         })
@@ -63,40 +88,32 @@ impl RunMap {
 
     /// The runs within `from..to`, clipped to it.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, MessageRun)> {
-        let start = self.runs.range(..=from).next_back().map_or(from, |(first, _)| *first).min(to);
-        self.runs.range(start..to).filter_map(move |(first, run)| {
-            let end = first.saturating_add(run.count).min(to);
-            let begin = (*first).max(from);
-            let id = run.id.plus(begin.saturating_sub(*first));
-            (begin < end).then(|| (begin, MessageRun { id, count: end.saturating_sub(begin) }))
+        self.overlapping(from, to).map(move |(first, run)| {
+            let (begin, end) = (first.max(from), first.saturating_add(run.count).min(to));
+            let id = run.id.plus(begin.saturating_sub(first));
+            (begin, MessageRun { id, count: end.saturating_sub(begin) })
         })
     }
 
     /// The first and the last position within `from..to`.
     pub(crate) fn first_and_last(&self, from: u64, to: u64) -> Option<(u64, u64)> {
         let (first, _) = self.within(from, to).next()?;
-        let (last_run_start, run) = self.runs.range(..to).next_back()?;
+        let (last_run_start, run) = self.last_starting_by(to.checked_sub(1)?)?;
         Some((first, last_run_start.saturating_add(run.count).min(to).saturating_sub(1)))
     }
 
     /// Removes `from..to`.
     pub(crate) fn remove_range(&mut self, from: u64, to: u64) {
-        let start = self.runs.range(..=from).next_back().map_or(from, |(first, _)| *first).min(to);
-        let overlapping: Vec<(u64, MessageRun)> =
-            self.runs.range(start..to).map(|(first, run)| (*first, *run)).collect();
+        let overlapping: Vec<(u64, MessageRun)> = self.overlapping(from, to).collect();
         for (first, run) in overlapping {
             let end = first.saturating_add(run.count);
-            if end <= from {
-                continue;
-            }
-            self.runs.remove(&first);
+            self.runs.remove(split_position(first));
             if first < from {
-                self.runs
-                    .insert(first, MessageRun { id: run.id, count: from.saturating_sub(first) });
+                self.put(first, MessageRun { id: run.id, count: from.saturating_sub(first) });
             }
             if to < end {
                 let id = run.id.plus(to.saturating_sub(first));
-                self.runs.insert(to, MessageRun { id, count: end.saturating_sub(to) });
+                self.put(to, MessageRun { id, count: end.saturating_sub(to) });
             }
         }
     }

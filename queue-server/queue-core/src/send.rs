@@ -16,8 +16,8 @@ use crate::ids::MessageId;
 use crate::keys;
 use crate::lane::LaneName;
 use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_DELAYED_PER_QUEUE, MAX_HALF_MESSAGES_PER_QUEUE,
-    MAX_MESSAGE_GROUP_BYTES, MAX_PRIORITY, MAX_SEND_BYTES, MAX_TENANT_BYTES, PRIORITY_DEFAULT,
+    MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_MESSAGE_GROUP_BYTES,
+    MAX_PRIORITY, MAX_SEND_BYTES, MAX_TENANT_BYTES, PRIORITY_DEFAULT,
 };
 use crate::message::{MessageRow, headers_fit, size};
 use crate::message_attributes::check_body;
@@ -204,10 +204,6 @@ impl Queue {
         let total = self.count().saturating_add(count);
         Refusal::QueueFull
             .unless(count == 0 || total <= self.definition.attributes.max_messages)?;
-        let delayed = new_messages.iter().filter(|message| self.delay_ms(message) > 0).count();
-        let delayed_total =
-            self.delays.count().saturating_add(u64::try_from(delayed).unwrap_or(u64::MAX));
-        Refusal::TooManyDelayed.unless(delayed == 0 || delayed_total <= MAX_DELAYED_PER_QUEUE)?;
         let last_count = self.counters.next_message.saturating_add(count.saturating_sub(1));
         Refusal::NumbersExhausted
             .unless(count == 0 || MessageId::new(context.group, self.id, last_count).is_some())
@@ -238,7 +234,7 @@ impl Queue {
                 || !message.group.is_empty()
         };
         let names = new_messages.iter().filter(needs_own_lane).map(|message| {
-            let name = LaneName::new(message.priority, &message.tenant, &message.group);
+            let name = self.lanes.name(message.priority, &message.tenant, &message.group);
             self.lanes.lane_for_new(name)
         });
         let new_lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();

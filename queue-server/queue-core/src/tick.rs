@@ -114,6 +114,7 @@ impl QueueMachine {
                 self.forget_if_erased(queue, rows);
                 outcome
             }
+            (DueWork::ResumeLanes { queue }, _) => self.change_queue(queue, Queue::resume_lanes),
             (DueWork::Redrive { .. }, _) | (_, None) => None,
         };
         outcome.unwrap_or(WorkOutcome::NotDue)
@@ -182,6 +183,15 @@ impl QueueMachine {
 }
 
 impl Queue {
+    /// Resumes further deferred lanes, see `deferred_lanes`.
+    fn resume_lanes(&mut self) -> WorkOutcome {
+        if !self.lanes.has_lanes_to_resume() {
+            return WorkOutcome::NotDue;
+        }
+        self.lanes.resume_deferred();
+        WorkOutcome::Readied(self.id)
+    }
+
     /// Makes a delayed message visible if it is due, or erases it if it was purged.
     fn end_delay(
         &mut self,

@@ -17,7 +17,7 @@ use crate::keys;
 use crate::leases::Lease;
 use crate::limits::{
     EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_WINDOWS, MAX_TICK_ERASES,
-    MAX_TICK_EVENT_ERASES, MAX_TICK_FORWARDS, MAX_TICK_ITEMS,
+    MAX_TICK_EVENT_ERASES, MAX_TICK_FORWARDS, MAX_TICK_ITEMS, MAX_TICK_MIGRATIONS,
 };
 use crate::load::row_error;
 use crate::queue::Queue;
@@ -51,6 +51,7 @@ pub(crate) fn find_due_work(
         finder.add_leases(queue)?;
         finder.add_delays(queue)?;
         finder.add_half_messages(queue);
+        finder.add_lanes_to_resume(queue);
         finder.add_dead_letters_by_age(queue)?;
         finder.add_expired(queue)?;
         finder.add_expired_retained(queue)?;
@@ -276,6 +277,16 @@ impl WorkFinder<'_> {
         Ok(row.is_some_and(|row| row.enqueued.plus(age_ms) <= self.now))
     }
 
+    fn add_lanes_to_resume(&mut self, queue: &Queue) {
+        let is_resume = |item: &DueWork| matches!(item, DueWork::ResumeLanes { .. });
+        if queue.lanes.has_lanes_to_resume()
+            && self.free_items() > 0
+            && self.count_items(is_resume) < MAX_TICK_MIGRATIONS
+        {
+            self.items.push(DueWork::ResumeLanes { queue: queue.id });
+        }
+    }
+
     fn add_half_messages(&mut self, queue: &Queue) {
         let expired =
             queue.half_messages.expired(queue.definition.attributes.retention_ms(), self.now);
@@ -394,7 +405,7 @@ impl WorkFinder<'_> {
             self.scan_delays(queue, (0, queue.counters.delay_epoch), TimestampMs(u64::MAX))?;
         }
         let erases = self.count_items(|item| matches!(item, DueWork::Erase { .. }));
-        let has_stale = queue.lanes.stale() > 0 || queue.retained.stale() > 0;
+        let has_stale = queue.lanes.first_stale().is_some() || queue.retained.stale() > 0;
         let has_messages_to_erase =
             has_stale || (queue.definition.is_deleted && queue.leases.len() > 0);
         if has_messages_to_erase && erases < MAX_TICK_ERASES && self.free_items() > 0 {
@@ -455,6 +466,7 @@ impl Queue {
             self.delays.next_due(),
             self.half_messages.next_expiry(attributes.retention_ms()),
             self.next_forward(),
+            self.lanes.has_lanes_to_resume().then_some(TimestampMs(0)),
             self.lanes.oldest().map(|oldest| oldest.plus(attributes.retention_ms())),
             self.next_dead_letter_by_age(),
             self.retained.oldest().map(|oldest| oldest.plus(attributes.rewind_ms())),
@@ -465,7 +477,7 @@ impl Queue {
     }
 
     fn needs_erasing(&self) -> bool {
-        self.stale() > 0 || self.definition.is_deleted
+        self.stale() > 0 || self.lanes.first_stale().is_some() || self.definition.is_deleted
     }
 }
 

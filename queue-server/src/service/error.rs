@@ -335,7 +335,6 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         }
         Refusal::TooManyQueues
         | Refusal::QueueFull
-        | Refusal::TooManyDelayed
         | Refusal::TooManyLeased
         | Refusal::NumbersExhausted
         | Refusal::TooManyLanes

@@ -12,7 +12,7 @@ use machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
 use proto::queue::v1::*;
 use queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use queue_core::{
-    Command, MessageId, QueueMachine, Refusal, Reply, SearchCandidates, TopicCommand,
+    Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
 };
 use replica::{Group, View};
 use tokio::time::{Instant, timeout_at};
@@ -31,7 +31,7 @@ const MAX_EVENTS_PER_PAGE: u32 = 1_000;
 /// Each round of a rewind restores up to 1024 lanes (sub-queues by priority, tenant and message
 /// group). There must be enough rounds for all lane numbers, because a migrated queue may use every
 /// one of them.
-const MAX_REWIND_ROUNDS: usize = 1_024;
+const MAX_REWIND_ROUNDS: usize = 65_536;
 
 const _: () = assert!((MAX_REWIND_ROUNDS * MAX_REWIND_POSITIONS) as u64 >= 2 * MAX_LANES);
 
@@ -193,14 +193,13 @@ impl QueueService {
             return Ok(RewindReply { messages });
         }
         let (to, deadline) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
-        let (mut messages, mut after) = (0_u64, None);
+        let (mut messages, mut from) = (0_u64, None);
         let rounds = async {
             for _ in 0..MAX_REWIND_ROUNDS {
-                let positions = group
-                    .read(|view| view.machine.rewind_positions(view.rows, queue, to, after))
+                let RewindRound { positions, next } = group
+                    .read(|view| view.machine.rewind_positions(view.rows, queue, to, from))
                     .await??;
-                let last_position = positions.last().copied();
-                let is_last_round = positions.len() < MAX_REWIND_POSITIONS;
+                let is_last_round = next.is_none();
                 // An id that was used or has expired must be refused before anything is rewound.
                 let round_request = match is_last_round || !group.is_new(request) {
                     true => std::mem::replace(&mut request, RequestId::NONE),
@@ -218,7 +217,7 @@ impl QueueService {
                 if is_last_round {
                     return Ok(());
                 }
-                after = last_position;
+                from = next;
             }
             Err(ServiceError::unknown("the rewind is incomplete; repeat it"))
         };

@@ -6,9 +6,7 @@ use machine::{
     DeliveryReply, GroupId, Layout as _, Machine as _, OutboxStatus, OutboxStream, SystemCommand,
 };
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
-use queue_core::limits::{
-    DEAD_LETTER_RETRY_MS, MAX_IN_TRANSIT, MAX_LANES_PER_QUEUE, REDRIVE_POLL_MS, REDRIVE_RETRY_MS,
-};
+use queue_core::limits::{DEAD_LETTER_RETRY_MS, MAX_IN_TRANSIT, REDRIVE_POLL_MS, REDRIVE_RETRY_MS};
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, DeadLetterPolicy,
     DueWork, NewMessage, QueueAddress, QueueId, RedriveFilter, RedriveOptions, RedriveState,
@@ -399,34 +397,16 @@ fn cutover_waits_for_messages_in_transit() {
     assert_eq!((third.counts(moved), remote.counts(dead)), ((0, 0, 0), (2, 0, 0)));
 }
 
-/// The row of a lane (the ordered list of one message group) that is kept alive by one delayed
-/// message. Tests insert such rows to reach the limit on lanes.
-pub(crate) fn lane_row(queue: QueueId, number: u64) -> (Vec<u8>, Vec<u8>) {
-    let key = [vec![0x1a], queue.0.to_be_bytes().to_vec(), number.to_be_bytes().to_vec()].concat();
-    let group = format!("lane{number:06}");
-    // The value starts with the version, the priority, an empty tenant and the message group. Then
-    // come the next position, zeros for the watermarks and service times, one reserved message, and
-    // no due time.
-    let name = [vec![1, 4, 0, 0, 0, 0, 0, 0, 0, 10], group.into_bytes(), vec![0]].concat();
-    let marks = [
-        (number << 40 | 1).to_be_bytes().to_vec(),
-        vec![0; 8 + 8 + 1 + 16],
-        vec![0, 0, 0, 0, 0, 0, 0, 1],
-        vec![0; 8],
-    ]
-    .concat();
-    (key, [name, marks].concat())
-}
-
 #[test]
 fn incoming_queue_rejects_messages_when_it_has_no_free_lane() {
     let full = Some(BlockedReason::QueueFull);
     let table = [
         // Messages from the source arrive before the record that opens the queue, and lanes are
         // kept until then.
-        (MAX_LANES_PER_QUEUE, &None, &full),
-        // The other half is reserved for the migration.
-        (MAX_LANES_PER_QUEUE / 2, &None, &full),
+        (0, &None, &full),
+        // The lanes that the queue has to leave free are only for the migration.
+        (2, &None, &full),
+        (4, &None, &None),
     ];
     for (lanes, blocked_for_source, blocked_for_other) in table {
         let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
@@ -436,8 +416,7 @@ fn incoming_queue_rejects_messages_when_it_has_no_free_lane() {
             Reply::Done
         );
         assert_eq!(deliver_records(&mut local, &mut remote, true), None);
-        let target = remote.machine().incoming_queue_id("dead").expect("it is on its way");
-        remote.insert_rows((1..=lanes).map(|number| lane_row(target, number)));
+        remote.set_lane_limit(lanes);
         for (mut source, expected) in
             [(local, blocked_for_source), (TestGroup::with_id(GroupId(8)), blocked_for_other)]
         {

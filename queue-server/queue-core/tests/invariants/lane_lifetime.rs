@@ -3,7 +3,7 @@
 //! long as a message needs it. A *half message* is a transactional message that is not committed
 //! yet.
 
-use queue_core::limits::{MAX_BATCH, MAX_LANES_PER_QUEUE};
+use queue_core::limits::MAX_BATCH;
 use queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, EventKind, MessageId, NewMessage,
     PeekState, QueueId, RedriveFilter, RedriveOptions, RedriveState, Refusal, Reply, SearchFilter,
@@ -48,8 +48,11 @@ fn decide(test: &mut TestGroup, queue: QueueId, ids: &[MessageId], is_commit: bo
 
 fn rewind_all(test: &mut TestGroup, queue: QueueId) -> u64 {
     let to = machine::TimestampMs(0);
-    let positions =
-        test.machine().rewind_positions(&test.store, queue, to, None).expect("rows can be read");
+    let positions = test
+        .machine()
+        .rewind_positions(&test.store, queue, to, None)
+        .expect("rows can be read")
+        .positions;
     let reply = test.run(&Command::Rewind { queue, to, positions });
     let Reply::Rewound { messages } = reply else { panic!("unexpected reply {reply:?}") };
     messages
@@ -218,7 +221,9 @@ fn dead_letter_waits_for_a_free_lane() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
     let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
-    let groups: Vec<String> = (0..MAX_LANES_PER_QUEUE).map(|number| format!("g{number}")).collect();
+    // The dead-letter queue gets 200 of these lanes, also while the blocked message keeps one.
+    test.set_lane_limit(401);
+    let groups: Vec<String> = (0..200).map(|number| format!("g{number}")).collect();
     for groups in groups.chunks(MAX_BATCH) {
         let in_group = |group: &String| NewMessage { group: group.clone(), ..message("x", 0) };
         let messages = groups.iter().map(in_group).collect();

@@ -14,6 +14,7 @@ mod id_fencing;
 mod idempotency;
 mod lane_lifetime;
 mod leases;
+mod many_lanes;
 mod message_attributes;
 mod message_traces;
 mod migrations;

@@ -98,8 +98,11 @@ fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
     let ids = test.send(queue, &[("acked", 0), ("leased", 0), ("old", 0), ("late", 70_000)]);
     let deliveries = test.receive(queue, 2, 100_000);
     test.ack(queue, &[deliveries[0].receipt]);
-    let positions =
-        test.machine().rewind_positions(&test.store, queue, START, None).expect("rows can be read");
+    let positions = test
+        .machine()
+        .rewind_positions(&test.store, queue, START, None)
+        .expect("rows can be read")
+        .positions;
     test.run(&Command::Rewind { queue, to: START, positions });
     let before = rows_of_events(&test);
     test.advance_ms(60_000);
@@ -129,7 +132,7 @@ fn rewind_after_a_late_ack_is_traced() {
         test.release(queue, delivery.receipt, delay_ms);
         assert_eq!(settle(&mut test, queue, delivery, queue_core::SettleAction::AckLate), None);
         let positions = test.machine().rewind_positions(&test.store, queue, START, None);
-        let positions = positions.expect("rows can be read");
+        let positions = positions.expect("rows can be read").positions;
         test.run(&Command::Rewind { queue, to: START, positions });
         assert!(kinds(&test, delivery.id).ends_with(&[Acked, Rewound]), "delay {delay_ms} ms");
     }

@@ -9,7 +9,7 @@ use machine::{
     DeliveryReply, EntryWriter, GroupId, Layout as _, LogIndex, Machine as _, MemoryStore,
     RequestId, SystemCommand,
 };
-use queue_core::limits::{DEAD_LETTER_RETRY_MS, MAX_LANES_PER_QUEUE};
+use queue_core::limits::DEAD_LETTER_RETRY_MS;
 use queue_core::{
     AssignLocation, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DirectoryCommand,
     DirectoryMachine, DueWork, MessageId, MigrationPhase, NameKind, NewMessage, QueueId, Refusal,
@@ -17,7 +17,6 @@ use queue_core::{
 };
 
 use crate::golden::hex;
-use crate::group_transfers::lane_row;
 use crate::test_group::{GROUP, START, TestGroup, message, settled_ok, with_dead_letter_queue};
 
 pub(crate) const REMOTE: GroupId = GroupId(9);
@@ -309,7 +308,8 @@ fn migration_completes_when_the_queue_has_no_free_lane() {
     start_migration(&mut local, REMOTE);
     deliver_outbox(&mut local, &mut remote);
     let target = remote.machine().incoming_queue_id("orders").expect("the migration has started");
-    remote.insert_rows((1..=MAX_LANES_PER_QUEUE).map(|number| lane_row(target, number)));
+    // A send would get only one of these lanes.
+    remote.set_lane_limit(3);
     run_until_idle(&mut local, &mut remote);
     assert_eq!((phase(&local), local.leftover_rows()), (Some(MigrationPhase::Done), 0));
     assert_eq!(

@@ -2,9 +2,7 @@
 //! are delivered one by one. The messages with the same priority, tenant and message group form a
 //! *lane*, which the tests give as a tuple of these three.
 
-use queue_core::limits::{
-    MAX_BATCH, MAX_LANES_PER_QUEUE, MAX_MESSAGE_GROUP_BYTES, MAX_TENANT_BYTES,
-};
+use queue_core::limits::{MAX_BATCH, MAX_MESSAGE_GROUP_BYTES, MAX_TENANT_BYTES};
 use queue_core::{
     Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Refusal, Reply,
 };
@@ -236,12 +234,13 @@ fn ordering_attribute_refusals_are_checked_in_order() {
 #[test]
 fn send_is_refused_only_if_it_needs_a_lane_above_the_limit() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    let groups: Vec<String> = (0..MAX_LANES_PER_QUEUE).map(|number| format!("g{number}")).collect();
+    test.set_lane_limit(400);
+    let groups: Vec<String> = (0..200).map(|number| format!("g{number}")).collect();
     for groups in groups.chunks(MAX_BATCH) {
         let messages = groups.iter().map(|group| in_lane("x", (4, "", group))).collect();
         test.run_without_reload(&Command::Send { queue, messages });
     }
-    assert_eq!(test.status(queue).memory.lanes, MAX_LANES_PER_QUEUE);
+    assert_eq!(test.status(queue).memory.lanes, 200);
     let one_more =
         |group: &str| Command::Send { queue, messages: vec![in_lane("x", (4, "", group))] };
     assert_eq!(test.run_without_reload(&one_more("new")), Reply::Refused(Refusal::TooManyLanes));

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use machine::{EntryWriter, Layout as _, LogIndex, Machine, MemoryStore, RequestId, TimestampMs};
 use proptest::prelude::{ProptestConfig, any, proptest};
+use queue_core::limits::LANE_NUMBER_BITS;
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, EventKind,
     MessageId, PeekState, QueueId, QueueMachine, RedriveFilter, RedriveJob, RedriveOptions,
@@ -368,7 +369,7 @@ impl History {
         let Some(at) = self.model.named(NAMES[name]) else { return };
         let queue = self.id(at);
         let positions = self.test.machine().rewind_positions(&self.test.store, queue, to, None);
-        let positions = positions.expect("rows in memory can be read");
+        let positions = positions.expect("rows in memory can be read").positions;
         self.rewind = Some((NAMES[name].to_owned(), Command::Rewind { queue, to, positions }));
     }
 
@@ -378,12 +379,13 @@ impl History {
         let Command::Rewind { queue, to, ref positions } = command else { return };
         let Some(at) = self.model.named(&name).filter(|at| self.id(*at) == queue) else { return };
         // Lanes without retained messages at the time of the lookup are not rewound.
-        let lanes_of =
-            |positions: &[u64]| positions.iter().map(|seq| seq >> 40).collect::<BTreeSet<u64>>();
+        let lanes_of = |positions: &[u64]| {
+            positions.iter().map(|seq| seq >> LANE_NUMBER_BITS).collect::<BTreeSet<u64>>()
+        };
         let (mut reply, lanes) = (self.run(command.clone()), lanes_of(positions));
         if reply == Reply::Refused(Refusal::RewindPositionChanged) {
             let positions = self.test.machine().rewind_positions(&self.test.store, queue, to, None);
-            let positions = positions.expect("rows in memory can be read");
+            let positions = positions.expect("rows in memory can be read").positions;
             reply = self.run(Command::Rewind { queue, to, positions });
             assert_eq!(
                 reply,
@@ -646,7 +648,9 @@ fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usize) -> Memor
             let command = machine::Command::Machine(command.to_bytes());
             let mut entry = EntryWriter::default();
             entry.push(RequestId::NONE, &command);
-            entries.push((LogIndex(index), entry.finish(*now, 1)));
+            // The entry had this seed in `MemoryStore::run`. A queue takes its hash key from it.
+            let seed = u64::wrapping_mul(index, 0x5851_f42d_4c95_7f2d);
+            entries.push((LogIndex(index), entry.finish(*now, seed)));
         }
         let outcome = host.apply(&entries, &store).expect("rows in memory can be read");
         assert_eq!(outcome.halted, None, "every command decodes");

@@ -11,7 +11,7 @@ mod ticks;
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine::TimestampMs;
-use queue_core::limits::MAX_CHECK_INTERVAL_MS;
+use queue_core::limits::{LANE_NUMBER_BITS, MAX_CHECK_INTERVAL_MS};
 use queue_core::{
     Attributes, DeadLetterCount, DeliveryAttempts, DeliveryNumber, EventKind, LeasedMessage,
     MessageCounts, MessageId, NewMessage, QueueId, QueueTotals, Refusal, Reply, SettleAction,
@@ -179,8 +179,11 @@ impl Queue {
             |candidate: &Message| candidate.state == State::Visible && !self.is_blocked(candidate);
         let ready =
             || self.messages.iter().enumerate().filter(|(_, candidate)| is_ready(candidate));
-        let first = ready()
-            .min_by_key(|(_, candidate)| (self.lanes.turn(&candidate.lane_key), candidate.seq));
+        let lane_keys: BTreeSet<&LaneKey> =
+            ready().map(|(_, candidate)| &candidate.lane_key).collect();
+        let next = self.lanes.next(&lane_keys);
+        let in_lane = ready().filter(|(_, candidate)| Some(&candidate.lane_key) == next);
+        let first = in_lane.min_by_key(|(_, candidate)| candidate.seq);
         let Some((at, first)) = first else { return Vec::new() };
         if first.lane_key.group.is_empty() || !self.attributes.group_batches {
             return vec![at];
@@ -640,7 +643,7 @@ impl Model {
         let is_restored = |candidate: &Message| {
             candidate.state == State::Retained
                 && candidate.enqueued >= to
-                && lanes.contains(&(candidate.seq >> 40))
+                && lanes.contains(&(candidate.seq >> LANE_NUMBER_BITS))
         };
         for message in queue.messages.iter_mut().filter(|candidate| is_restored(candidate)) {
             message.state = State::Visible;
@@ -660,7 +663,7 @@ impl Model {
     pub(crate) fn retained_lanes(&self, at: usize) -> BTreeSet<u64> {
         let retained =
             self.queues[at].messages.iter().filter(|message| message.state == State::Retained);
-        retained.map(|message| message.seq >> 40).collect()
+        retained.map(|message| message.seq >> LANE_NUMBER_BITS).collect()
     }
 
     pub(crate) fn confirm(

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use queue_core::limits::{
-    MAX_DELAY_MS, MAX_DELAYED_PER_QUEUE, MAX_HALF_MESSAGES_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUE_ID,
-    MAX_QUEUES, MAX_REWIND_POSITIONS, MAX_TICK_ITEMS, MAX_UNSETTLED_PER_QUEUE, MESSAGE_BITS,
+    MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUE_ID, MAX_QUEUES,
+    MAX_REWIND_POSITIONS, MAX_TICK_ITEMS, MAX_UNSETTLED_PER_QUEUE, MESSAGE_BITS,
 };
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
@@ -121,7 +121,7 @@ fn create_refusals_are_checked_in_order() {
         Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
     test.insert_rows([(
         vec![0x10],
-        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 16]].concat(),
+        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 24]].concat(),
     )]);
     assert_refused(&mut test, &create("new", most_invalid.clone()), Refusal::NumbersExhausted);
 
@@ -222,14 +222,14 @@ fn send_is_refused_at_the_limits_of_large_queues() {
         let count = u32::try_from(count).expect("the limit fits the row");
         [(key, [vec![1], 0_u32.to_be_bytes().to_vec(), count.to_be_bytes().to_vec()].concat())]
     };
-    test.insert_rows(span(MAX_DELAYED_PER_QUEUE - 1));
+    // Delayed messages have no limit but that of all messages.
+    test.insert_rows(span(attributes.max_messages - 1));
     assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 1); 2] },
-        Refusal::TooManyDelayed,
+        Refusal::QueueFull,
     );
     test.send(queue, &[("x", 1)]);
-    test.send(queue, &[("x", 0), ("y", 0)]);
 
     let (mut test, queue) = TestGroup::with_queue(attributes);
     test.insert_rows([counters(&test, queue, |row| {
@@ -365,8 +365,11 @@ fn redelivery_passes_new_messages_at_the_limit() {
     test.ack(queue, &[deliveries[0].receipt]);
     test.release(queue, deliveries[1].receipt, 0);
     test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-    let positions =
-        test.machine().rewind_positions(&test.store, queue, START, None).expect("rows can be read");
+    let positions = test
+        .machine()
+        .rewind_positions(&test.store, queue, START, None)
+        .expect("rows can be read")
+        .positions;
     assert_eq!(
         test.run(&Command::Rewind { queue, to: START, positions }),
         Reply::Rewound { messages: 1 }

@@ -30,8 +30,11 @@ fn receive_and_ack(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<Stri
 }
 
 fn rewind_command(test: &TestGroup, queue: QueueId, to: TimestampMs) -> Command {
-    let positions =
-        test.machine().rewind_positions(&test.store, queue, to, None).expect("rows can be read");
+    let positions = test
+        .machine()
+        .rewind_positions(&test.store, queue, to, None)
+        .expect("rows can be read")
+        .positions;
     Command::Rewind { queue, to, positions }
 }
 
@@ -127,7 +130,7 @@ fn ack_after_the_lookup_is_rewound_too() {
 }
 
 #[test]
-fn lookup_of_rewind_positions_continues_after_a_given_lane() {
+fn lookup_of_rewind_positions_starts_at_a_given_lane() {
     let (mut test, queue) = queue_with_rewind(3_600);
     let of_tenant = |tenant: &str| NewMessage { tenant: tenant.to_owned(), ..message("x", 0) };
     test.run(&Command::Send {
@@ -135,9 +138,9 @@ fn lookup_of_rewind_positions_continues_after_a_given_lane() {
         messages: vec![of_tenant("a"), of_tenant("b"), of_tenant("c")],
     });
     receive_and_ack(&mut test, queue, 9);
-    let positions = |test: &TestGroup, after| {
-        let positions = test.machine().rewind_positions(&test.store, queue, START, after);
-        positions.expect("rows can be read")
+    let positions = |test: &TestGroup, from| {
+        let positions = test.machine().rewind_positions(&test.store, queue, START, from);
+        positions.expect("rows can be read").positions
     };
     let all_positions = positions(&test, None);
     let first_two_lanes =
@@ -145,7 +148,7 @@ fn lookup_of_rewind_positions_continues_after_a_given_lane() {
     assert_eq!(test.run(&first_two_lanes), Reply::Rewound { messages: 2 });
     receive_and_ack(&mut test, queue, 9);
     assert_eq!(positions(&test, None), all_positions, "it can be rewound again");
-    assert_eq!(positions(&test, Some(all_positions[1])), all_positions[2..]);
+    assert_eq!(positions(&test, Some(all_positions[2])), all_positions[2..]);
 }
 
 #[test]

@@ -107,6 +107,14 @@ impl TestGroup {
         self.host = self.store.host(self.group).expect("rows are valid");
     }
 
+    /// Lowers the limit on the lanes of all queues, with which the row of the state machine ends.
+    pub(crate) fn set_lane_limit(&mut self, lanes: u64) {
+        let found = self.store.rows().find(|(key, _)| key[..] == [0x10]);
+        let (key, value) = found.expect("a queue was created");
+        let row = (key.to_vec(), [&value[..value.len() - 8], &lanes.to_be_bytes()].concat());
+        self.insert_rows([row]);
+    }
+
     pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now = self.now.plus(ms);
     }

@@ -35,7 +35,7 @@ fn in_directory_group(queue: &str) -> QueueAddress {
 fn use_up_ids(test: &mut TestGroup) {
     test.insert_rows([(
         vec![0x10],
-        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 16]].concat(),
+        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 24]].concat(),
     )]);
 }
 

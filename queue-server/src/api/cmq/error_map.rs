@@ -81,9 +81,7 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::BodyTooLarge => codes::MESSAGE_SIZE.into(),
         Refusal::SendTooLarge | Refusal::PublishTooLarge => codes::BATCH_BYTES.into(),
         Refusal::QueueFull | Refusal::NumbersExhausted => codes::QUEUE_FULL.into(),
-        Refusal::TooManyDelayed | Refusal::TooManyLeased | Refusal::TooManyHalfMessages => {
-            codes::TOO_MANY_UNACKED.into()
-        }
+        Refusal::TooManyLeased | Refusal::TooManyHalfMessages => codes::TOO_MANY_UNACKED.into(),
         Refusal::StaleReceipt => codes::STALE_HANDLE.into(),
         Refusal::TransactionOutOfRange => codes::OUT_OF_RANGE.about("firstQueryInterval"),
         Refusal::NotTransactional => codes::NOT_TRANSACTIONAL.into(),

@@ -188,7 +188,6 @@ impl From<ServiceError> for SqsError {
                 Some(
                     Refusal::TooManyQueues
                     | Refusal::QueueFull
-                    | Refusal::TooManyDelayed
                     | Refusal::TooManyLeased
                     | Refusal::TooManyLanes
                     | Refusal::TooManyTopics

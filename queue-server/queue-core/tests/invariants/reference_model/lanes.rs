@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use queue_core::limits::LANE_NUMBER_BITS;
+
 /// What the messages of a lane have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LaneKey {
@@ -80,15 +82,20 @@ impl Lanes {
     pub(crate) fn next_seq(&mut self, lane_key: &LaneKey) -> u64 {
         let lane = self.lanes.get_mut(lane_key).expect("it was opened");
         lane.last_position += 1;
-        lane.number << 40 | lane.last_position
+        lane.number << LANE_NUMBER_BITS | lane.last_position
     }
 
-    /// The sort key of the lane. The lane with the lowest key is served first.
-    pub(crate) fn turn(&self, lane_key: &LaneKey) -> impl Ord + use<> {
-        let LaneKey { priority, tenant, .. } = lane_key;
-        let tenant_turn = self.tenants[&(*priority, tenant.clone())];
-        let lane = &self.lanes[lane_key];
-        (9 - priority, tenant_turn, tenant.clone(), lane.turn, lane.number)
+    /// The lane among `ready` that is served first. Each tenant offers the lane that has waited
+    /// longest, and the tenant that has waited longest wins. Ties go to the lower lane number.
+    pub(crate) fn next<'a>(&self, ready: &BTreeSet<&'a LaneKey>) -> Option<&'a LaneKey> {
+        let tenant_of = |lane_key: &LaneKey| (lane_key.priority, lane_key.tenant.clone());
+        let offer = |lane_key: &&LaneKey| {
+            let of_tenant = ready.iter().filter(|other| tenant_of(other) == tenant_of(lane_key));
+            of_tenant.copied().min_by_key(|key| (self.lanes[*key].turn, self.lanes[*key].number))
+        };
+        ready.iter().filter_map(offer).min_by_key(|key| {
+            (9 - key.priority, self.tenants[&tenant_of(key)], self.lanes[*key].number)
+        })
     }
 
     /// Records that a message of a lane was delivered, which moves the lane and its tenant to the

@@ -2,7 +2,7 @@
 //! state machine finds what is due, and the model checks it.
 
 use machine::TimestampMs;
-use queue_core::limits::DEAD_LETTER_RETRY_MS;
+use queue_core::limits::{DEAD_LETTER_RETRY_MS, LANE_NUMBER_BITS};
 use queue_core::{DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId, QueueId};
 
 use super::{Message, Model, Queue, Role, State};
@@ -61,7 +61,9 @@ impl Model {
             }
             DueWork::Events { .. } | DueWork::DedupWindows { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
-            DueWork::Migrate { .. } => panic!("these histories have no migrations"),
+            DueWork::Migrate { .. } | DueWork::ResumeLanes { .. } => {
+                panic!("these histories have no migrations")
+            }
             DueWork::Redrive { .. } => panic!("redrives are applied elsewhere"),
         }
     }
@@ -74,7 +76,9 @@ impl Model {
             return;
         }
         let is_in_range = |message: &Message| {
-            message.seq >> 40 == seq >> 40 && message.seq != 0 && message.seq <= seq
+            message.seq >> LANE_NUMBER_BITS == seq >> LANE_NUMBER_BITS
+                && message.seq != 0
+                && message.seq <= seq
         };
         let is_removed =
             |message: &Message| message.state == State::Visible && is_in_range(message);
