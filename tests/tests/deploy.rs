@@ -29,9 +29,11 @@ fn every_flag_is_documented_with_its_default() {
     let page = read("docs/operations.md");
     for name in ["queue-server", "redpacket-app"] {
         for (flag, default) in flags_of(&binary(name)) {
-            let row = page
-                .lines()
-                .find(|line| line.contains(&format!("`{flag}`")) && line.starts_with('|'));
+            // A flag that works alike in both servers is only in the table of the first.
+            let (_, section) = page.split_once(&format!("### `{name}`")).expect("a section");
+            let row =
+                (section.lines().take_while(|line| !line.starts_with('#')).chain(page.lines()))
+                    .find(|line| line.contains(&format!("`{flag}`")) && line.starts_with('|'));
             let row =
                 row.unwrap_or_else(|| panic!("docs/operations.md has no row for {name} {flag}"));
             if let Some(default) = default {

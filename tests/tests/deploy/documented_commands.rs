@@ -96,7 +96,7 @@ fn invalid_commands_are_detected() {
         ("`tercet queue make orders`", false),
         ("```sh\ntercet queue create orders \\\n  --parts 3\n```", false),
         ("`tercet node check-stop 1 --wait soon`", false),
-        ("`tercet-bench soak`", false),
+        ("`tercet-bench rinse`", false),
     ] {
         let words = code_snippets(markdown).iter().find_map(|code| command_words(code));
         assert_eq!(parse(&words.expect("a command")).is_ok(), is_valid, "{markdown}");

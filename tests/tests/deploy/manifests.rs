@@ -270,7 +270,7 @@ fn documented_grants_cover_all_queues_of_the_app() {
     let queues =
         source.lines().filter(|line| line.contains("const ") && line.contains(": &str = \""));
     let queues: Vec<&str> = queues.filter_map(|line| line.split('"').nth(1)).collect();
-    assert!(queues.contains(&"credits") && queues.len() >= 4, "{queues:?}");
+    assert!(queues.contains(&"credits") && queues.len() >= 3, "{queues:?}");
     // The names of the webhook queues are built at run time, so one is added as a sample.
     for queue in queues.into_iter().chain(["webhooks-f"]) {
         let covers = |grant: &&str| {

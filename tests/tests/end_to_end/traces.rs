@@ -278,6 +278,8 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
             "",
         );
     }
+    // Some metrics exist only after an audit.
+    cluster.run_ok(&["audit"]);
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
     // Repeat until a trace also has an fsync of the app.
     let deadline = Instant::now() + TIMEOUT;

@@ -16,6 +16,9 @@ use replica::simulation::StoredMachine;
 use tempfile::TempDir;
 
 const GROUP: GroupId = GroupId(7);
+/// The first byte of the keys of outbox records. They are not counted as stored rows: a relay
+/// deletes them after their delivery, and a run has no other group.
+const OUTBOX_RECORD: u8 = 0x03;
 const MINUTE_MS: u64 = 60_000;
 /// No timer of a workload is longer, so the load is steady after this many rounds.
 const WARM_UP_ROUNDS: u64 = 12;
@@ -94,8 +97,8 @@ impl<M: Machine> Run<M> {
     fn hour(&mut self, round: &impl Fn(&mut Self)) -> (Costs, u64) {
         self.rounds(WARM_UP_ROUNDS, MINUTE_MS, round);
         let (costs, mut rows) = (self.rounds(60, MINUTE_MS, round), 0);
-        let counted = self.stored.rows().scan(&[], &[u8::MAX], &mut |_, _| {
-            rows += 1;
+        let counted = self.stored.rows().scan(&[], &[u8::MAX], &mut |key, _| {
+            rows += u64::from(key[0] != OUTBOX_RECORD);
             true
         });
         counted.expect("the rows can be read");
