@@ -12,6 +12,8 @@ mod api;
 mod cluster_epoch;
 #[path = "../../replica/src/codec.rs"]
 mod codec;
+#[path = "../../replica/src/disk_health.rs"]
+mod disk_health;
 #[path = "../../replica/src/limits.rs"]
 mod limits;
 mod log;

@@ -11,35 +11,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join};
-use machine::{GroupId, Layout};
+use machine::GroupId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::blocking::run_blocking;
+use crate::disk_health::DiskHealth;
 use crate::limits::{DISK_PROBE_PAUSE, DISK_RECOVERY_FACTOR, DISK_SPACE_INTERVAL};
 use crate::log::{LogEngine, LogJob};
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
 use crate::volume::{Volume, VolumeSpace};
-
-/// The health of a disk, from best to worst.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Layout)]
-pub enum DiskHealth {
-    /// None of the following.
-    #[default]
-    #[layout(tag = 0)]
-    Healthy,
-    /// Writes keep taking longer than an election timeout, or did so a moment ago.
-    #[layout(tag = 1)]
-    Slow,
-    /// Less than the reserve is free.
-    #[layout(tag = 2)]
-    NearlyFull,
-    /// A write takes five election timeouts, or fails.
-    #[layout(tag = 3)]
-    Hanging,
-}
 
 /// Writes to a disk.
 pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, io::Result<()>> + Send>;

@@ -17,6 +17,7 @@ mod clock;
 mod cluster_epoch;
 mod codec;
 mod data_dir;
+mod disk_health;
 mod disk_monitor;
 mod errors;
 mod group;
@@ -44,7 +45,7 @@ mod volume;
 
 pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
 pub use data_dir::{read_file, replace_file};
-pub use disk_monitor::DiskHealth;
+pub use disk_health::DiskHealth;
 pub use errors::StartError;
 pub use group::{
     AdmissionController, Applied, ExportPart, ExportStream, Group, GroupStatus, Leader,

@@ -26,7 +26,8 @@ use crate::data_dir::{
     DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, group_dir,
     lock_data_dir, read_only_marker, remove_marker,
 };
-use crate::disk_monitor::{DiskHealth, DiskMonitor, data_dir_probe};
+use crate::disk_health::DiskHealth;
+use crate::disk_monitor::{DiskMonitor, data_dir_probe};
 use crate::errors::StartError;
 use crate::group::{
     ExportStream, Group, GroupControl, GroupSetup, GroupStatus, Leader, MemberChange, MemberError,

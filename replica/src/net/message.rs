@@ -17,7 +17,7 @@ use openraft::raft::{
 use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
-use crate::disk_monitor::DiskHealth;
+use crate::disk_health::DiskHealth;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
 use crate::state::SnapshotFile;
 
