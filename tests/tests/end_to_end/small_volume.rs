@@ -9,16 +9,22 @@ use tests::single_node::SingleNode;
 const VOLUME_MIB: u32 = 512;
 const BODY_BYTES: usize = 60 * 1024;
 const MESSAGES_PER_CALL: usize = 16;
+const ATTEMPTS: u32 = 5;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends one batch. Returns false if the disk is nearly full.
 async fn send(client: &Client, queue: &str) -> bool {
     let message = NewMessage { body: Bytes::from(vec![7; BODY_BYTES]), ..NewMessage::default() };
-    match client.send(queue, vec![message; MESSAGES_PER_CALL]).await {
-        Ok(_) => true,
-        Err(Error::NotApplied { reason }) if reason.contains("disk") => false,
-        Err(error) => panic!("{error}"),
+    for _ in 0..ATTEMPTS {
+        match client.send(queue, vec![message.clone(); MESSAGES_PER_CALL]).await {
+            Ok(_) => return true,
+            Err(Error::NotApplied { reason }) if reason.contains("disk") => return false,
+            // The client repeats a refused send, and its timeout can end during a repeat.
+            Err(Error::Unknown { .. }) => {}
+            Err(error) => panic!("{error}"),
+        }
     }
+    panic!("{ATTEMPTS} sends have no answer");
 }
 
 /// Sends to the queues in turn until the disk is nearly full. Returns the messages of the first.
