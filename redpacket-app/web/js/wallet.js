@@ -67,12 +67,15 @@ function Transfer({ type }) {
 export const TopUp = () => html`<${Transfer} type="topUp" />`;
 export const Withdraw = () => html`<${Transfer} type="withdraw" />`;
 
+const PAID_POLL_MS = 10_000;
+
 export function PayOrder({ args: [id] }) {
   const changes = [useStore(activePayment), useStore(userState)?.balance?.balance_fen];
   const { data, error } = useLoad(
     () => get("/api/pay", { order: id }),
     changes,
-    ({ order }) => (order.state === "open" ? POLL_MS : 0),
+    // A quick refund may not show as a change of the balance, because updates are merged.
+    ({ order }) => ({ open: POLL_MS, paid: PAID_POLL_MS })[order.state] ?? 0,
   );
   const order = error?.outcome === "refused" ? null : data?.order;
   const pay = () => {
