@@ -41,6 +41,8 @@ const DIRECTORY_ROW: u8 = 0x24;
 #[layout(version = 1)]
 struct NameRow {
     location: QueueLocation,
+    /// The token of the first assignment. Lower epochs belong to an earlier queue with this name.
+    first_token: u64,
     /// The token of the latest assignment.
     token: u64,
     /// When its group is asked whether the name is unused.
@@ -148,12 +150,13 @@ impl DirectoryMachine {
             return Err(DirectoryRefusal::NameInvalid);
         }
         let token = self.row.last_epoch.saturating_add(1).max(now.0);
-        let location = match self.location_of(command.kind, &command.name) {
-            Some(location) => location,
-            None => QueueLocation { group: self.choose_group(command)?, epoch: token },
+        let (location, first_token) = match self.name(command.kind, &command.name) {
+            Some(row) => (row.location, row.first_token),
+            None => (QueueLocation { group: self.choose_group(command)?, epoch: token }, token),
         };
         self.observe(location.group, token, rows);
-        let row = NameRow { location, token, check_at: Some(now.plus(NAME_CHECK_DELAY_MS)) };
+        let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
+        let row = NameRow { location, first_token, token, check_at };
         self.put_name(command.kind, &command.name, row, rows);
         Ok(Assignment { location, token })
     }
@@ -216,6 +219,37 @@ impl DirectoryMachine {
             let Some(row) = self.name(kind, &name) else { continue };
             self.put_name(kind, &name, NameRow { check_at: None, ..row }, rows);
             FromDirectory::Check { kind, name, token: row.token }.post(row.location.group, rows);
+        }
+    }
+
+    fn check_later(&mut self, now: TimestampMs, kind: NameKind, name: &str, rows: &mut Rows) {
+        if let Some(row) = self.name(kind, name) {
+            let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
+            self.put_name(kind, name, NameRow { check_at, ..row }, rows);
+        }
+    }
+
+    fn record_migration(
+        &mut self,
+        now: TimestampMs,
+        name: &str,
+        location: QueueLocation,
+        rows: &mut Rows,
+    ) {
+        self.observe(location.group, location.epoch, rows);
+        match self.name(NameKind::Queue, name) {
+            Some(row) if row.location.epoch < location.epoch => {
+                self.put_name(NameKind::Queue, name, NameRow { location, ..row }, rows);
+            }
+            Some(row) if row.first_token <= location.epoch => {}
+            // The queue has moved on, and its name was freed before this report arrived. The group
+            // may have been unknown then, and its redirect may have failed a check since.
+            row => {
+                let epoch = row.map_or(self.row.last_epoch, |row| row.first_token);
+                FromDirectory::Freed { name: name.to_owned(), token: 0, epoch }
+                    .post(location.group, rows);
+                self.check_later(now, NameKind::Queue, name, rows);
+            }
         }
     }
 
@@ -309,18 +343,9 @@ impl Machine for DirectoryMachine {
     ) -> Result<(), String> {
         match ToDirectory::from_bytes(record).map_err(|error| error.to_string())? {
             ToDirectory::Migrated { name, location } => {
-                self.observe(location.group, location.epoch, rows);
-                let row = self.name(NameKind::Queue, &name);
-                if let Some(row) = row.filter(|row| row.location.epoch < location.epoch) {
-                    self.put_name(NameKind::Queue, &name, NameRow { location, ..row }, rows);
-                }
+                self.record_migration(context.now, &name, location, rows);
             }
-            ToDirectory::Deleted { kind, name } => {
-                if let Some(row) = self.name(kind, &name) {
-                    let check_at = Some(context.now.plus(NAME_CHECK_DELAY_MS));
-                    self.put_name(kind, &name, NameRow { check_at, ..row }, rows);
-                }
-            }
+            ToDirectory::Deleted { kind, name } => self.check_later(context.now, kind, &name, rows),
             ToDirectory::Unused { kind, name, token } => {
                 // After a later assignment, the queue or topic may have been created.
                 let is_latest = |row: &NameRow| row.token == token && row.location.group == source;

@@ -331,39 +331,57 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Checks after each step that a live queue is in one group and is found there, and at the end that
+/// its deletion leaves no row.
+fn run_steps(steps: &[Step]) {
+    let (mut cluster, mut assignments) = (Cluster::new(), Vec::new());
+    for step in steps {
+        match *step {
+            Step::Assign { group } => assignments.push(cluster.assign(NameKind::Queue, "q", group)),
+            Step::Create { age } => {
+                if let Some(assignment) = assignments.iter().rev().nth(age) {
+                    cluster.create_with("q", *assignment, Attributes::default());
+                }
+            }
+            Step::Delete => cluster.delete("q"),
+            Step::Migrate { to } => cluster.migrate("q", to),
+            Step::Exchange(one, other) => {
+                for (from, to) in [(one, other), (other, one), (one, other)] {
+                    cluster.member(from).tick();
+                    cluster.deliver(from, to);
+                }
+            }
+            Step::Advance(id) => cluster.member(id).advance_ms(NAME_CHECK_DELAY_MS),
+        }
+        let holders = cluster.holders("q");
+        assert!(holders.len() <= 1, "the queue is in {holders:?}");
+        assert!(holders.is_empty() || cluster.route("q") == Some(holders[0]));
+    }
+    cluster.run_until_idle();
+    cluster.delete("q");
+    cluster.wait_a_minute();
+    assert_eq!(cluster.leftovers(), [""; 0]);
+}
+
+#[test]
+fn a_redirect_is_removed_although_its_group_reports_after_the_name_was_freed() {
+    use Step::{Advance, Assign, Create, Delete, Exchange, Migrate};
+    let there = [Migrate { to: 1 }, Exchange(2, 1), Exchange(1, 2)];
+    let back = [Migrate { to: 2 }, Exchange(1, 2), Exchange(1, 2)];
+    let created = [Assign { group: 2 }, Create { age: 0 }];
+    let freed = [Assign { group: 1 }, Advance(0), Delete, Exchange(0, 2)];
+    for end in [&[][..], &[Assign { group: 1 }], &[Assign { group: 3 }, Create { age: 0 }]] {
+        run_steps(&[&created[..], &there, &back, &freed, end].concat());
+    }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_live_queue_is_in_one_group_and_is_found_whatever_is_delayed(
-        steps in prop::collection::vec(step(), 150),
+        steps in prop::collection::vec(step(), 1..250),
     ) {
-        let (mut cluster, mut assignments) = (Cluster::new(), Vec::new());
-        for step in steps {
-            match step {
-                Step::Assign { group } => assignments.push(cluster.assign(NameKind::Queue, "q", group)),
-                Step::Create { age } => {
-                    if let Some(assignment) = assignments.iter().rev().nth(age) {
-                        cluster.create_with("q", *assignment, Attributes::default());
-                    }
-                }
-                Step::Delete => cluster.delete("q"),
-                Step::Migrate { to } => cluster.migrate("q", to),
-                Step::Exchange(one, other) => {
-                    for (from, to) in [(one, other), (other, one), (one, other)] {
-                        cluster.member(from).tick();
-                        cluster.deliver(from, to);
-                    }
-                }
-                Step::Advance(id) => cluster.member(id).advance_ms(NAME_CHECK_DELAY_MS),
-            }
-            let holders = cluster.holders("q");
-            prop_assert!(holders.len() <= 1, "the queue is in {holders:?}");
-            prop_assert!(holders.is_empty() || cluster.route("q") == Some(holders[0]));
-        }
-        cluster.run_until_idle();
-        cluster.delete("q");
-        cluster.wait_a_minute();
-        prop_assert_eq!(cluster.leftovers(), [""; 0]);
+        run_steps(&steps);
     }
 }
