@@ -306,17 +306,18 @@ export async function waitWhileTheLedgerLeaderIsDown({ ann, ben, chen, chat, hom
     const leader = await ledgerLeader(tercet);
     await tercet("dev", "kill", leader, "--signal", "STOP");
     const open = async ({ page }) => {
-      const hasWaited = page.evaluate(
-        () =>
-          new Promise((resolve) => {
-            new MutationObserver(() => {
-              const credit = document.querySelector(".credit.waiting, .credit.arrived");
-              if (credit) resolve(credit.matches(".waiting"));
-            }).observe(document.body, { subtree: true, childList: true, attributes: true });
-          }),
-      );
+      // The state may be shown only for a moment.
+      await page.evaluate(() => {
+        const seen = (Object(window).seen = { credit: "" });
+        new MutationObserver(() => {
+          seen.credit ||=
+            document.querySelector(".credit.waiting, .credit.arrived")?.className ?? "";
+        }).observe(document.body, { subtree: true, childList: true, attributes: true });
+      });
       await page.locator(".coin").click();
-      return hasWaited;
+      const firstState = () => page.evaluate(() => Object(window).seen.credit);
+      await eventually(async () => (await firstState()) !== "", true);
+      return (await firstState()).includes("waiting");
     };
     hasWaited = (await Promise.all(phones.map(open))).includes(true);
     await tercet("dev", "kill", leader);

@@ -8,13 +8,14 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 import { launchBrowser } from "../web/browser.js";
 import * as accounts from "./accounts.js";
 import * as packets from "./packets.js";
 import * as payments from "./payments.js";
-import { Phone, SCREEN } from "./phone.js";
+import { Phone, SCREEN, TIMEOUT_MS } from "./phone.js";
 
 const [binary, folder] = process.argv.slice(2);
 const pictures = process.env.TERCET_PICTURES;
@@ -58,6 +59,12 @@ async function composeReadmePicture(browser, folder) {
   await page.screenshot({ path: join(folder, "phone.png"), omitBackground: true });
 }
 
+/** Playwright has no timeout for a script that runs in a page. */
+function withDeadline(what, work) {
+  const late = sleep(2 * TIMEOUT_MS, null, { ref: false }).then(() => assert.fail(`${what} hangs`));
+  return Promise.race([work, late]);
+}
+
 const browser = await launchBrowser();
 /** @type {any} */
 const world = {
@@ -69,7 +76,7 @@ const world = {
 try {
   for (const step of STEPS) {
     const start = Date.now();
-    await step(world);
+    await withDeadline(step.name, step(world));
     assert.deepEqual(
       Phone.all.flatMap((phone) => phone.errors),
       [],
@@ -81,9 +88,12 @@ try {
   console.log("all steps passed");
 } catch (error) {
   for (const { page, errors } of Phone.all.filter(({ page }) => !page.isClosed())) {
-    console.error(`--- ${page.url()}\n${await page.locator("body").innerText()}`, errors);
+    const text = await page.locator("body").innerText({ timeout: 2000 }).catch(String);
+    console.error(`--- ${page.url()}\n${text}`, errors);
   }
-  throw error;
-} finally {
-  await browser.close();
+  console.error(error);
+  process.exitCode = 1;
 }
+// A step that hangs may hold timers and connections. Playwright kills the browser at the exit.
+await withDeadline("closing the browser", browser.close());
+process.exit();
