@@ -11,7 +11,7 @@
 //! such as a backup. Sequence numbers then restart at 1, and the target rejects records of older
 //! epochs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -84,18 +84,22 @@ struct ReceivePosition {
 pub(crate) struct Outbox {
     epoch: u64,
     streams: BTreeMap<Destination, SendPosition>,
+    /// The streams with records. A stream keeps its position for ever, so most have none.
+    pending: BTreeSet<Destination>,
 }
 
 impl Outbox {
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let epoch = HostKey::OutboxEpoch.load(rows)?.unwrap_or(1);
-        let mut streams = BTreeMap::new();
+        let mut streams: BTreeMap<_, SendPosition> = BTreeMap::new();
         load_all(rows, OUTBOX_STREAM, |key, position, _| {
             if let HostKey::OutboxStream { target } = key {
                 streams.insert(target, position);
             }
         })?;
-        Ok(Self { epoch, streams })
+        let pending = streams.iter().filter(|(_, position)| position.waiting() > 0);
+        let pending = pending.map(|(target, _)| *target).collect();
+        Ok(Self { epoch, streams, pending })
     }
 
     pub(crate) const fn epoch(&self) -> u64 {
@@ -108,6 +112,7 @@ impl Outbox {
             self.streams.entry(target).or_insert(SendPosition { next: 1, acknowledged: 0 });
         rows.put(HostKey::OutboxRecord { target, sequence: position.next }.to_bytes(), record);
         position.next = position.next.saturating_add(1);
+        self.pending.insert(target);
         HostKey::OutboxStream { target }.put(position, rows);
     }
 
@@ -119,6 +124,9 @@ impl Outbox {
             position.acknowledged = position.first_waiting();
             HostKey::OutboxRecord { target, sequence: position.acknowledged }.delete(rows);
         }
+        if position.waiting() == 0 {
+            self.pending.remove(&target);
+        }
         HostKey::OutboxStream { target }.put(position, rows);
     }
 
@@ -129,11 +137,15 @@ impl Outbox {
             waiting: position.waiting(),
             first: position.first_waiting(),
         };
-        self.streams.iter().map(status).filter(|status| status.waiting > 0).collect()
+        self.pending
+            .iter()
+            .filter_map(|target| self.streams.get_key_value(target))
+            .map(status)
+            .collect()
     }
 
     pub(crate) fn has_records(&self) -> bool {
-        self.streams.values().any(|position| position.waiting() > 0)
+        !self.pending.is_empty()
     }
 
     /// The first pending records for `target`: at most [`MAX_OUTBOX_BATCH_RECORDS`] and `max_bytes`
