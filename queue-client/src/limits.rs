@@ -12,6 +12,8 @@ pub const MAX_IDLE_POLL_SESSIONS: usize = 64;
 /// Maximum number of nodes that a client remembers, configured ones included. When the list is
 /// full, a new node replaces the oldest one that was learned from a redirect.
 pub const MAX_NODES: usize = 64;
+/// Maximum number of queues and topics whose locations a client remembers.
+pub const MAX_CACHED_ROUTES: usize = 10_000;
 /// Maximum number of calls that wait to be sent on one multiplexed stream.
 pub const STREAM_BACKLOG: usize = 256;
 /// Maximum size of an encoded call on a multiplexed stream. 64 bytes are left for its framing.

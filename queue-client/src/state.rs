@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::config::ClientConfig;
 use crate::error::Error;
-use crate::limits::PARTITION_COUNT_TTL;
+use crate::limits::{MAX_CACHED_ROUTES, PARTITION_COUNT_TTL};
 use crate::session::Sessions;
 
 /// The shared state of a client.
@@ -69,9 +69,14 @@ impl ClientState {
         self.routes.lock().get(&(kind, name.to_owned())).copied()
     }
 
-    /// Caches a location.
+    /// Caches a location. A full cache is emptied: most of its names were probably deleted, and the
+    /// others are located again.
     pub(crate) fn cache_route(&self, kind: NameKind, name: &str, route: Route) {
-        self.routes.lock().insert((kind, name.to_owned()), route);
+        let mut routes = self.routes.lock();
+        if routes.len() >= MAX_CACHED_ROUTES {
+            routes.clear();
+        }
+        routes.insert((kind, name.to_owned()), route);
     }
 
     /// The cached number of partitions of `queue`. If it is stale, `must_refresh` is set for the
@@ -107,5 +112,21 @@ impl ClientState {
     /// Removes a name from the cache.
     pub(crate) fn invalidate_route(&self, kind: NameKind, name: &str) {
         self.routes.lock().remove(&(kind, name.to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn temporary_queues_do_not_grow_the_cache_of_routes() {
+        let state = ClientState::new(ClientConfig::new(["node:1"])).expect("a valid address");
+        let route = Route { group: 1, partitions: 1, fetched_at: Instant::now() };
+        for name in (0..2 * MAX_CACHED_ROUTES).map(|number| format!("reply-{number}")) {
+            state.cache_route(NameKind::Queue, &name, route);
+            assert!(state.route(NameKind::Queue, &name).is_some());
+        }
+        assert!(state.routes.lock().len() <= MAX_CACHED_ROUTES);
     }
 }
