@@ -20,6 +20,8 @@ use crate::tls_listeners::TlsListeners;
 
 /// Pause before the next attempt to reopen a group that this node has left.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
+/// How often the request counters of deleted queues and topics are removed.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One node of the queue.
 pub(crate) struct Node {
@@ -82,6 +84,19 @@ impl Node {
                     sleep(REOPEN_PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// Periodically removes the request counters of deleted queues and topics.
+    pub(crate) async fn prune_request_counters(self: Arc<Self>) {
+        loop {
+            sleep(PRUNE_INTERVAL).await;
+            self.request_counters.retain(|group, id| {
+                let exists = |group: Group<QueueMachine>| {
+                    group.with_machine(|machine| machine.has_id(id)).ok()
+                };
+                self.group(group).and_then(exists).unwrap_or(false)
+            });
         }
     }
 

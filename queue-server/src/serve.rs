@@ -176,6 +176,7 @@ pub(crate) async fn serve(
             let node = Arc::clone(&node);
             tokio::spawn(async move { node.reopen_after_removal(group).await });
         });
+        tokio::spawn(Arc::clone(&node).prune_request_counters());
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
             .filter(|replace_after| !replace_after.is_zero());
         tokio::spawn(node_replacement::run(service.clone(), replace_after));

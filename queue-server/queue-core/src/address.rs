@@ -26,8 +26,8 @@ pub struct QueueAddress {
 pub(crate) struct TransferTarget<'a> {
     /// The replication group of the queue, or `None` if the queue is in this group.
     pub(crate) group: Option<GroupId>,
-    /// The id of the queue, or 0 if it is not known. The name is used only if no live queue has
-    /// this id.
+    /// The id of the queue, or 0 if it is not known. It finds the queue of a subscription, which
+    /// cannot be looked up by its name.
     pub(crate) id: QueueId,
     pub(crate) name: &'a str,
 }

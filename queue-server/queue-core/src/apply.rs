@@ -57,7 +57,10 @@ impl QueueMachine {
             unsettled: MAX_UNSETTLED.saturating_sub(self.unsettled),
             lanes: self.free_lanes(),
         };
-        self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))
+        let reply =
+            self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))?;
+        self.renew_queue_ids(queue, rows);
+        Ok(reply)
     }
 
     /// Checks the batch size of a receive, and builds its options. They include how many more

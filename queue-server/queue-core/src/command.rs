@@ -23,7 +23,7 @@ pub enum Command {
     /// Creates a queue. Reply: `Created`.
     ///
     /// Refuses: `NameInvalid`, `QueueExists`, the ranges of attributes, `DeadLetterQueueIsItself`,
-    /// `DeadLetterQueueMissing`, `TooManyQueues`, `NumbersExhausted`, `DedupWindowOutOfRange`,
+    /// `DeadLetterQueueMissing`, `TooManyQueues`, `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
     /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`, `TokenFenced`.
     #[layout(tag = 1)]

@@ -17,7 +17,9 @@ use crate::event::{EventKind, NewEvent};
 use crate::forward::WaitingMessage;
 use crate::ids::{DeliveryNumber, QueueId};
 use crate::leases::Lease;
-use crate::limits::DEAD_LETTER_RETRY_MS;
+use crate::limits::{
+    DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS_PER_LEASE, MIN_DEAD_LETTER_RETRY_MS,
+};
 use crate::message::{MessageRow, Origin};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -66,7 +68,7 @@ impl QueueMachine {
             Err(blocked_reason) => {
                 self.change_queue(id, |queue| {
                     queue.record_dead_letter_blocked(context.now, blocked_reason);
-                    let retry_at = context.now.plus(DEAD_LETTER_RETRY_MS);
+                    let retry_at = queue.dead_letter_retry_at(context.now);
                     let kind = EventKind::DeadLetterBlocked;
                     queue.record_event(NewEvent::new(context.now, row.id, kind, retry_at.0), rows);
                 });
@@ -83,9 +85,10 @@ impl QueueMachine {
         delivery: DeliveryNumber,
         lease: Lease,
     ) -> WorkOutcome {
-        let deadline = now.plus(DEAD_LETTER_RETRY_MS);
-        let lease = Lease { deadline, is_parked: true, ..lease };
-        self.change_queue(id, |queue| queue.leases.put(delivery, lease));
+        self.change_queue(id, |queue| {
+            let deadline = queue.dead_letter_retry_at(now);
+            queue.leases.put(delivery, Lease { deadline, is_parked: true, ..lease });
+        });
         WorkOutcome::Done
     }
 
@@ -123,7 +126,7 @@ impl QueueMachine {
             return WorkOutcome::NotDue;
         };
         let address = policy.address();
-        let retry_at = now.plus(DEAD_LETTER_RETRY_MS);
+        let retry_at = queue.dead_letter_retry_at(now);
         if self.is_remote(address.target()) && !self.can_transfer_from(queue) {
             self.change_queue(id, |queue| queue.counters.age_retry_at = retry_at);
             return WorkOutcome::Done;
@@ -168,6 +171,16 @@ impl Queue {
             redriven: row.origin.as_ref().map_or(0, |origin| origin.redriven),
             is_redriven: false,
         }
+    }
+
+    /// When a dead letter that cannot move now is tried again. A dead-letter queue that is being
+    /// consumed accepts a message now and then, and so keeps the delay short.
+    pub(crate) fn dead_letter_retry_at(&self, now: TimestampMs) -> TimestampMs {
+        let since = self.counters.dead_letter_blocked_since;
+        let blocked_ms = self.counters.dead_letter_blocked.map_or(0, |_| now.since(since));
+        let leases = self.leases.len();
+        let delay_ms = blocked_ms.max(leases.saturating_mul(DEAD_LETTER_RETRY_MS_PER_LEASE));
+        now.plus(delay_ms.clamp(MIN_DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS))
     }
 
     /// Stores why a dead letter could not move, and since when.

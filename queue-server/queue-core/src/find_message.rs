@@ -9,6 +9,7 @@ use machine::{GroupId, RowSource, StoreFailure};
 
 use crate::address::BlockedReason;
 use crate::event::QueueEvent;
+use crate::id_pool::is_pooled;
 use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::limits::MAX_SEARCH_ROWS;
@@ -54,16 +55,21 @@ impl MessageLookup {
     #[must_use]
     pub fn involves(
         &self,
+        machine: &QueueMachine,
         (home, queue): (GroupId, QueueId),
         id: MessageId,
         events: &[QueueEvent],
     ) -> bool {
+        let Some(live) = machine.live_queue(queue) else { return false };
         let came_from = |found: &LocatedMessage| {
             let origin = found.message.message.origin.as_ref();
-            origin.is_some_and(|origin| (origin.group, origin.queue) == (home, queue))
+            // An earlier queue may have had the same id.
+            origin.is_some_and(|origin| {
+                (origin.group, origin.queue, &origin.name) == (home, queue, &live.definition.name)
+            })
         };
         self.found.as_ref().is_some_and(|found| found.queue == queue || came_from(found))
-            || id.count_in(home, queue).is_some()
+            || live.count_of(home, id).is_some()
             || events.iter().any(|event| event.queue == queue)
     }
 }
@@ -88,7 +94,9 @@ impl QueueMachine {
         // the delivery count a prefix.
         let may_have_message = |queue: &&Queue| {
             queue.delays.count() > 0
-                && (queue.id == origin || has_prefix(queue.counters.next_delivery))
+                && (queue.id == origin
+                    || is_pooled(queue.counters.next_message)
+                    || has_prefix(queue.counters.next_delivery))
         };
         let mut remaining_rows = MAX_SEARCH_ROWS;
         for queue in queues.filter(may_have_message) {

@@ -7,12 +7,14 @@
 //!
 //! Each queue has its own counter, so its messages get consecutive ids even if sends to other
 //! queues come in between. Memory can then hold the ids of a long backlog as a single range (see
-//! `run_map`). A queue that is deleted and created again never reuses a delivery number.
+//! `run_map`). A queue that is deleted and created again gets another id, and so other
+//! delivery numbers. See `id_pool` for what happens at the end of a counter.
 //!
-//! Invariant: no id is used twice.
+//! Invariant: no message id is used twice.
 
 use machine::{BodyRef, GroupId, Layout};
 
+use crate::id_pool::is_pooled;
 use crate::limits::{DELIVERY_BITS, GROUP_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS};
 
 /// Id of a queue, from 1 on. A queue that is created again under the same name gets another id.
@@ -32,31 +34,20 @@ pub struct MessageId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct DeliveryNumber(pub u64);
 
-impl QueueId {
-    /// The id after this one. Returns `None` if all ids are used up.
-    pub(crate) fn next(self) -> Option<Self> {
-        self.0.checked_add(1).filter(|next| *next <= MAX_QUEUE_ID).map(Self)
-    }
-}
-
 impl MessageId {
     /// The id of the `count`-th message of `queue`. Returns `None` if a component does not fit its
     /// bits.
     pub(crate) fn new(group: GroupId, queue: QueueId, count: u64) -> Option<Self> {
+        let group_bits = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
+        if is_pooled(count) {
+            return (group.0 >> GROUP_BITS == 0).then_some(Self(group_bits | count));
+        }
         let fits =
             group.0 >> GROUP_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
-        let group_bits = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
         fits.then_some(Self(group_bits | u64::from(queue.0) << MESSAGE_BITS | count))
     }
 
-    /// The value of the message counter of `queue` from which this id was built. Returns `None` if
-    /// another queue assigned the id.
-    pub(crate) fn count_in(self, group: GroupId, queue: QueueId) -> Option<u64> {
-        let count = self.0 & ((1 << MESSAGE_BITS) - 1);
-        (Self::new(group, queue, count) == Some(self)).then_some(count)
-    }
-
-    /// The queue that assigned this id.
+    /// The queue that assigned this id, unless the id is from the pool.
     pub(crate) const fn origin_queue(self) -> QueueId {
         // The mask leaves 20 bits.
         QueueId((self.0 >> MESSAGE_BITS & MAX_QUEUE_ID as u64) as u32)
@@ -115,11 +106,5 @@ mod tests {
         for (queue, count, number) in rows {
             assert_eq!(DeliveryNumber::new(QueueId(queue), count), number.map(DeliveryNumber));
         }
-    }
-
-    #[test]
-    fn queue_ids_are_limited() {
-        assert_eq!(QueueId(0).next(), Some(QueueId(1)));
-        assert_eq!(QueueId(MAX_QUEUE_ID).next(), None);
     }
 }

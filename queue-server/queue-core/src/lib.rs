@@ -75,6 +75,7 @@ mod find_message;
 mod forward;
 mod group_batches;
 mod half_messages;
+mod id_pool;
 mod ids;
 mod key_pairs;
 mod keys;

@@ -32,6 +32,14 @@ pub const MAX_PARTITIONS: u32 = 64;
 pub const QUEUE_ID_BITS: u32 = 20;
 /// Largest queue id.
 pub const MAX_QUEUE_ID: u32 = (1 << QUEUE_ID_BITS) - 1;
+/// Largest id that is assigned to a queue or topic; the next one is the lowest free id. The upper
+/// half of the ids marks receipts of partitions, and message ids from the pool (see `id_pool`).
+pub const MAX_ASSIGNED_QUEUE_ID: u32 = MAX_QUEUE_ID >> 1;
+/// Bits of the counter in a block of message ids from the pool.
+pub const ID_BLOCK_BITS: u32 = 26;
+/// Messages after which a queue or partition gets no further ids, so that its positions cannot
+/// overflow: 412 billion, or 3,000 a second for four years.
+pub const MAX_MESSAGES_PER_QUEUE_LIFE: u64 = (1 << LANE_NUMBER_BITS) - (2 << MESSAGE_BITS);
 /// Bits of the replication group in a message id.
 pub const GROUP_BITS: u32 = 8;
 /// Bits of the per-queue counter in a message id.
@@ -255,8 +263,15 @@ pub const MAX_ERASED_MESSAGES: usize = 4_096;
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
 /// Messages of one queue on their way to other replication groups. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
-/// Delay before retrying a dead letter that the dead-letter queue rejected.
+/// How long a message stays in its queue after a last delivery with a lease of zero duration.
+pub const MIN_LAST_LEASE_MS: u64 = 250;
+/// Longest delay before retrying a dead letter that the dead-letter queue rejected. The delay is
+/// the time for which the queue's dead letters have been blocked, so it doubles with each attempt.
 pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
+/// Shortest such delay.
+pub const MIN_DEAD_LETTER_RETRY_MS: u64 = 500;
+/// Shortest such delay for each lease of the queue, which limits the rate of retries.
+pub const DEAD_LETTER_RETRY_MS_PER_LEASE: u64 = 5;
 
 /// Positions in one page of the message index. A page is stored as a unit.
 pub const PAGE: u64 = 4_096;
@@ -283,7 +298,8 @@ const _: () = assert!(QUEUE_ID_BITS + DELIVERY_BITS == u64::BITS);
 const _: () = assert!(LANE_BITS + LANE_NUMBER_BITS == u64::BITS && MAX_LANES < 1 << LANE_BITS);
 const _: () = assert!(MESSAGE_BITS < LANE_NUMBER_BITS);
 const _: () = assert!(MAX_QUEUE_SLOTS < MAX_QUEUE_ID as usize);
-const _: () = assert!(MAX_TOPICS * 2 + MAX_QUEUE_SLOTS < MAX_QUEUE_ID as usize);
+const _: () =
+    assert!(MAX_TOPICS + MAX_QUEUE_SLOTS + MAX_MIGRATIONS < MAX_ASSIGNED_QUEUE_ID as usize);
 
 // Rows. Offsets within a page are u16, including the one after its last number.
 const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);

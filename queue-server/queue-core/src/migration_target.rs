@@ -11,6 +11,7 @@ use crate::advance_ids::advance_deliveries;
 use crate::directory_command::QueueLocation;
 use crate::event::{EventKind, NewEvent};
 use crate::half_messages::HalfMessage;
+use crate::id_pool::range_of;
 use crate::ids::QueueId;
 use crate::keys;
 use crate::leases::Lease;
@@ -76,7 +77,7 @@ impl QueueMachine {
     }
 
     /// Refuses: `QueueExists`, `QueueMigrating`, `TooManyQueues`, `TooManyLeased`,
-    /// `NumbersExhausted`, `TooManyLanes`.
+    /// `TooManyLanes`.
     fn create_target(
         &mut self,
         context: &Context,
@@ -94,10 +95,9 @@ impl QueueMachine {
         Refusal::TooManyQueues.unless(has_capacity)?;
         Refusal::TooManyLeased
             .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
-        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         // As any queue, it has to leave as many lanes free as it takes.
         Refusal::TooManyLanes.unless(request.lanes.saturating_mul(2) <= self.free_lanes())?;
-        let id = self.assign_id(rows)?;
+        let id = self.assign_id(rows);
         let attributes = request.attributes.relative_to(context.group);
         self.forget_located(&request.name, rows);
         self.add_queue(context, id, request.name, attributes, rows);
@@ -219,7 +219,7 @@ impl QueueMachine {
             // Clients cannot send to a queue that is not open. If its message counter has advanced
             // anyway, this copy was restored from a state before the queue was opened, and clients
             // may hold receipts that were assigned since.
-            let is_restored = counters.next_message > 1;
+            let is_restored = counters.next_message > range_of(counters.next_message).0;
             let next_delivery =
                 if is_restored { advance_deliveries(next_delivery) } else { next_delivery };
             counters.next_delivery = counters.next_delivery.max(next_delivery);

@@ -17,9 +17,14 @@ use crate::rows::MachineRow;
 
 impl QueueMachine {
     /// Changes the row of the state machine itself.
-    pub(crate) fn change_row(&mut self, rows: &mut Rows, change: impl FnOnce(&mut MachineRow)) {
-        change(&mut self.row);
+    pub(crate) fn change_row<R>(
+        &mut self,
+        rows: &mut Rows,
+        change: impl FnOnce(&mut MachineRow) -> R,
+    ) -> R {
+        let result = change(&mut self.row);
         rows.put(keys::machine(), self.row.to_bytes());
+        result
     }
 
     /// Refuses: `TokenFenced`.

@@ -71,6 +71,7 @@ impl QueueMachine {
                 self.append_copy(context, *queue, message, published, rows);
                 copies = copies.saturating_add(1);
             }
+            self.renew_queue_ids(*queue, rows);
         }
         if let Some(topic) = self.topics.by_id.get_mut(&id) {
             let count = u64::try_from(ids.len()).unwrap_or(u64::MAX);
@@ -78,6 +79,7 @@ impl QueueMachine {
             topic.counters.copies = topic.counters.copies.saturating_add(u64::from(copies));
             rows.put(keys::topic_counters(id), topic.counters.to_bytes());
         }
+        self.renew_topic_ids(id, rows);
         let readied = matches.iter().map(|(queue, _)| *queue).collect();
         Ok(Reply::Published { ids, copies, readied })
     }

@@ -37,25 +37,16 @@ impl QueueMachine {
         self.check_dead_letter_queue(&name, &attributes)?;
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_capacity)?;
-        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         attributes.check_policies()?;
         self.check_metadata_capacity(0, &attributes)?;
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
         self.check_token(token)?;
-        let id = self.assign_id(rows)?;
+        let id = self.assign_id(rows);
         self.observe_epoch(token, rows);
         self.forget_located(&name, rows);
         self.names.insert(name.clone(), id);
         self.add_queue(context, id, name, attributes, rows);
         Ok(Reply::Created { queue: id })
-    }
-
-    /// Assigns the next id. Queues and topics share one counter, so the ids of their messages never
-    /// collide.
-    pub(crate) fn assign_id(&mut self, rows: &mut Rows) -> Result<QueueId, Refusal> {
-        let id = self.row.last_queue.next().ok_or(Refusal::NumbersExhausted)?;
-        self.change_row(rows, |row| row.last_queue = id);
-        Ok(id)
     }
 
     /// Adds an empty queue.
@@ -73,6 +64,7 @@ impl QueueMachine {
         rows.put(keys::definition(id), definition.to_bytes());
         let mut queue = Queue::new(id, definition);
         queue.counters.next_delivery = next_delivery;
+        queue.counters.next_message = self.first_message_count(rows);
         queue.lanes.hash_key = context.seed;
         queue.apply_group_batches();
         self.queues.insert(id, queue);

@@ -24,7 +24,7 @@ use crate::attributes::DeadLetterCount;
 use crate::event::{EventKind, NewEvent};
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::leases::Lease;
-use crate::limits::{DEAD_LETTER_RETRY_MS, MAX_IN_TRANSIT};
+use crate::limits::MAX_IN_TRANSIT;
 use crate::outbox_record::{ACCEPTED, OutboxRecord};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -201,7 +201,7 @@ impl Queue {
         let id = self.index.id(seq);
         self.in_transit.remove(&seq);
         rows.keep_body(id.body(), body);
-        let retry_at = now.plus(DEAD_LETTER_RETRY_MS);
+        let retry_at = self.dead_letter_retry_at(now);
         match source.cause {
             TransferCause::DeadLetter(_) => {
                 self.record_dead_letter_blocked(now, reason);

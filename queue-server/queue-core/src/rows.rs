@@ -21,6 +21,10 @@ pub(crate) struct MachineRow {
     pub(crate) min_token: u64,
     /// The greatest token or epoch that this group has seen.
     pub(crate) last_epoch: u64,
+    /// Whether an id that is assigned now may have been that of an earlier queue or topic.
+    pub(crate) reuses_ids: bool,
+    /// The next block of message ids, see `id_pool`.
+    pub(crate) next_block: u64,
     pub(crate) lane_limit: LaneLimit,
 }
 

@@ -12,7 +12,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::ids::DeliveryNumber;
 use crate::lanes::lane_of;
 use crate::leases::Lease;
-use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS};
+use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LAST_LEASE_MS};
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
 use crate::refusal::Refusal;
@@ -158,6 +158,11 @@ impl Queue {
         self.record_event(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
         let lease = Lease { attempts: lease.attempts.fail(), ..lease };
         self.requeue(context, receipt, lease, 0, rows);
+        // A dead letter has to stay until the leader has read it for the reply to the receive.
+        if let Some(lease) = self.leases.get(receipt).copied() {
+            let deadline = context.now.plus(MIN_LAST_LEASE_MS);
+            self.leases.put(receipt, Lease { deadline, ..lease });
+        }
     }
 
     /// Makes a leased message visible after `delay_ms`. Until then its lease is *parked*: it stays,

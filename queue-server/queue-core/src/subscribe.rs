@@ -32,7 +32,6 @@ impl QueueMachine {
         Refusal::NameInvalid.unless(is_queue_name(topic_name) && is_queue_name(&name))?;
         let attributes = attributes.relative_to(context.group);
         self.check_dead_letter_address(attributes.dead_letter.as_ref())?;
-        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         attributes.check_groups()?;
         let topic_id = self.topic_id(topic_name).ok_or(Refusal::TopicMissing)?;
         let topic = self.topics.by_id.get(&topic_id).ok_or(Refusal::TopicMissing)?;
@@ -45,7 +44,7 @@ impl QueueMachine {
         Refusal::TooManySubscriptions.unless(has_capacity)?;
         let queue_attributes = attributes.queue_attributes(&topic.definition.attributes);
         let queue_name = format!("{}/{name}", topic.definition.name);
-        let queue = self.assign_id(rows)?;
+        let queue = self.assign_id(rows);
         self.add_queue(context, queue, queue_name, queue_attributes, rows);
         self.change_queue(queue, |queue| queue.kind = attributes.queue_kind());
         if let Some(topic) = self.topics.by_id.get_mut(&topic_id) {

@@ -62,7 +62,7 @@ pub(crate) struct TopicCounters {
     pub(crate) next_message: u64,
     /// Copies made for subscriptions.
     pub(crate) copies: u64,
-    /// How far `next_message` was advanced without a publish, after a restore (see `advance_ids`).
+    /// How far `next_message` was advanced without a publish, see `advance_ids` and `id_pool`.
     pub(crate) skipped: u64,
 }
 
@@ -116,6 +116,12 @@ impl Topic {
 }
 
 impl TopicCounters {
+    /// Advances the message counter without a publish.
+    pub(crate) const fn skip_to(&mut self, count: u64) {
+        self.skipped = count.saturating_sub(1).saturating_sub(self.published());
+        self.next_message = count;
+    }
+
     /// Messages published so far.
     pub(crate) const fn published(&self) -> u64 {
         self.next_message.saturating_sub(1).saturating_sub(self.skipped)

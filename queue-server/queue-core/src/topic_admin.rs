@@ -61,15 +61,15 @@ impl QueueMachine {
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(&name))?;
         attributes.check()?;
-        Refusal::NumbersExhausted.unless(self.row.last_queue.next().is_some())?;
         Refusal::TopicExists.unless(self.topic_id(&name).is_none())?;
         Refusal::TooManyTopics.unless(self.topics.by_id.len() < MAX_TOPICS)?;
         self.check_token(token)?;
-        let id = TopicId(self.assign_id(rows)?.0);
+        let id = TopicId(self.assign_id(rows).0);
         self.topics.names.insert(name.clone(), id);
         let definition =
             TopicDefinition { name, attributes, created: context.now, modified: context.now };
-        let topic = Topic::new(definition);
+        let mut topic = Topic::new(definition);
+        topic.counters.skip_to(self.first_message_count(rows));
         rows.put(keys::topic(id), topic.definition.to_bytes());
         rows.put(keys::topic_counters(id), topic.counters.to_bytes());
         self.topics.by_id.insert(id, topic);

@@ -19,7 +19,7 @@ pub enum TopicCommand {
     /// Creates a topic. Reply: `TopicCreated`.
     ///
     /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`,
-    /// `NumbersExhausted`, `TopicExists`, `TooManyTopics`, `TokenFenced`.
+    /// `TopicExists`, `TooManyTopics`, `TokenFenced`.
     #[layout(tag = 20)]
     Create {
         /// Its name. A queue may have the same name.
@@ -51,7 +51,7 @@ pub enum TopicCommand {
     /// Adds a subscription to a topic. It receives what is published from now on. Reply:
     /// `Subscribed`.
     ///
-    /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `NumbersExhausted`, `GroupOutOfRange`,
+    /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `GroupOutOfRange`,
     /// `TopicMissing`, `SubscriptionExists`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
     /// `EndpointInvalid`, `EndpointQueueMissing`, `TooManySubscriptions`.
     #[layout(tag = 23)]

@@ -92,8 +92,8 @@ impl Queue {
         if let Some(was_committed) = self.half_messages.outcome(id) {
             return Refusal::HalfSettled.unless(was_committed == is_commit);
         }
-        let count = id.count_in(context.group, self.id);
-        let was_sent = count.is_some_and(|count| (1..self.counters.next_message).contains(&count));
+        let count = self.count_of(context.group, id);
+        let was_sent = count.is_some_and(|count| count < self.counters.next_message);
         // `was_sent` is false for a migrated half message, because another replication group
         // assigned its id. So look the message up, too.
         let half = self.half_messages.get(id).copied();

@@ -71,7 +71,9 @@ pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
 impl QueueMachine {
     /// The queue of this group that a target refers to.
     fn local_queue(&self, target: &TransferTarget) -> Option<QueueId> {
-        self.live_queue(target.id).map(|queue| queue.id).or_else(|| self.queue_id(target.name))
+        // A later queue may have the same id.
+        let by_id = self.live_queue(target.id).filter(|queue| queue.definition.name == target.name);
+        by_id.map(|queue| queue.id).or_else(|| self.queue_id(target.name))
     }
 
     /// The local queue that a target refers to, if it accepts a message now. If there is none, the

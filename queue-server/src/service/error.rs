@@ -93,13 +93,6 @@ pub(crate) enum ServiceRefusal {
     SeveralPartitions = 33,
     #[error("a queue has 1 to {} partitions", MAX_PARTITIONS)]
     PartitionsOutOfRange = 34,
-    /// A receipt contains the id of its queue. The upper half of the id range is reserved for the
-    /// receipts of partitions, so a queue with such an id cannot be partitioned.
-    #[error(
-        "the queue's group has assigned so many queue ids that its receipts cannot be \
-         distinguished from those of other partitions: migrate the queue to another group first"
-    )]
-    PartitionsUnusable = 35,
     #[error("several names differ from this one only in the case of letters: use the exact name")]
     NameAmbiguous = 36,
 }

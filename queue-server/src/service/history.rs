@@ -118,7 +118,7 @@ impl QueueService {
             let trace = view.machine.message_trace(view.rows, id)?;
             let complete = explained.is_complete && trace.is_complete;
             // The permission covers only this queue, so messages of other queues are hidden.
-            if !explained.involves(location, id, &trace.events) {
+            if !explained.involves(view.machine, location, id, &trace.events) {
                 return Ok(ExplainReply { complete, ..ExplainReply::default() });
             }
             let mut message = None;

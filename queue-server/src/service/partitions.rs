@@ -22,7 +22,7 @@ use futures::future::select_all;
 use machine::GroupId;
 use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::*;
-use queue_core::limits::{MAX_PARTITIONS, MAX_QUEUE_ID};
+use queue_core::limits::MAX_PARTITIONS;
 use queue_core::{
     Assignment, NameKind, QueueLocation, QueueMachine, Refusal, partition_address, partition_name,
     split_partition_name,
@@ -249,7 +249,7 @@ impl QueueService {
     /// Grows a queue to the given number of partitions; it never shrinks. Returns the Raft group of
     /// each partition.
     ///
-    /// Refuses: `NameInvalid`, `QueueNotFound`, `PartitionsUnusable`, and the refusals of
+    /// Refuses: `NameInvalid`, `QueueNotFound`, and the refusals of
     /// `CreateQueue`.
     pub(super) async fn grow_partitions(
         &self,
@@ -263,10 +263,6 @@ impl QueueService {
         let partitions = partitions.max(existing);
         let get_first_partition = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
         let first_partition = get_first_partition().await?;
-        // The upper half of the id range is reserved for the receipts of partitions.
-        if partitions > 1 && first_partition.queue_id > MAX_QUEUE_ID / 2 {
-            return Err(ServiceRefusal::PartitionsUnusable.into());
-        }
         let attributes = with_explicit_defaults(first_partition.attributes);
         let mut groups = vec![GroupId(first_partition.group)];
         for partition in 1..partitions {

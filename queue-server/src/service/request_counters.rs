@@ -69,10 +69,6 @@ pub(crate) type RequestCounts = [u64; CountedRequest::ALL.len()];
 /// A group, and the id of a queue or a topic in it.
 type CounterKey = (GroupId, u32);
 
-/// Capacity, chosen above the number of queues and topics that can exist. At the limit the entry
-/// with the lowest key is evicted.
-const MAX_ENTRIES: usize = 65_536;
-
 /// The counters of a node.
 #[derive(Debug, Default)]
 pub(crate) struct RequestCounters(Mutex<BTreeMap<CounterKey, RequestCounts>>);
@@ -86,13 +82,18 @@ impl RequestCounters {
     /// Adds `amount` to a counter of the queue or topic with this `id`.
     pub(crate) fn add(&self, group: GroupId, id: u32, request: CountedRequest, amount: u64) {
         let mut counts = self.0.lock();
-        if counts.len() >= MAX_ENTRIES && !counts.contains_key(&(group, id)) {
-            // The lowest ids are the oldest queues.
-            counts.pop_first();
-        }
         let counts = counts.entry((group, id)).or_default();
         if let Some(count) = counts.get_mut(request as usize) {
             *count = count.saturating_add(amount);
+        }
+    }
+
+    /// Removes the counters of all queues and topics for which `exists` is false. It is called
+    /// without the lock, because readers of a group hold the group's lock while they take this one.
+    pub(crate) fn retain(&self, exists: impl Fn(GroupId, u32) -> bool) {
+        let keys: Vec<CounterKey> = self.0.lock().keys().copied().collect();
+        for key in keys.into_iter().filter(|(group, id)| !exists(*group, *id)) {
+            self.0.lock().remove(&key);
         }
     }
 
@@ -120,6 +121,8 @@ mod tests {
         );
         assert_eq!(request_counters.of(GroupId(2), 7), [1; CountedRequest::ALL.len()]);
         assert_eq!(request_counters.of(GroupId(3), 7), [0; CountedRequest::ALL.len()]);
+        request_counters.retain(|group, _| group == GroupId(2));
+        assert_eq!(request_counters.0.lock().keys().collect::<Vec<_>>(), [&(GroupId(2), 7)]);
         let mut names: Vec<_> = CountedRequest::ALL.iter().map(|(_, name, _)| name).collect();
         names.sort_unstable();
         names.dedup();

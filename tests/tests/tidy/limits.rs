@@ -40,7 +40,7 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("messages per queue", MAX_MESSAGES_DEFAULT, MAX_MESSAGES_UPPER_BOUND),
         row!("retention", RETENTION_S_DEFAULT, MAX_RETENTION_S),
         row!("lanes", MAX_LANES, MAX_LANES / 2),
-        row!("ids", 2, QUEUE_ID_BITS, 2, MESSAGE_BITS),
+        row!("messages in the life", MAX_MESSAGES_PER_QUEUE_LIFE),
         row!("partitions", MAX_PARTITIONS),
         row!("per group", MAX_QUEUES, MAX_TOPICS, MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC),
         row!("sessions", MAX_SESSIONS, SESSION_IDLE_MS / 1_000),

@@ -1,6 +1,6 @@
 //! Dead letters: when a message moves to the dead-letter queue, and what it keeps.
 
-use queue_core::limits::DEAD_LETTER_RETRY_MS;
+use queue_core::limits::{DEAD_LETTER_RETRY_MS, MIN_DEAD_LETTER_RETRY_MS};
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, Origin, PeekState,
     QueueId,
@@ -138,7 +138,7 @@ fn blocked_dead_letter_stays_and_the_queue_shows_the_reason() {
             (test.status(queue).dead_letter_blocked, test.counts(queue)),
             (Some(blocked), (0, 0, 1))
         );
-        test.advance_ms(DEAD_LETTER_RETRY_MS - 1);
+        test.advance_ms(MIN_DEAD_LETTER_RETRY_MS - 1);
         assert_eq!(test.tick(), 0, "the transfer is not repeated at once");
         let target = if blocked == BlockedReason::QueueMissing {
             test.create("dead", Attributes::default())
@@ -154,6 +154,30 @@ fn blocked_dead_letter_stays_and_the_queue_shows_the_reason() {
         assert_eq!((test.status(queue).dead_letter_blocked, test.counts(queue)), (None, (0, 0, 0)));
         assert_eq!(test.receive_bodies(target, 9, 1_000), ["a"]);
     }
+}
+
+#[test]
+fn a_full_dead_letter_queue_is_retried_soon_while_it_drains_and_seldom_while_it_does_not() {
+    let (mut test, queue, dead) = with_policy(DeadLetterCount::Failed, 1);
+    let changes = AttributeChanges { max_messages: Some(1), ..AttributeChanges::default() };
+    test.run(&Command::SetQueueAttributes { name: "dead".to_owned(), changes });
+    test.send(queue, &[("a", 0); 5]);
+    for _ in 0..5 {
+        deliver_once(&mut test, queue, "failed");
+    }
+    for _ in 0..3 {
+        let receipt = test.receive(dead, 1, 1_000)[0].receipt;
+        test.ack(dead, &[receipt]);
+        test.advance_ms(MIN_DEAD_LETTER_RETRY_MS);
+        test.tick();
+    }
+    assert_eq!((test.counts(dead), test.counts(queue)), ((1, 0, 0), (0, 0, 1)));
+    let mut retries = 0;
+    for _ in 0..120 {
+        test.advance_ms(1_000);
+        retries += test.tick();
+    }
+    assert!((5..12).contains(&retries), "{retries} retries in two minutes");
 }
 
 #[test]
@@ -257,7 +281,7 @@ fn blocked_dead_letters_by_age_stay_visible_and_use_no_memory() {
     assert_eq!((status.memory.unsettled, status.memory.ranges), (0, 1));
     let waiting: Vec<_> = test.machine().blocked().iter().map(|blocked| blocked.waiting).collect();
     assert_eq!(waiting, [0], "the queue is listed as blocked, but visible messages do not count");
-    assert_eq!(test.machine().next_due(), Some(test.now.plus(DEAD_LETTER_RETRY_MS)));
+    assert_eq!(test.machine().next_due(), Some(test.now.plus(MIN_DEAD_LETTER_RETRY_MS)));
     assert_eq!(test.receive_bodies(queue, 1, 1_000), ["x"], "it can still be received");
     let remove_policy = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes: remove_policy });

@@ -2,14 +2,15 @@
 //! these entries, so they must not be assigned again.
 
 use machine::{Machine as _, MemoryStore, Rows};
+use queue_core::limits::{ID_BLOCK_BITS, MAX_ASSIGNED_QUEUE_ID, MESSAGE_BITS};
 use queue_core::{
-    Attributes, DeliveryNumber, MessageId, MigrationPhase, QueueId, QueueMachine, Refusal, Reply,
-    TopicAttributes, TopicId,
+    Attributes, Command, DeadLetterCount, DeliveryNumber, MessageId, MigrationPhase, QueueId,
+    QueueMachine, Refusal, Reply, TopicAttributes, TopicId,
 };
 
 use crate::golden::hex;
 use crate::migrations::{REMOTE, run_until_idle, run_until_phase, start_migration};
-use crate::test_group::TestGroup;
+use crate::test_group::{TestGroup, with_dead_letter_queue};
 use crate::topics::{create_topic, publish, pushed, subscribe};
 
 /// Replaces the rows by an earlier copy, and advances the id counters as a restore does.
@@ -129,4 +130,65 @@ fn receipts_are_not_reused_after_a_restore_during_a_migration() {
     restore(&mut remote, copies.1);
     let receipts = received_after_migration(&mut local, &mut remote);
     assert!(receipts[0] > lost[2], "{receipts:x?} after {lost:x?}");
+}
+
+/// Overwrites the number after the version byte in each row of a kind.
+fn set_counter(test: &mut TestGroup, kind: u8, change: impl Fn(&mut [u8])) {
+    let rows = test.store.rows().filter(|(key, _)| key.first() == Some(&kind));
+    let mut rows: Vec<_> = rows.map(|(key, row)| (key.to_vec(), row.to_vec())).collect();
+    for (_, row) in &mut rows {
+        change(&mut row[1..]);
+    }
+    test.insert_rows(rows);
+}
+
+#[test]
+fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
+    let mut test = TestGroup::new();
+    let dead = test.create("dead", Attributes::default());
+    let first = test.create("first", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
+    let old_id = test.send(first, &[("old", 0)])[0];
+    test.receive(first, 1, 1);
+    test.advance_ms(1);
+    test.tick();
+    test.run(&Command::DeleteQueue { name: "first".to_owned() });
+    test.tick();
+    set_counter(&mut test, 0x10, |row| {
+        row[..4].copy_from_slice(&MAX_ASSIGNED_QUEUE_ID.to_be_bytes());
+    });
+
+    let second = test.create("second", Attributes::default());
+    assert_eq!(second, first, "the id of the dead-letter queue is in use");
+    assert_ne!(test.send(second, &[("new", 0)]), [old_id]);
+    let lookup = test.machine().find_message(&test.store, old_id).expect("rows can be read");
+    assert!(!lookup.involves(test.machine(), (test.group, second), old_id, &[]));
+    assert_eq!(test.receive_bodies(dead, 9, 1_000), ["old"]);
+    assert_eq!(test.receive_bodies(second, 9, 1_000), ["new"]);
+}
+
+#[test]
+fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let topic = create_topic(&mut test, "news", TopicAttributes::default());
+    subscribe(&mut test, "news", "web", pushed());
+    let mut ids = std::collections::BTreeSet::new();
+    // The end of the own range, and then the end of a block.
+    for bits in [MESSAGE_BITS, ID_BLOCK_BITS] {
+        for kind in [0x12, 0x2b] {
+            set_counter(&mut test, kind, |row| {
+                let count = u64::from_be_bytes(row[..8].try_into().expect("8 bytes"));
+                let third_last = (count | ((1 << bits) - 1)) - 2;
+                row[..8].copy_from_slice(&third_last.to_be_bytes());
+            });
+        }
+        for _ in 0..3 {
+            ids.extend(send_and_receive(&mut test, queue).0);
+            ids.extend(publish_two(&mut test, topic));
+        }
+    }
+    assert_eq!(ids.len(), 2 * 3 * 5);
+    let copy = test.store.clone();
+    let lost = send_and_receive(&mut test, queue).0;
+    restore(&mut test, copy);
+    assert!(send_and_receive(&mut test, queue).0[0] > lost[2]);
 }

@@ -319,7 +319,7 @@ fn only_queues_that_had_the_message_are_involved() {
         let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
         let events =
             test.machine().message_trace(&test.store, id).expect("rows can be read").events;
-        let involves_queue = |queue| lookup.involves((GROUP, queue), id, &events);
+        let involves_queue = |queue| lookup.involves(test.machine(), (GROUP, queue), id, &events);
         assert_eq!(
             (involves_queue(queue), involves_queue(dead), involves_queue(other)),
             (true, involves_dead, false),

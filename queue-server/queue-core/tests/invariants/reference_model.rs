@@ -11,7 +11,7 @@ mod ticks;
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine::TimestampMs;
-use queue_core::limits::{LANE_NUMBER_BITS, MAX_CHECK_INTERVAL_MS};
+use queue_core::limits::{LANE_NUMBER_BITS, MAX_CHECK_INTERVAL_MS, MIN_LAST_LEASE_MS};
 use queue_core::{
     Attributes, DeadLetterCount, DeliveryAttempts, DeliveryNumber, EventKind, LeasedMessage,
     MessageCounts, MessageId, NewMessage, QueueId, QueueTotals, Refusal, Reply, SettleAction,
@@ -85,6 +85,8 @@ pub(crate) struct Queue {
     /// After a blocked move, messages that are dead letters because of their age wait until this
     /// time.
     age_retry_at: TimestampMs,
+    /// Since when no dead letter could move.
+    dead_letters_blocked_since: Option<TimestampMs>,
     /// For each lane, the position below which messages are not retained when they are acked.
     retained_floors: BTreeMap<LaneKey, u64>,
     /// Lanes of visible messages that were dropped and are not erased yet.
@@ -379,6 +381,7 @@ impl Model {
             is_deleted: false,
             decided: BTreeMap::new(),
             age_retry_at: TimestampMs(0),
+            dead_letters_blocked_since: None,
             retained_floors: BTreeMap::new(),
             stale: BTreeSet::new(),
             stale_retained: BTreeSet::new(),
@@ -559,7 +562,8 @@ impl Model {
         let queue = &mut self.queues[at];
         let attempts =
             DeliveryAttempts { failed: delivery.attempts.failed + 1, ..delivery.attempts };
-        let parked = State::Parked { receipt: delivery.receipt, until: delivery.deadline };
+        let until = delivery.deadline.plus(MIN_LAST_LEASE_MS);
+        let parked = State::Parked { receipt: delivery.receipt, until };
         let (state, kinds): (_, &[EventKind]) = if queue.has_exhausted_attempts(&attempts) {
             (parked, &[EventKind::LeaseEnded])
         } else {

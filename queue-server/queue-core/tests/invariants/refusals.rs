@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use queue_core::limits::{
-    MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUE_ID, MAX_QUEUES,
-    MAX_REWIND_POSITIONS, MAX_TICK_ITEMS, MAX_UNSETTLED_PER_QUEUE, MESSAGE_BITS,
+    MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUES, MAX_REWIND_POSITIONS,
+    MAX_TICK_ITEMS, MAX_UNSETTLED_PER_QUEUE, MESSAGE_BITS,
 };
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
@@ -119,11 +119,6 @@ fn create_refusals_are_checked_in_order() {
     }
     let most_invalid =
         Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
-    test.insert_rows([(
-        vec![0x10],
-        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 24]].concat(),
-    )]);
-    assert_refused(&mut test, &create("new", most_invalid.clone()), Refusal::NumbersExhausted);
 
     let mut test = TestGroup::new();
     for number in 0..MAX_QUEUES {
@@ -238,12 +233,6 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 0); 2] },
-        Refusal::NumbersExhausted,
-    );
-    test.send(queue, &[("the last", 0)]);
-    assert_refused(
-        &mut test,
-        &Command::Send { queue, messages: vec![message("x", 0)] },
         Refusal::NumbersExhausted,
     );
 }

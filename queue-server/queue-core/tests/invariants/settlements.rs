@@ -148,8 +148,13 @@ fn zero_length_lease_counts_as_a_receive_and_leaves_the_message_visible() {
     let read = test.machine().delivered(&test.store, queue, &deliveries).expect("rows can be read");
     assert!(read.iter().all(Option::is_some));
     assert_eq!(settle(&mut test, queue, deliveries[0], AckLate), None);
-    assert_eq!(test.receive(queue, 9, 0)[0].attempts.received, 2);
+    let last = test.receive(queue, 9, 0);
+    assert_eq!(last[0].attempts.received, 2);
     assert_eq!(test.receive(queue, 9, 0), []);
+    test.tick();
+    let read = test.machine().delivered(&test.store, queue, &last).expect("rows can be read");
+    assert!(read[0].is_some(), "a tick may come before the reply is read");
+    test.advance_ms(queue_core::limits::MIN_LAST_LEASE_MS);
     test.tick();
     assert_eq!(test.receive_bodies(dead, 9, 1_000), ["b"]);
 }

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use machine::GroupId;
 use queue_core::limits::{
-    MAX_BATCH, MAX_PUBLISH_BYTES, MAX_QUEUE_ID, MAX_REDRIVE_RATE, MAX_SUBSCRIPTIONS_PER_TOPIC,
-    MAX_TOPICS, MESSAGE_BITS,
+    MAX_BATCH, MAX_PUBLISH_BYTES, MAX_REDRIVE_RATE, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TOPICS,
+    MESSAGE_BITS,
 };
 use queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, FilterKind, Header, Publication,
@@ -32,13 +32,6 @@ fn in_directory_group(queue: &str) -> QueueAddress {
     QueueAddress { group: Some(GroupId::DIRECTORY), queue: name(queue) }
 }
 
-fn use_up_ids(test: &mut TestGroup) {
-    test.insert_rows([(
-        vec![0x10],
-        [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec(), vec![0; 24]].concat(),
-    )]);
-}
-
 #[test]
 fn create_topic_refusals_are_checked_in_order() {
     let mut test = TestGroup::new();
@@ -61,8 +54,6 @@ fn create_topic_refusals_are_checked_in_order() {
     }
     assert_refused(&mut test, create("news", good), Refusal::TopicExists);
     assert_refused(&mut test, create("more", good), Refusal::TooManyTopics);
-    use_up_ids(&mut test);
-    assert_refused(&mut test, create("news", good), Refusal::NumbersExhausted);
 }
 
 #[test]
@@ -177,8 +168,6 @@ fn subscribe_refusals_are_checked_in_order() {
         }
         assert_refused(&mut test, command("news", "s", &cases[8].0), Refusal::EndpointQueueMissing);
         assert_refused(&mut test, command("news", "s", &pushed()), Refusal::TooManySubscriptions);
-        use_up_ids(&mut test);
-        assert_refused(&mut test, command("news", "s", groups), Refusal::NumbersExhausted);
     }
 }
 

@@ -2,7 +2,7 @@
 //! state machine finds what is due, and the model checks it.
 
 use machine::TimestampMs;
-use queue_core::limits::{DEAD_LETTER_RETRY_MS, LANE_NUMBER_BITS};
+use queue_core::limits::{DEAD_LETTER_RETRY_MS, LANE_NUMBER_BITS, MIN_DEAD_LETTER_RETRY_MS};
 use queue_core::{DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId, QueueId};
 
 use super::{Message, Model, Queue, Role, State};
@@ -165,20 +165,24 @@ impl Model {
             return;
         }
         let Some(target) = target else {
+            // These histories have too few leases to lengthen the delay.
+            let blocked_ms = now.since(*queue.dead_letters_blocked_since.get_or_insert(now));
+            let retry_at =
+                now.plus(blocked_ms.clamp(MIN_DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS));
             if let State::Leased { receipt, .. } | State::Parked { receipt, .. } =
                 queue.messages[at].state
             {
-                queue.messages[at].state =
-                    State::Parked { receipt, until: now.plus(DEAD_LETTER_RETRY_MS) };
+                queue.messages[at].state = State::Parked { receipt, until: retry_at };
                 let id = queue.messages[at].id;
                 self.log(source, id, &[EventKind::DeadLetterBlocked]);
             } else {
-                queue.age_retry_at = now.plus(DEAD_LETTER_RETRY_MS);
+                queue.age_retry_at = retry_at;
             }
             return;
         };
         let message = Message { origin: Some((queue.id, queue.name.clone())), ..queue.remove(at) };
         queue.totals.dead_lettered += 1;
+        queue.dead_letters_blocked_since = None;
         self.log(source, message.id, &[EventKind::DeadLettered]);
         self.arrive(target, message, now);
     }
