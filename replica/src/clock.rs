@@ -56,6 +56,8 @@ pub(crate) struct ClockReadings {
     voters: usize,
     /// In ascending order.
     readings_ms: Vec<u64>,
+    /// The same, but without the delay of an answer. Only these move the time forward.
+    reached_ms: Vec<u64>,
 }
 
 impl ClockReadings {
@@ -67,8 +69,12 @@ impl ClockReadings {
     /// Adds the clock of a voter that has just answered. It was read at some time since
     /// [`MachineClock::start_readings`]; of the possible values, the nearest to this node's counts.
     pub(crate) fn add(&mut self, wall_ms: u64) {
-        self.readings_ms.push(self.own_ms.clamp(wall_ms.saturating_sub(self.age_ms()), wall_ms));
+        let lowest_ms = wall_ms.saturating_sub(self.age_ms());
+        let nearest_ms = self.own_ms.clamp(lowest_ms, wall_ms);
+        self.readings_ms.push(nearest_ms);
         self.readings_ms.sort_unstable();
+        self.reached_ms.push(if self.own_ms > wall_ms { lowest_ms } else { nearest_ms });
+        self.reached_ms.sort_unstable();
     }
 
     pub(crate) fn has_majority(&self) -> bool {
@@ -84,7 +90,7 @@ impl ClockReadings {
     /// The latest time that a majority has reached, and the earliest time that a majority has not
     /// passed. If only a minority of the clocks is wrong, the true time lies between them.
     fn bounds_ms(&self) -> Option<(u64, u64)> {
-        let earliest = self.readings_ms.iter().rev().nth(self.voters / 2)?;
+        let earliest = self.reached_ms.iter().rev().nth(self.voters / 2)?;
         Some((*earliest, *self.readings_ms.get(self.voters / 2)?))
     }
 
@@ -178,7 +184,13 @@ impl MachineClock {
     /// Begins a comparison of the clocks of `voters` nodes.
     pub(crate) fn start_readings(&self, voters: usize) -> ClockReadings {
         let own_ms = self.wall_ms();
-        ClockReadings { at: Instant::now(), own_ms, voters, readings_ms: Vec::new() }
+        ClockReadings {
+            at: Instant::now(),
+            own_ms,
+            voters,
+            readings_ms: Vec::new(),
+            reached_ms: Vec::new(),
+        }
     }
 
     /// Corrects the time by the readings. Returns false if they are not those of a majority.
@@ -224,5 +236,17 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(10)).await;
             assert_eq!([at_once, clock.now().0], expected, "{clocks:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_answer_does_not_move_the_time_past_the_true_time() {
+        let clock = MachineClock::new(Arc::new(|| 3_600_000));
+        let mut readings = clock.start_readings(3);
+        readings.add_own();
+        readings.add(7_000);
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        readings.add(7_250);
+        assert!(clock.synchronize(&readings));
+        assert_eq!(clock.now().0, 7_250);
     }
 }

@@ -34,6 +34,10 @@ use crate::limits::MAX_READY_LAG_ENTRIES;
 use crate::net::{ConnectionClass, PeerHealth, Request};
 use crate::timers::RaftTimers;
 
+/// A sick replica campaigns after all if the group has had no leader for this multiple of the time
+/// after which a disk counts as hanging.
+const LEADERLESS_FACTOR: u32 = 2;
+
 /// The part of a [`GroupStatus`] that says whether the replica works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaHealth {
@@ -97,6 +101,8 @@ struct Findings {
     apply: Stall,
     /// The entries of this leader wait to be committed or applied.
     commit: Stall,
+    /// No voter that answers has a leader.
+    leaderless: Stall,
     is_isolated: bool,
     has_healthier_peer: bool,
 }
@@ -265,17 +271,24 @@ async fn check<M: Machine>(group: &Group<M>) -> DiskHealth {
     // A slow disk delays the answers to heartbeats too, which says nothing about the network.
     let misses_leader = state.pessimistic() == DiskHealth::Healthy
         && peers.iter().any(|(_, peer)| peer.leader.is_some() && peer.disk == DiskHealth::Healthy);
-    {
+    let is_majority_healthier = healthier.len() >= majority;
+    let has_no_leader =
+        status.health.is_cut_off && peers.iter().all(|(_, peer)| peer.leader.is_none());
+    let is_needed = {
         let mut findings = state.findings.lock();
-        findings.has_healthier_peer = !healthier.is_empty();
+        // Equal disks fill together, but one may stay just above its reserve.
+        findings.has_healthier_peer =
+            is_majority_healthier || (own != DiskHealth::NearlyFull && !healthier.is_empty());
         findings.is_isolated = status.health.is_cut_off && (silent >= majority || misses_leader);
-    }
+        // The others may be unable to elect a leader, for example because their logs are shorter.
+        findings.leaderless.observe(0, has_no_leader);
+        findings.leaderless.duration() >= state.timers.hanging_after() * LEADERLESS_FACTOR
+    };
     let newer_leader = newer_leader(group.0.node, &status, &peers);
     group.0.leadership.set_reported_leader(newer_leader.filter(|_| own != DiskHealth::Healthy));
 
-    let is_majority_healthier = healthier.len() >= majority;
     healthier.retain(|(_, peer)| !peer.is_drained && (!peer.is_halted || status.halted.is_some()));
-    let steps_aside = is_majority_healthier && !healthier.is_empty();
+    let steps_aside = is_majority_healthier && !healthier.is_empty() && !is_needed;
     if group.0.leadership.set_stepped_aside(steps_aside) {
         group.0.leadership.update_elections(&group.0.raft);
     }

@@ -141,7 +141,9 @@ impl Retention {
         }
         let volume = &group.0.state.metadata.volume;
         let is_unchanged = self.reclaimed_at == Some(indexes);
-        if self.reclaim.is_some() || is_unchanged || !volume.space().is_short() {
+        // A checkpoint that is being read keeps the old files, so a compaction would only add new ones.
+        let is_futile = is_unchanged || group.0.log.has_purge_hold();
+        if self.reclaim.is_some() || is_futile || !volume.space().is_short() {
             return;
         }
         self.reclaimed_at = Some(indexes);

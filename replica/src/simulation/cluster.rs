@@ -386,6 +386,11 @@ impl<M: Machine> SimulatedCluster<M> {
         leader.ok_or(MemberError::NotLeader)?.change_member(change).await
     }
 
+    /// Keeps a running node from campaigning.
+    pub fn drain(&self, node: u64) {
+        self.group(node).inspect(|group| group.drain(true));
+    }
+
     /// Makes the group skip the entry that it cannot apply, and at which it is therefore halted.
     pub async fn skip_entry(&self, index: u64, is_forced: bool) -> Result<(), MemberError> {
         let leader = self.leader().and_then(|leader| self.group(leader));

@@ -156,6 +156,34 @@ async fn sick_node_leads_if_no_other_can() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sick_node_leads_if_the_healthy_ones_cannot_elect_a_leader() {
+    let (cluster, sick) = start(2).await;
+    cluster.fill_disk(sick);
+    sleep(HANDOVER_TIME).await;
+    let leader = cluster.leader().expect("a leader is elected");
+    let behind = 6 - sick - leader;
+    cluster.network().block(leader, behind);
+    cluster.network().block(behind, leader);
+    assert!(commits(&cluster, leader).await);
+    // The sick node and the old leader have the last entry, and the old leader may not campaign.
+    cluster.kill(leader).await;
+    cluster.restart(leader).await.expect("the node starts");
+    cluster.drain(leader);
+    sleep(HANDOVER_TIME * 2).await;
+    assert_eq!(cluster.leader(), Some(sick));
+    stop(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_stay_ready_if_only_one_disk_has_room() {
+    let (cluster, _) = start(1).await;
+    (1..=2).for_each(|node| cluster.fill_disk(node));
+    sleep(HANDOVER_TIME).await;
+    assert_eq!(not_ready(&cluster), [0; 0]);
+    stop(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn isolated_node_is_not_ready_but_the_last_survivor_is() {
     let (cluster, leader) = start(3).await;
     for isolated in [leader, leader % 3 + 1] {

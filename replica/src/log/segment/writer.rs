@@ -59,13 +59,15 @@ impl LogWriter {
     /// Reads and checks the log, and begins a new segment. An `InvalidData` error means damage.
     pub(super) fn open(dir: LogDir, marker: &Path) -> io::Result<Self> {
         let scanned = scan_log(&dir)?;
-        SyncMarker::check(marker, scanned.extent())?;
-        let marker = SyncMarker::create(marker, scanned.extent())?;
+        let extent = scanned.extent();
+        SyncMarker::check(marker, extent)?;
         let ScannedLog { index, end, is_sealed } = scanned;
         let newest = index.segments.back().cloned();
         if let Some(newest) = newest.as_ref().filter(|_| !is_sealed) {
             dir.write_footer(newest, end, &index.footer())?;
         }
+        // After a kill, the end of the log was in the page cache until the footer synced it.
+        let marker = SyncMarker::create(marker, extent)?;
         let number = newest.map_or(1, |newest| newest.header.number + 1);
         dir.delete_gc_output()?;
         let (segment, end) = create_segment(&dir, &index, number)?;
