@@ -5,7 +5,7 @@
 //! message only names the packet.
 //!
 //! A payment is refunded only if its packet can never be created: the terms are invalid, another
-//! payer has already used the packet id, or the payment was given up as orphaned (see
+//! payer has the packet id, or the payment was given up as orphaned (see
 //! [`super::orphaned_payments`]).
 //!
 //! A missing packet may have been dropped. So a packet is created only while its escrow has money,
@@ -100,7 +100,7 @@ impl PacketCreator {
 
     /// Finds out whether the packet of a payment must be created. `is_same` recognizes its terms.
     ///
-    /// Refuses: `AlreadyExists` if another payer has or had the packet id, or the packet was closed.
+    /// Refuses: `AlreadyExists` if another payer has the packet id, or the packet was closed.
     /// In both cases the payment is refunded.
     async fn find(
         &self,
@@ -113,17 +113,14 @@ impl PacketCreator {
         // If the other path (direct or queued) ran first, the packet is usually in the local rows.
         let local_fence = self.fence(packet)?;
         let mut existing = shard.read_local(|state| read::packet(state.rows, packet))??;
-        let (mut escrow, mut is_reused) = (None, false);
-        if existing.is_none() {
-            if fence.is_none() {
-                let ledger = self.shards.ledger_for(ledger_account(payer));
-                escrow =
-                    ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await??;
-            }
-            is_reused = self.has_other_empty_escrow(packet, payer)?;
+        let mut empty_escrow = None;
+        if existing.is_none() && fence.is_none() {
+            let ledger = self.shards.ledger_for(ledger_account(payer));
+            let escrow =
+                ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await??;
+            empty_escrow = escrow.filter(|escrow| escrow.balance.0 == 0);
         }
-        let empty_escrow = escrow.filter(|escrow| escrow.balance.0 == 0);
-        if empty_escrow.is_some() || is_reused {
+        if empty_escrow.is_some() {
             // An empty escrow had a packet. If that is missing now, it was dropped.
             existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await??;
         }
@@ -133,21 +130,9 @@ impl PacketCreator {
             }
             (Some(_), _) => self.refund_duplicate(packet, payer, total).await?,
             (None, Some(escrow)) => return Ok(Creation::Done(escrow.opened)),
-            (None, None) if is_reused => self.undo_payment(packet, payer, total).await?,
             (None, None) => return Ok(Creation::Missing { fence: fence.unwrap_or(local_fence) }),
         }
         Err(Refusal::AlreadyExists.into())
-    }
-
-    /// Whether a ledger shard other than that of `payer` has paid out a packet with this id.
-    fn has_other_empty_escrow(&self, packet: PacketId, payer: AccountId) -> Result<bool, Failure> {
-        let own = self.shards.ledger_group(ledger_account(payer));
-        // A shard that has halted must not stop the packets of the others, so it is skipped.
-        let others = self.shards.ledger_shards().filter(|shard| shard.group.id() != own);
-        let escrows = others
-            .filter_map(|shard| shard.read_local(|state| read_escrow(state.rows, packet)).ok());
-        let escrows: Vec<_> = escrows.collect::<Result<_, _>>()?;
-        Ok(escrows.into_iter().flatten().any(|escrow| escrow.balance.0 == 0))
     }
 
     /// Proposes a command to the packet's group. Returns the packet's time of creation. Refuses: as
@@ -174,17 +159,6 @@ impl PacketCreator {
         }
     }
 
-    /// Refunds a whole payment that has no packet.
-    async fn undo_payment(
-        &self,
-        packet: PacketId,
-        payer: AccountId,
-        fen: Fen,
-    ) -> Result<(), Failure> {
-        let refund = Refund { packet, payer, fen, ended: TimestampMs(0), is_undone: true };
-        self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
-    }
-
     /// Refunds a payment for a packet id that belongs to another payer. This happens when payers on
     /// different ledger shards use one order id concurrently: each shard accepts its payment. Fails
     /// if the ledger does not confirm the refund.
@@ -198,7 +172,8 @@ impl PacketCreator {
         let existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await??;
         match existing.map(|view| view.packet) {
             Some(existing) if existing.terms.payer != payer => {
-                self.undo_payment(packet, payer, fen).await
+                let refund = Refund { packet, payer, fen, ended: TimestampMs(0), is_undone: true };
+                self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
             }
             // The packet was closed as an orphan, which already triggers a refund.
             Some(existing) if existing.terms.is_orphaned() => Ok(()),

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
-use crate::codes::{ALREADY_EXISTS, PACKET_UNKNOWN};
+use crate::codes::PACKET_UNKNOWN;
 use crate::grpc_helpers::{assert_audit_passes, shard_of};
 use crate::http_api::hex_id;
 use crate::node::Node;
@@ -56,13 +56,13 @@ async fn dropped_packets_are_never_paid_again() {
         let sent = node.post("/api/send", packet, None);
         assert_eq!((sent.status, sent.body["is_sent"].as_bool()), (200, Some(true)), "{sent:?}");
     }
-    let reused = node.post("/api/send", &direct(stranger, 0x100, 3_600_000), None);
-    assert_eq!(reused.status_and_code().1, ALREADY_EXISTS);
     assert_eq!(node.post("/api/open", &open, None).status_and_code().1, PACKET_UNKNOWN);
+    // In another shard, the id is a new packet with its own escrow.
+    assert_eq!(node.post("/api/send", &direct(stranger, 0x100, 3_600_000), None).status, 200);
 
     let balances =
         [1, 2, stranger].map(|user| get(&node, "balance?", user)["balance_fen"].as_i64());
-    assert_eq!(balances, [400, 1_300, 1_000].map(Some));
+    assert_eq!(balances, [400, 1_300, 700].map(Some));
     assert_eq!(years(&node), years_before);
     assert_eq!(get(&node, "sent?", 1)["packets"].as_array().map(Vec::len), Some(1));
     for (order, state) in [(0x100, "sent"), (0x200, "refunded")] {
@@ -70,5 +70,9 @@ async fn dropped_packets_are_never_paid_again() {
     }
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
     let audit = assert_audit_passes(endpoint.connect().await.expect("the node answers")).await;
-    assert_eq!((audit.packets, audit.fen_in, audit.fen_out, audit.credits_now), (3, 900, 600, 1));
+    assert_eq!((audit.packets, audit.fen_in, audit.fen_out, audit.credits_now), (4, 1_200, 600, 1));
+    assert_eq!(node.post("/api/open", &open, None).status, 200);
+    node.wait_until("the share has arrived", || get(&node, "balance?", 2)["balance_fen"] == 1_600);
+    let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
+    assert_audit_passes(endpoint.connect().await.expect("the node answers")).await;
 }
