@@ -21,15 +21,19 @@ use crate::limits::{
     ID_BLOCK_BITS, MAX_ASSIGNED_QUEUE_ID, MAX_BATCH, MAX_MESSAGES_PER_QUEUE_LIFE, MESSAGE_BITS,
     QUEUE_ID_BITS,
 };
+use crate::partition::has_prefix;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
-use crate::rows::MachineRow;
+use crate::rows::{MachineRow, QueueCounters};
 
 const POOL_START: u64 = 1 << (QUEUE_ID_BITS + MESSAGE_BITS - 1);
 /// The number of blocks in the pool.
 pub(crate) const POOL_BLOCKS: u64 = POOL_START >> ID_BLOCK_BITS;
 /// A message counter from which no id can be built.
 const EXHAUSTED: u64 = 1 << MESSAGE_BITS;
+
+/// A freed id is not assigned before this many others. Commands with it may still be on their way.
+const MIN_IDS_BEFORE_REUSE: u32 = 4_096;
 
 /// Whether a message counter is in a block of the pool.
 pub(crate) const fn is_pooled(count: u64) -> bool {
@@ -63,6 +67,18 @@ impl MachineRow {
     }
 }
 
+impl QueueCounters {
+    /// Starts the deliveries of a new queue at a count that follows from the token of its name,
+    /// which is a time in milliseconds. An earlier queue with this name may have had the same id in
+    /// another replication group, and its receipts must not match a lease here.
+    pub(crate) const fn offset_deliveries(&mut self, token: u64) {
+        if !has_prefix(self.next_delivery) {
+            // 1,024 deliveries for each millisecond, in the lowest quarter of the counts.
+            self.next_delivery |= (token & 0xffff_ffff) << 10;
+        }
+    }
+}
+
 impl QueueMachine {
     /// Assigns the next free id. Queues and topics share one counter, so the ids of their messages
     /// never collide.
@@ -78,6 +94,18 @@ impl QueueMachine {
             row.last_queue = id;
         });
         id
+    }
+
+    /// Called when an id has become free. Skips it if it would soon be assigned.
+    pub(crate) fn release_id(&mut self, id: u32, rows: &mut Rows) {
+        let last = self.row.last_queue.0;
+        let ahead = id.saturating_add(if id <= last { MAX_ASSIGNED_QUEUE_ID } else { 0 });
+        if ahead.saturating_sub(last) <= MIN_IDS_BEFORE_REUSE {
+            self.change_row(rows, |row| {
+                row.reuses_ids |= id <= last;
+                row.last_queue = QueueId(id);
+            });
+        }
     }
 
     /// Whether a topic or a queue has this id. The queue may be deleted and not erased yet.

@@ -46,6 +46,7 @@ impl QueueMachine {
         self.forget_located(&name, rows);
         self.names.insert(name.clone(), id);
         self.add_queue(context, id, name, attributes, rows);
+        self.change_queue(id, |queue| queue.counters.offset_deliveries(token));
         Ok(Reply::Created { queue: id })
     }
 
@@ -153,6 +154,7 @@ impl QueueMachine {
             rows.delete(keys::definition(id));
             queue.indexed_due.map(|due| self.due_queues.remove(&(due, id)));
             self.queues.remove(&id);
+            self.release_id(id.0, rows);
         }
     }
 

@@ -17,9 +17,10 @@ use machine::{GroupId, Layout, TimestampMs};
 use crate::address::{BlockedReason, QueueAddress, TransferTarget, check_group};
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
-use crate::ids::{DeliveryNumber, QueueId};
+use crate::ids::DeliveryNumber;
 use crate::limits::MAX_REDRIVE_RATE;
 use crate::message::{Header, MessageRow, headers_fit};
+use crate::queue::Queue;
 use crate::refusal::Refusal;
 
 /// What a redrive does.
@@ -190,7 +191,7 @@ impl RedriveJob {
     /// The queue to which a message of `queue` moves, or `None` if the message stays.
     pub(crate) fn target<'a>(
         &'a self,
-        queue: QueueId,
+        queue: &Queue,
         row: &'a MessageRow,
     ) -> Option<TransferTarget<'a>> {
         if let Some(address) = &self.options.to {
@@ -198,14 +199,15 @@ impl RedriveJob {
         }
         let origin = row.origin.as_ref()?;
         let group = Some(origin.group).filter(|group| *group != self.home);
-        let is_itself = group.is_none() && origin.queue == queue;
+        let is_itself =
+            group.is_none() && origin.queue == queue.id && origin.name == queue.definition.name;
         (!is_itself).then_some(TransferTarget { group, id: origin.queue, name: &origin.name })
     }
 
     /// Whether a message of `queue` has a target and matches the filter.
     pub(crate) fn matches(
         &self,
-        queue: QueueId,
+        queue: &Queue,
         row: &MessageRow,
         attempts: DeliveryAttempts,
     ) -> bool {

@@ -80,14 +80,14 @@ impl WorkFinder<'_> {
         let rows = self.machine.messages(self.rows, queue.id, &seqs)?;
         for (seq, row) in seqs.into_iter().zip(rows) {
             let attempts = queue.attempts(seq);
-            let Some(row) = row.filter(|row| job.matches(queue.id, row, attempts)) else {
+            let Some(row) = row.filter(|row| job.matches(queue, row, attempts)) else {
                 continue;
             };
             if batch.candidates.len() >= max_candidates {
                 batch.to = seq;
                 break;
             }
-            let target = job.target(queue.id, &row).filter(|_| !job.options.is_dry_run);
+            let target = job.target(queue, &row).filter(|_| !job.options.is_dry_run);
             let is_remote = target.is_some_and(|target| self.machine.is_remote(target));
             match self.read_body_if(is_remote, row.id)? {
                 BodyForTick::Found(body) => batch.candidates.push(RedriveCandidate { seq, body }),
@@ -340,7 +340,7 @@ impl QueueMachine {
             return CandidateOutcome::Skipped { is_match: false };
         };
         let attempts = queue.attempts(seq);
-        let target = job.target(id, &row).filter(|_| job.matches(id, &row, attempts));
+        let target = job.target(queue, &row).filter(|_| job.matches(queue, &row, attempts));
         let Some(target) = target else { return CandidateOutcome::Skipped { is_match: false } };
         if job.options.is_dry_run {
             return CandidateOutcome::Skipped { is_match: true };

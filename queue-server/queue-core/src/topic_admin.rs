@@ -110,6 +110,7 @@ impl QueueMachine {
         Refusal::TopicHasSubscriptions.unless(is_unused)?;
         self.topics.names.remove(name);
         self.topics.by_id.remove(&id);
+        self.release_id(id.0, rows);
         rows.delete(keys::topic(id));
         rows.delete(keys::topic_counters(id));
         ToDirectory::Deleted { kind: NameKind::Topic, name: name.to_owned() }.post(rows);

@@ -192,3 +192,26 @@ fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
     restore(&mut test, copy);
     assert!(send_and_receive(&mut test, queue).0[0] > lost[2]);
 }
+
+#[test]
+fn a_freed_id_is_not_the_next_one_to_be_assigned() {
+    let (mut test, old) = TestGroup::with_queue(Attributes::default());
+    set_counter(&mut test, 0x10, |row| {
+        row[..4].copy_from_slice(&MAX_ASSIGNED_QUEUE_ID.to_be_bytes());
+    });
+    test.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    assert_ne!(test.create("other", Attributes::default()), old);
+}
+
+#[test]
+fn a_queue_that_is_created_again_with_the_same_id_has_other_receipts() {
+    let receipts = [0, 60_000].map(|later_ms| {
+        let mut test = TestGroup::new();
+        let (name, token) = ("jobs".to_owned(), test.now.plus(later_ms).0);
+        test.run(&Command::CreateQueue { name, attributes: Attributes::default(), token });
+        let queue = test.machine().queue_id("jobs").expect("the queue was created");
+        test.send(queue, &[("a", 0)]);
+        test.receive(queue, 1, 1_000)[0].receipt
+    });
+    assert!(receipts[1].0 > receipts[0].0 + 60_000_000);
+}
