@@ -270,7 +270,6 @@ mod tests {
         group list
         group transfer-leader 1 --to 2
         group rebalance --replicas 5
-        group skip-entry 1 77 --app --yes
         key create --grant orders*=send,receive --grant *=manage
         key init F
         key list

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use machine::{Command, DecodeError, EntryView, Layout, Reader, SystemCommand, Writer};
+use machine::{DecodeError, Layout, Reader, Writer};
 use openraft::entry::RaftEntry as _;
 use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::{EntryPayload, Membership};
@@ -104,18 +104,6 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
         EntryPayload::Normal(payload) => payload.bytes().len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
-}
-
-/// The system commands of an entry. An entry that cannot be decoded has none.
-pub(crate) fn system_commands(entry: &Entry) -> impl Iterator<Item = SystemCommand> {
-    let view = match &entry.payload {
-        EntryPayload::Normal(payload) => EntryView::decode(payload.bytes().clone()).ok(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => None,
-    };
-    view.into_iter().flat_map(|view| view.commands).filter_map(|(_, command)| match command {
-        Command::System(command) => Some(command),
-        Command::Machine(_) => None,
-    })
 }
 
 /// Decodes a frame and checks its checksum.

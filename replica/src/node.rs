@@ -451,19 +451,6 @@ impl RaftNode {
         group.change_member(change).await
     }
 
-    /// Makes all members skip the entry at which a group is halted, because its replicas cannot
-    /// apply that entry. This node must lead the group. With `is_forced` the entry is skipped even
-    /// if a node may have applied it, which can lose acknowledged writes.
-    pub async fn skip_entry(
-        &self,
-        id: GroupId,
-        index: u64,
-        is_forced: bool,
-    ) -> Result<(), MemberError> {
-        let group = self.groups.find(id).map_err(MemberError::Invalid)?;
-        group.skip_entry(index, is_forced).await
-    }
-
     /// The cluster epoch as text, which identifies the last disaster recovery. Returns `None` if
     /// the cluster was never recovered.
     #[must_use]

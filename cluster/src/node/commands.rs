@@ -225,21 +225,6 @@ fn transfer_candidates<'a>(
     Ok(members)
 }
 
-pub(super) async fn skip_entry(
-    options: &CommonOptions,
-    group: u32,
-    index: u64,
-    is_app: bool,
-    is_forced: bool,
-) -> Result<bool, Error> {
-    let cluster = options.cluster.nodes().await?;
-    let members = Members::of_kind(&cluster, if is_app { NodeKind::App } else { NodeKind::Queue });
-    members.change(group, GroupChange::Skip { index, is_forced }).await?;
-    let record = Record::default().with("group", group).with("skipped", index);
-    options.output.result(&format!("group {group}: entry {index} skipped"), &record);
-    Ok(true)
-}
-
 /// Spreads replicas and leaders over the queue nodes that hold groups. App nodes balance their
 /// leaders automatically.
 pub(super) async fn rebalance(

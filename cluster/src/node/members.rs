@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use proto::admin::v1::members_client::MembersClient;
 use proto::admin::v1::{
-    AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, Role, SkipEntryRequest,
-    TransferLeaderRequest,
+    AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, Role, TransferLeaderRequest,
 };
 use proto::credentials::Authorized;
 use proto::limits::MAX_LAG_ENTRIES;
@@ -40,8 +39,6 @@ pub(super) enum GroupChange<'a> {
     Promote { node: &'a str },
     /// Remove a node.
     Remove { node: &'a str },
-    /// Skip the entry at which the group has halted.
-    Skip { index: u64, is_forced: bool },
 }
 
 /// All nodes of one kind of server, the queue server or the payment server. The members of its
@@ -130,10 +127,6 @@ impl<'a> Members<'a> {
                 GroupChange::Remove { node } => {
                     let request = RemoveMemberRequest { group, node: node.to_owned() };
                     client.remove_member(request).await.map(drop)
-                }
-                GroupChange::Skip { index, is_forced } => {
-                    let request = SkipEntryRequest { group, index, force: is_forced };
-                    client.skip_entry(request).await.map(drop)
                 }
             }
         };

@@ -146,24 +146,6 @@ pub(crate) enum GroupCommand {
         #[arg(long, value_name = "REPLICAS", value_parser = parse_replicas)]
         replicas: Option<usize>,
     },
-    /// Skip the log entry at which a group has halted. Its commands have no effect. Refused if a
-    /// replica has applied it. Without --force, also refused if a node may have applied it.
-    #[command(after_help = "Example: tercet group skip-entry 3 20417")]
-    SkipEntry {
-        /// Number of the group.
-        group: u32,
-        /// Index of the entry, as `cluster status` shows it.
-        index: u64,
-        /// The group belongs to the app.
-        #[arg(long)]
-        app: bool,
-        /// Skip the entry even if a node may have applied it: a member that is down or was
-        /// removed, or an earlier leader. This can lose acknowledged writes.
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        confirmation: Confirmation,
-    },
 }
 
 fn parse_replicas(text: &str) -> Result<usize, String> {
@@ -186,13 +168,5 @@ pub(crate) async fn run_group(
             commands::transfer_leader(options, group, to.as_deref(), app).await
         }
         GroupCommand::Rebalance { replicas } => commands::rebalance(options, replicas).await,
-        GroupCommand::SkipEntry { group, index, app, force, confirmation } => {
-            let loss = match force {
-                true => "Its commands are lost, and later acknowledged writes may be lost too.",
-                false => "Its commands are lost.",
-            };
-            confirmation.confirm(&format!("Skip entry {index} of group {group}? {loss}"))?;
-            commands::skip_entry(options, group, index, app, force).await
-        }
     }
 }

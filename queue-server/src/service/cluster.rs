@@ -263,13 +263,6 @@ impl QueueService {
         }
     }
 
-    pub(super) async fn skip_entry(&self, call: SkipEntryRequest) -> ServiceResult<SkipEntryReply> {
-        let group = GroupId(call.group);
-        let skipped = self.node().replica().skip_entry(group, call.index, call.force).await;
-        skipped.map_err(|error| self.member_error(group, &error))?;
-        Ok(SkipEntryReply {})
-    }
-
     pub(super) async fn drain(&self, call: DrainRequest) -> ServiceResult<DrainReply> {
         self.node().replica().drain(call.drained).await.map_err(ServiceError::not_applied)?;
         Ok(DrainReply {})

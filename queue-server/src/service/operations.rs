@@ -108,7 +108,6 @@ operations! {
     AddMemberRequest -> AddMemberReply: add_member;
     PromoteMemberRequest -> PromoteMemberReply: promote_member;
     RemoveMemberRequest -> RemoveMemberReply: remove_member;
-    SkipEntryRequest -> SkipEntryReply: skip_entry;
     DrainRequest -> DrainReply: drain;
 
     BackupRequest -> BoxStream<'static, ServiceResult<BackupPart>>: backup;

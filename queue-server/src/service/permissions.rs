@@ -227,7 +227,6 @@ requests! {
     AddMemberRequest: Manage on, audit "group {} node {} at {}" group node grpc;
     PromoteMemberRequest: Manage on, audit "group {} node {}" group node;
     RemoveMemberRequest: Manage on, audit "group {} node {}" group node;
-    SkipEntryRequest: Manage on, audit "group {} entry {} force {}" group index force;
     DrainRequest: Manage on, audit "drained {}" drained;
     PauseWritesRequest: Manage on, audit "group {}" group;
     ResumeWritesRequest: Manage on, audit "group {}" group;

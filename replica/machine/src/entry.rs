@@ -122,19 +122,6 @@ pub enum SystemCommand {
         /// The new level.
         level: FeatureLevel,
     },
-    /// Skips the earlier entry at which the group is halted. No replica applies that entry.
-    #[layout(tag = 4)]
-    Skip {
-        /// The entry to skip.
-        index: LogIndex,
-    },
-    /// Records that the leader of this term is halted at an earlier entry, and has therefore
-    /// acknowledged nothing that depends on that entry. It changes no state.
-    #[layout(tag = 5)]
-    RecordHalt {
-        /// The entry at which the leader is halted.
-        index: LogIndex,
-    },
 }
 
 /// Collects commands for an entry.

@@ -6,8 +6,6 @@
 //! All of this state changes in the same deterministic pass, and is therefore equal on all
 //! replicas. The caller commits the returned rows before it sends any reply.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use crate::Layout;
@@ -58,9 +56,6 @@ pub enum HaltReason {
     Unreadable(DecodeError),
     /// The state machine panicked with this message.
     Panicked(String),
-    /// The entry is a [`SystemCommand::Skip`] for the earlier entry with this index, but this
-    /// replica has already applied that earlier entry.
-    SkipsApplied(LogIndex),
 }
 
 impl From<DecodeError> for HaltReason {
@@ -74,9 +69,6 @@ impl core::fmt::Display for HaltReason {
         match self {
             Self::Unreadable(error) => write!(f, "this build cannot read it: {error}"),
             Self::Panicked(message) => write!(f, "the state machine panicked: {message}"),
-            Self::SkipsApplied(index) => {
-                write!(f, "it skips entry {}, which this replica has applied", index.0)
-            }
         }
     }
 }
@@ -116,8 +108,6 @@ pub struct Host<M> {
     feature_level: FeatureLevel,
     /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
-    /// Entries that were skipped by an operator's command.
-    skipped: BTreeSet<LogIndex>,
 }
 
 impl<M: Machine> Host<M> {
@@ -133,7 +123,6 @@ impl<M: Machine> Host<M> {
         if feature_level > supported {
             return Err(LoadError::Newer { found: feature_level, supported });
         }
-        let skipped: Vec<LogIndex> = HostKey::SkippedEntries.load(rows)?.unwrap_or_default();
         Ok(Self {
             group,
             machine: M::load(rows)?,
@@ -143,7 +132,6 @@ impl<M: Machine> Host<M> {
             now: HostKey::Time.load(rows)?.unwrap_or_default(),
             feature_level,
             supported_level: supported,
-            skipped: skipped.into_iter().collect(),
         })
     }
 
@@ -239,21 +227,6 @@ impl<M: Machine> Host<M> {
         Ok(AppliedBatch { rows, answers, halted })
     }
 
-    /// Skips entry `index` without applying it. Returns the rows to commit. All replicas must skip
-    /// the same entries; a [`SystemCommand::Skip`] in the log decides which.
-    pub fn skip(&mut self, index: LogIndex) -> Rows {
-        self.skipped.insert(index);
-        let mut rows = Rows::default();
-        let skipped: Vec<LogIndex> = self.skipped.iter().copied().collect();
-        HostKey::SkippedEntries.put(&skipped, &mut rows);
-        rows
-    }
-
-    /// Whether entry `index` was skipped.
-    pub fn has_skipped(&self, index: LogIndex) -> bool {
-        self.skipped.contains(&index)
-    }
-
     /// Decodes entries up to the first one that cannot be applied.
     fn decode_entries(
         &self,
@@ -275,14 +248,8 @@ impl<M: Machine> Host<M> {
         for (request, command) in view.commands {
             let decoded = match command {
                 Command::System(command) => {
-                    match &command {
-                        SystemCommand::SetFeatureLevel { level } => {
-                            self.check_level_supported("the group", *level)?;
-                        }
-                        SystemCommand::Skip { index } if !self.skipped.contains(index) => {
-                            return Err(HaltReason::SkipsApplied(*index));
-                        }
-                        _ => {}
+                    if let SystemCommand::SetFeatureLevel { level } = &command {
+                        self.check_level_supported("the group", *level)?;
                     }
                     DecodedCommand::System(command)
                 }
@@ -392,10 +359,6 @@ impl<M: Machine> Host<M> {
                 self.outbox.acknowledge(target, upto, rows);
                 Answer::Reply(Bytes::new())
             }
-            // Nothing is left to do: `decode_entry` has checked that `Host::skip` was already
-            // called for the skipped entry.
-            SystemCommand::Skip { .. } => Answer::Reply(Bytes::new()),
-            SystemCommand::RecordHalt { .. } => Answer::Reply(Bytes::new()),
             SystemCommand::SetFeatureLevel { level } => {
                 if level > self.feature_level {
                     self.feature_level = level;

@@ -45,9 +45,6 @@ pub(crate) enum HostKey {
     /// Value: the group's `FeatureLevel`. Without this row, the group has the first level.
     #[layout(tag = 0x08)]
     FeatureLevel,
-    /// The entries that an operator has skipped, if any. Value: a list of `LogIndex`.
-    #[layout(tag = 0x09)]
-    SkippedEntries,
 }
 
 /// The length of the longest key, that of `Replies`.

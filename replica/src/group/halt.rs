@@ -6,12 +6,10 @@
 //!  the leader is halted    it transfers the leadership to a member that has applied the entry,
 //!                          or that runs a newer release
 //!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
-//!  all are halted          a newer release applies the entry, or an operator skips it
+//!  all are halted          the group waits for a release that can apply the entry
 //! ```
-//! The skip is in [`super::skip`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use machine::{HaltReason, LogIndex, Machine};
@@ -20,8 +18,6 @@ use tokio::time::Instant;
 
 use super::handle::Group;
 use super::peer_queries::hello_members;
-use super::skip::record_halts;
-use super::status::GroupControl;
 use crate::blocking::run_blocking;
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
 use crate::raft_types::Snapshot;
@@ -36,34 +32,20 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs on every replica.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
-    let tasks = async {
-        tokio::select! {
-            () = handle_halts(&group) => {}
-            () = record_halts(&group) => {}
-        }
-    };
-    group.until_closed(tasks).await;
+    group.until_closed(handle_halts(&group)).await;
 }
 
 async fn handle_halts<M: Machine>(group: &Group<M>) {
     let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
     loop {
-        // A healthy replica sleeps until it halts or skips an entry.
-        if !was_halted && !group.0.state.has_skipped.load(Ordering::Relaxed) {
-            group.0.state.halted_or_skipped.notified().await;
+        // A healthy replica sleeps until it halts.
+        if !was_halted {
+            group.0.state.on_halt.notified().await;
         }
         group.0.ticker.tick().await;
         if group.0.proposals.is_closed() || group.0.leadership.has_failed(&group.0.raft) {
             return;
-        }
-        if group.0.state.has_skipped.swap(false, Ordering::Relaxed) {
-            // The skipped entry is purged from the log. Otherwise a new or lagging member could
-            // receive and apply it, and would halt at the skip.
-            if let Err(reason) = GroupControl::flush(group, 0).await {
-                group.0.state.has_skipped.store(true, Ordering::Relaxed);
-                tracing::warn!(group = group.0.id.0, reason, "cannot purge the skipped entry");
-            }
         }
         let halted = group.0.state.halted.lock().clone();
         // The first attempt waits for one tick, so that the other members have time to apply the

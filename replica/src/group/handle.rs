@@ -229,15 +229,6 @@ impl<M: Machine> Group<M> {
     /// Refuses commands that a halted or read-only group does not accept.
     fn check_accepts(&self, command: &Command) -> Result<(), ProposeError> {
         let refused = |reason: String| Err(ProposeError::NotApplied(reason));
-        if let Command::System(
-            SystemCommand::Skip { index } | SystemCommand::RecordHalt { index },
-        ) = command
-        {
-            return match self.0.state.halted_at() == Some(*index) {
-                true => Ok(()),
-                false => refused(format!("the group is not halted at entry {}", index.0)),
-            };
-        }
         if let Some(reason) = self.halted() {
             return refused(reason);
         }
@@ -511,9 +502,6 @@ impl<M: Machine> Group<M> {
     }
 
     /// Whether this node leads, has applied all entries of earlier terms, and accepts writes.
-    ///
-    /// Only an active leader may send outbox records. A replica that is halted or still replays its
-    /// log may have records from an entry that the group has skipped.
     #[must_use]
     pub fn is_active_leader(&self) -> bool {
         self.is_leader()

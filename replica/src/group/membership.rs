@@ -122,14 +122,6 @@ pub enum MemberError {
         /// How many of those voters answer.
         alive: usize,
     },
-    /// The request to skip an entry that the group cannot apply was refused.
-    #[error("entry {index} is not skipped: {reason}")]
-    NotSkipped {
-        /// The entry.
-        index: u64,
-        /// The cause.
-        reason: String,
-    },
     /// The change may or may not have happened.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
@@ -328,10 +320,14 @@ pub(super) async fn change<M: Machine>(
         && let Some(address) = member_progress(group)?.addresses.get(node)
         && hello_at(group, address).await.is_some_and(|hello| hello.applied >= halted.0)
     {
+        // Only a leader sends snapshots, and only a voter can lead.
+        let next_step = match group.status().voters.contains(node) {
+            true => "the halted replicas will get its snapshot",
+            false => "it must be promoted to a voter to send its snapshot",
+        };
         return Err(MemberError::Invalid(format!(
-            "node {node} has applied entry {}, at which the leader is halted, and {}",
-            halted.0,
-            group.snapshot_advice(*node)
+            "node {node} has applied entry {}, at which the leader is halted, and {next_step}",
+            halted.0
         )));
     }
     tracing::info!(group = group.0.id.0, ?change, "changing the membership");

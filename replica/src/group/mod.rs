@@ -29,7 +29,6 @@ mod rejoin_check;
 mod repair;
 mod retention;
 mod rpc_handler;
-mod skip;
 mod status;
 mod write_pause;
 

@@ -100,7 +100,6 @@ pub(crate) trait GroupControl: OutboxSink {
     fn state_hash(&self) -> Result<(u64, Bytes), String>;
     fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), String>>;
     fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>>;
-    fn skip_entry(&self, index: u64, is_forced: bool) -> BoxFuture<'_, Result<(), MemberError>>;
     fn drain(&self, is_drained: bool);
     fn reclaim_leadership(&self);
     fn clear_read_only(&self);
@@ -256,10 +255,6 @@ impl<M: Machine> GroupControl for Group<M> {
 
     fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(membership::change(self, change))
-    }
-
-    fn skip_entry(&self, index: u64, is_forced: bool) -> BoxFuture<'_, Result<(), MemberError>> {
-        Box::pin(Self::skip_entry(self, index, is_forced))
     }
 
     fn drain(&self, is_drained: bool) {

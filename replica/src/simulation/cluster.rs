@@ -391,12 +391,6 @@ impl<M: Machine> SimulatedCluster<M> {
         self.group(node).inspect(|group| group.drain(true));
     }
 
-    /// Makes the group skip the entry that it cannot apply, and at which it is therefore halted.
-    pub async fn skip_entry(&self, index: u64, is_forced: bool) -> Result<(), MemberError> {
-        let leader = self.leader().and_then(|leader| self.group(leader));
-        leader.ok_or(MemberError::NotLeader)?.skip_entry(index, is_forced).await
-    }
-
     /// The address of a node, for [`Self::change_member`].
     #[must_use]
     pub fn address(node: u64) -> String {

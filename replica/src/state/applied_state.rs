@@ -37,7 +37,7 @@ use crate::limits::{
     MAX_LOG_RETENTION_FACTOR,
 };
 use crate::log::GroupLog;
-use crate::raft_types::{Answers, Entry, LogId, SnapshotMeta, StoredMembership};
+use crate::raft_types::{Answers, Entry, SnapshotMeta, StoredMembership};
 use crate::volume::LogSizes;
 
 /// The state machine of a group with its rows.
@@ -61,15 +61,10 @@ pub(crate) struct ApplyProgress {
     pub group: GroupId,
     pub rows: Arc<dyn RowEngine>,
     pub position: Mutex<Position>,
-    /// The entry that could not be applied and has halted the group. After an operator has skipped
-    /// that entry, this stays set until the replica has applied the later entries too.
+    /// The entry that could not be applied and has halted the group.
     pub halted: Mutex<Option<Halted>>,
-    /// Whether this process has skipped an entry and not yet purged it from the log.
-    pub has_skipped: AtomicBool,
-    /// Notified when the group halts, and when an entry is skipped.
-    pub halted_or_skipped: Notify,
-    /// Notified when the group halts, for the task that records halts in the log.
-    pub halt_to_record: Notify,
+    /// Notified when the group halts.
+    pub on_halt: Notify,
     pub metadata: NodeMetadata,
     /// The group's feature level.
     pub feature_level: AtomicU32,
@@ -120,8 +115,7 @@ impl ApplyProgress {
             "the group is halted: a committed entry cannot be applied"
         );
         *self.halted.lock() = Some(halted);
-        self.halt_to_record.notify_one();
-        self.halted_or_skipped.notify_one();
+        self.on_halt.notify_one();
         self.notify_reset();
     }
 
@@ -151,9 +145,7 @@ impl<M: Machine> AppliedState<M> {
             rows,
             position: Mutex::new(position),
             halted: Mutex::new(None),
-            has_skipped: AtomicBool::new(false),
-            halted_or_skipped: Notify::new(),
-            halt_to_record: Notify::new(),
+            on_halt: Notify::new(),
             unflushed_bytes: AtomicU64::new(0),
             relocated_index: AtomicU64::new(0),
             max_unrelocated: AtomicU64::new(u64::MAX),
@@ -238,9 +230,6 @@ pub(crate) trait Applier: Deref<Target = ApplyProgress> + Send + Sync + 'static 
     /// answers than entries, the group is halted at the next entry.
     fn apply(&self, entries: Vec<Entry>) -> io::Result<Vec<Answers>>;
 
-    /// Skips an entry without applying it.
-    fn skip(&self, entry: LogId) -> io::Result<()>;
-
     /// Replaces the state by a snapshot. A halted group stays halted.
     fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()>;
 }
@@ -304,25 +293,6 @@ impl<M: Machine> Applier for AppliedState<M> {
         }
         *self.position.lock() = position;
         Ok(replies)
-    }
-
-    fn skip(&self, entry: LogId) -> io::Result<()> {
-        let mut host = self.write_host();
-        self.check_running()?;
-        let rows = host.skip(LogIndex(entry.index));
-        let mut position = self.position.lock().clone();
-        position.applied = Some(entry);
-        self.rows.commit(Some(rows), &[], &position).map_err(io::Error::other)?;
-        tracing::warn!(
-            group = self.group.0,
-            index = entry.index,
-            "an entry is skipped by an operator's command"
-        );
-        *self.position.lock() = position;
-        self.applied_index.send_replace(entry.index);
-        self.has_skipped.store(true, Ordering::Relaxed);
-        self.halted_or_skipped.notify_one();
-        Ok(())
     }
 
     fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()> {

@@ -4,16 +4,16 @@
 //!  committed entries ─> up to 256 at a time ─> Applier::apply ─> state machine ─> rows ─> answers
 //! ```
 //! The group halts at the first entry that it cannot apply. Raft does not notice: it counts all
-//! entries that it has passed to this loop as applied. The halt ends when an operator's command
-//! skips the entry, or when a snapshot from another member replaces the rows of this replica. This
-//! loop then reads the entries after the halt from the log by itself.
+//! entries that it has passed to this loop as applied. The halt ends when a snapshot from another
+//! member replaces the rows of this replica. This loop then reads the entries after the halt from
+//! the log by itself.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{FutureExt as _, Stream, StreamExt as _};
-use machine::{Halted, LogIndex, SystemCommand};
+use machine::Halted;
 use openraft::OptionalSend;
 use openraft::storage::{
     EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::applied_state::Applier;
 use super::snapshot::SnapshotData;
 use crate::blocking::{run_blocking, run_in_place};
-use crate::codec::{payload_bytes, system_commands};
+use crate::codec::payload_bytes;
 use crate::limits::MAX_APPLY_INLINE_BYTES;
 use crate::log::GroupLog;
 use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
@@ -41,13 +41,11 @@ pub(crate) struct ApplyLoop {
     current: CurrentSnapshot,
     /// The first entry that Raft has not passed to this loop yet.
     next_index: u64,
-    /// The next entry to search for a `Skip` command that names the halted entry.
-    skip_search_index: u64,
 }
 
 impl ApplyLoop {
     pub(crate) fn new(state: Arc<dyn Applier>, log: GroupLog) -> Self {
-        Self { state, log, current: Arc::default(), next_index: 0, skip_search_index: 0 }
+        Self { state, log, current: Arc::default(), next_index: 0 }
     }
 
     /// Applies all entries of the log, for a recovery. Returns the entry at which the group halts,
@@ -55,7 +53,6 @@ impl ApplyLoop {
     pub(crate) async fn replay(&mut self) -> io::Result<Option<Halted>> {
         self.next_index = self.log.state().last.map_or(0, |last| last.index + 1);
         self.catch_up().await?;
-        self.resume_if_skipped().await?;
         Ok(self.state.halted.lock().clone())
     }
 
@@ -68,40 +65,7 @@ impl ApplyLoop {
         }
         run_in_place(|| self.state.install(&snapshot.meta, &snapshot.snapshot))?;
         *self.current.lock() = Some(snapshot);
-        self.catch_up().await?;
-        self.resume_if_skipped().await
-    }
-
-    /// If a later entry skips the one at which the group is halted, continues after it.
-    async fn resume_if_skipped(&mut self) -> io::Result<()> {
-        while let Some(halted) = self.state.halted_at() {
-            if !self.is_skipped(halted).await? {
-                return Ok(());
-            }
-            let entry = self.read_entries(halted.0).await?.first().map(|entry| entry.log_id);
-            self.state.skip(entry.ok_or_else(|| missing_entry(halted.0))?)?;
-            // The skip must be durable before a later entry is acknowledged. Otherwise a restart
-            // would replay the entry, and might apply it.
-            self.snapshot_builder().build(0).await?;
-            self.catch_up().await?;
-        }
-        Ok(())
-    }
-
-    /// Whether one of the entries that Raft has passed skips entry `index`.
-    async fn is_skipped(&mut self, index: LogIndex) -> io::Result<bool> {
-        self.skip_search_index = self.skip_search_index.max(index.0 + 1);
-        while self.skip_search_index < self.next_index {
-            let entries = self.read_entries(self.skip_search_index).await?;
-            let last =
-                entries.last().ok_or_else(|| missing_entry(self.skip_search_index))?.log_id.index;
-            let skip = SystemCommand::Skip { index };
-            if entries.iter().flat_map(system_commands).any(|command| command == skip) {
-                return Ok(true);
-            }
-            self.skip_search_index = last + 1;
-        }
-        Ok(false)
+        self.catch_up().await
     }
 
     /// Reads the unapplied entries that Raft has passed from the log, and applies them. If all can
@@ -122,7 +86,6 @@ impl ApplyLoop {
             }
             if run_in_place(|| self.state.apply(entries))?.len() < count {
                 // The group has halted again, at a later entry.
-                self.skip_search_index = 0;
                 break;
             }
         }
@@ -199,7 +162,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
                 }
             }
         }
-        self.resume_if_skipped().await
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {

@@ -1,8 +1,8 @@
 //! A panic while an entry is applied halts one group, or one replica, and nothing else. A halted
-//! replica applies no further entries until the entry is skipped or it gets a snapshot.
+//! replica applies no further entries until it gets a snapshot or a fixed release.
 
 use machine::{GroupId, RequestId};
-use replica::{MemberError, ProposeError};
+use replica::ProposeError;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::Command;
@@ -21,16 +21,6 @@ async fn start() -> LoopbackCluster {
     cluster
 }
 
-async fn skip(cluster: &LoopbackCluster, index: u64) -> Result<(), MemberError> {
-    let leader = cluster.leader(GROUP).await;
-    cluster.nodes[&leader].replica.skip_entry(GROUP, index, false).await
-}
-
-fn is_refused(skipped: &Result<(), MemberError>, reason: &str) -> bool {
-    matches!(skipped, Err(MemberError::NotSkipped { .. }))
-        && skipped.as_ref().is_err_and(|error| error.to_string().contains(reason))
-}
-
 /// Waits until the group is halted on every running node, and returns the entry's index.
 async fn halted_at(cluster: &LoopbackCluster) -> u64 {
     let mut indexes = Vec::new();
@@ -47,7 +37,7 @@ async fn halted_at(cluster: &LoopbackCluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
+async fn panic_in_apply_halts_only_its_group() {
     let mut cluster = start().await;
     let before = cluster.nodes[&1].replica.state_hash(GROUP);
     let leader = cluster.leader(GROUP).await;
@@ -69,8 +59,6 @@ async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
         );
     }
 
-    assert!(is_refused(&skip(&cluster, index + 1).await, "is halted at entry"));
-    let leader = cluster.leader(GROUP).await;
     let follower = cluster.follower(GROUP).await;
     let forwarded = cluster
         .group(follower, GROUP)
@@ -81,26 +69,9 @@ async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
         "a follower returns the leader's reason: {forwarded:?}"
     );
     cluster.stop(follower).await;
-    let unanswered = cluster.nodes[&leader].replica.skip_entry(GROUP, index, false).await;
-    assert!(is_refused(&unanswered, "does not answer"), "{unanswered:?}");
     cluster.restart_when_free(follower).await;
     assert_eq!(halted_at(&cluster).await, index, "a restart changes nothing");
     cluster.propose(OTHER_GROUP, &write(1, 3)).await.expect("the other group serves");
-
-    skip(&cluster, index).await.expect("no replica has applied the entry");
-    cluster.propose(GROUP, &write(1, 3)).await.expect("the group serves");
-    cluster.converge(GROUP).await;
-    skip(&cluster, index).await.expect("the skip is idempotent");
-    for node in cluster.nodes.values() {
-        let is_purged = || (node.groups[&GROUP].status().purged >= index).then_some(());
-        wait_for("no replica can apply the entry later", is_purged).await;
-    }
-    for node in 1..=3 {
-        cluster.stop(node).await;
-        cluster.restart_when_free(node).await;
-    }
-    cluster.propose(GROUP, &write(1, 4)).await.expect("the group serves");
-    cluster.converge(GROUP).await;
     cluster.stop_all().await;
 }
 

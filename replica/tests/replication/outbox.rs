@@ -104,6 +104,7 @@ async fn halted_leader_delivers_no_records() {
     leader.propose(RequestId::NONE, &post).await.expect("the record is posted");
     APPLIES_LEFT.set(0);
     leader.propose(RequestId::NONE, &Command::PanicsAfterLimit).await.expect_err("it halts");
+    drop(leader);
 
     let target = start(TARGET).await;
     let deliveries = async || {
@@ -115,6 +116,10 @@ async fn halted_leader_delivers_no_records() {
         decode_number(row.await.expect("the leader is readable").as_ref())
     };
     assert_eq!(deliveries().await, 0);
-    source.skip_entry(leader.status().applied + 1, false).await.expect("the entry is skipped");
+    APPLIES_LEFT.set(3);
+    for node in 1..=3 {
+        source.kill(node).await;
+        source.restart(node).await.expect("the node starts with a fixed release");
+    }
     assert_eq!(deliveries().await, 1);
 }

@@ -141,9 +141,7 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
 fn check_audit_log(cluster: &LocalCluster, account: &str) {
     cluster.run_ok(&["degrade", "set", "lists=on", "grabs=all", "--node", "a2"]);
     let invalid = cluster.run(&["degrade", "set", "grabs=some", "--node", "a2"]);
-    let not_halted = cluster.run(&["group", "skip-entry", "1", "77", "--app", "--force", "--yes"]);
     assert!(!invalid.status.success(), "{invalid:?}");
-    assert!(!not_halted.status.success(), "{not_halted:?}");
     // Any node may have served the commands and logged them.
     let read_log = |node: &str| {
         std::fs::read_to_string(cluster.path().join(format!("{node}.log"))).expect("read the log")
@@ -155,7 +153,6 @@ fn check_audit_log(cluster: &LocalCluster, account: &str) {
         ("", "CloseAccount", account, "refused", 1),
         (loopback, "Degrade", "lists=on grabs=all", "done", 1),
         (loopback, "Degrade", "grabs=some", "refused", 1),
-        (loopback, "SkipEntry", "group 1 entry 77 force true", "refused", 1),
     ] {
         let entry = format!(
             "{caller}operation=\"{operation}\" subject=\"{subject}\" outcome=\"{outcome}\""

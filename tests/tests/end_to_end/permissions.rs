@@ -123,7 +123,6 @@ fn admin_methods() -> Vec<MethodCase> {
         "AddMember" "" AddMemberRequest { group: 99, ..AddMemberRequest::default() };
         "PromoteMember" "" PromoteMemberRequest { group: 99, ..PromoteMemberRequest::default() };
         "RemoveMember" "" RemoveMemberRequest { group: 99, ..RemoveMemberRequest::default() };
-        "SkipEntry" "" SkipEntryRequest { group: 99, index: 1, force: false };
         "Drain" "" DrainRequest { drained: false };
         ["admin.v1.Backups"]
         "Backup" "" BackupRequest { group: 99, ..BackupRequest::default() };

@@ -52,7 +52,7 @@ detects! {
 }
 
 /// Checks that all invariants hold despite a bug that panics in `apply`. The group recovers because
-/// the simulated operator skips the entry or installs a fix, or because a snapshot replaces it.
+/// the simulated operator installs a fix, or because a snapshot replaces the entry.
 /// `TERCET_FROM` and `TERCET_SEEDS` set the first seed and the number of seeds.
 fn assert_survived(bug: QueueBug, nemesis: impl AsyncFn(&QueueRun, &mut StdRng) + Copy) {
     let mut has_panicked = false;
@@ -70,7 +70,7 @@ fn assert_survived(bug: QueueBug, nemesis: impl AsyncFn(&QueueRun, &mut StdRng) 
 }
 
 #[test]
-fn invariants_hold_after_skipping_an_entry_that_panics_on_all_replicas() {
+fn invariants_hold_after_a_panic_on_all_replicas() {
     assert_survived(QueueBug::Panics, nemesis::random_faults);
 }
 

@@ -1,8 +1,7 @@
 //! The real state machine of the queue, wrapped so that a test can plant one bug in it. The tests
 //! in `planted_bugs` use this to show that the simulation detects such bugs.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::Cell;
 
 use bytes::Bytes;
 use machine::{
@@ -53,20 +52,20 @@ thread_local! {
     static HIDDEN_STATE: Cell<u64> = const { Cell::new(0) };
     /// The log index of the last planted panic, and the number of panics at that index.
     static LAST_PANIC: Cell<(u64, u32)> = const { Cell::new((0, 0)) };
-    /// The log indexes at which the planted bug no longer panics.
-    static FIXED_ENTRIES: RefCell<BTreeSet<u64>> = const { RefCell::new(BTreeSet::new()) };
+    /// The log index up to which the planted bug no longer panics.
+    static FIXED_UPTO: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Plants `bug` in all queue state machines on this thread.
 pub(crate) fn plant(bug: QueueBug) {
     BUG.set(bug);
     LAST_PANIC.take();
-    FIXED_ENTRIES.take();
+    FIXED_UPTO.take();
 }
 
-/// Removes the planted panic at one log index, as a fixed release would.
-pub(crate) fn fix_panic(index: u64) {
-    FIXED_ENTRIES.with_borrow_mut(|fixed| fixed.insert(index));
+/// Removes the planted panics up to a log index, as a fixed release would.
+pub(crate) fn fix_panics(upto: u64) {
+    FIXED_UPTO.set(FIXED_UPTO.get().max(upto));
 }
 
 /// The log index of the last planted panic on this thread, or 0.
@@ -83,7 +82,7 @@ fn should_panic(index: u64) -> bool {
     let (last_index, count) = LAST_PANIC.get();
     let count = if last_index == index { count + 1 } else { 1 };
     let panics = index.is_multiple_of(PANIC_INTERVAL)
-        && !FIXED_ENTRIES.with_borrow(|fixed| fixed.contains(&index))
+        && index > FIXED_UPTO.get()
         && (is_planted(QueueBug::Panics)
             || is_planted(QueueBug::PanicsOnSomeReplicas) && count <= 2);
     if panics {

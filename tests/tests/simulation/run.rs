@@ -17,7 +17,6 @@ use queue_core::{
 };
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use replica::MemberChange;
 use replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
@@ -25,7 +24,7 @@ use crate::client::SessionClient;
 use crate::harness::ClusterHarness;
 use crate::history::{History, MessageNumber, TestQueue};
 use crate::invariants;
-use crate::queue_machine::{QueueUnderTest, can_panic, fix_panic};
+use crate::queue_machine::{QueueUnderTest, can_panic, fix_panics};
 use crate::workload::{acknowledge, consume, produce, receive};
 
 const PRODUCERS: u64 = 2;
@@ -209,10 +208,9 @@ impl QueueRun {
     }
 }
 
-/// Acts as the operator. A panic in `apply` halts the group before that entry, and this task skips
-/// the entry. The cluster refuses the skip while a replica is down, or if any replica may have
-/// applied the entry. The operator never forces a skip, but restarts the leader with a fix.
-async fn skip_halted_entries(run: Arc<QueueRun>) {
+/// Acts as the operator. A panic in `apply` halts the group before that entry, and this task
+/// installs a fix: at first for that entry, and after the faults for all entries.
+async fn fix_halted_group(run: Arc<QueueRun>) {
     if !can_panic() {
         return;
     }
@@ -227,23 +225,16 @@ async fn skip_halted_entries(run: Arc<QueueRun>) {
         let Some(leader) = cluster.leader() else { continue };
         let status = cluster.group(leader).map(|group| group.status());
         let Some(status) = status.filter(|status| status.halted.is_some()) else { continue };
-        let index = status.applied + 1;
-        let skipped = cluster.skip_entry(index, false).await;
-        run.harness.log(&format!("skip entry {index}: {skipped:?}"));
-        // Until the faults are healed, only the nemesis changes members and restarts nodes.
-        let Some(refusal) = skipped.err().filter(|_| run.is_healed()) else { continue };
-        let refusal = refusal.to_string();
-        if refusal.contains("must be promoted") {
-            for (node, ..) in status.members {
-                // A failed promotion is repeated in the next round.
-                let _ = cluster.change_member(MemberChange::Promote { node }).await;
-            }
-        } else if refusal.contains("--force") {
-            fix_panic(index);
-            cluster.kill(leader).await;
-            if let Err(violation) = run.harness.restart(leader).await {
-                run.report(violation);
-            }
+        // Until the faults are healed, only the nemesis restarts nodes.
+        if !run.is_healed() {
+            fix_panics(status.applied + 1);
+            continue;
+        }
+        fix_panics(u64::MAX);
+        run.harness.log(&format!("restart the halted leader {leader} with a fix"));
+        cluster.kill(leader).await;
+        if let Err(violation) = run.harness.restart(leader).await {
+            run.report(violation);
         }
     }
 }
@@ -275,7 +266,7 @@ pub(crate) async fn run_seed(
     for client_id in 1..=CONSUMERS {
         clients.push(tokio::spawn(consume(Arc::clone(&run), new_client(PRODUCERS + client_id))));
     }
-    let operator = tokio::spawn(skip_halted_entries(Arc::clone(&run)));
+    let operator = tokio::spawn(fix_halted_group(Arc::clone(&run)));
     nemesis(&run, &mut StdRng::seed_from_u64(seed)).await;
     run.heal(liveness_timeout).await;
     for client in clients {

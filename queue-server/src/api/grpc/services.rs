@@ -199,7 +199,6 @@ rpcs! { Members
         add_member(AddMemberRequest) -> AddMemberReply;
         promote_member(PromoteMemberRequest) -> PromoteMemberReply;
         remove_member(RemoveMemberRequest) -> RemoveMemberReply;
-        skip_entry(SkipEntryRequest) -> SkipEntryReply;
         drain(DrainRequest) -> DrainReply;
     }
 }

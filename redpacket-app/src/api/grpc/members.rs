@@ -1,12 +1,12 @@
 //! The membership service for operators: it adds, promotes and removes the members of Raft groups.
-//! Each such call changes one group and must reach that group's leader. The service can also skip a
-//! log entry at which a group has halted, and *drain* a node so that it leads no groups.
+//! Each such call changes one group and must reach that group's leader. The service can also
+//! *drain* a node so that it leads no groups.
 
 use machine::GroupId;
 use proto::admin::v1::members_server::Members;
 use proto::admin::v1::{
     AddMemberReply, AddMemberRequest, DrainReply, DrainRequest, PromoteMemberReply,
-    PromoteMemberRequest, RemoveMemberReply, RemoveMemberRequest, SkipEntryReply, SkipEntryRequest,
+    PromoteMemberRequest, RemoveMemberReply, RemoveMemberRequest,
 };
 use proto::outcome::{Hint, not_applied, refused, unknown};
 use replica::{MemberChange, MemberError, RaftNode};
@@ -82,18 +82,6 @@ impl Members for ApiService {
         self.change_member(request.group, MemberChange::Remove { node: node_id(&request.node)? })
             .await?;
         Ok(Response::new(RemoveMemberReply {}))
-    }
-
-    async fn skip_entry(&self, request: Request<SkipEntryRequest>) -> Reply<SkipEntryReply> {
-        let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-        let request = request.into_inner();
-        let (group, replica) = (GroupId(request.group), &self.app()?.replica);
-        let skipped = replica.skip_entry(group, request.index, request.force).await;
-        let skipped = skipped.map_err(|error| to_status(replica, group, &error));
-        let subject = format!("group {} entry {} force {}", group.0, request.index, request.force);
-        log_audit(&peer.caller_name(), "SkipEntry", &subject, skipped.as_ref().err());
-        skipped?;
-        Ok(Response::new(SkipEntryReply {}))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Reply<DrainReply> {

@@ -147,37 +147,6 @@ fn command_above_the_feature_level_of_the_build_halts_the_group() {
 }
 
 #[test]
-fn skip_halts_a_replica_that_has_applied_the_entry() {
-    let skip = SystemCommand::Skip { index: LogIndex(1) };
-    assert_eq!(hex(&skip.to_bytes()), "040000000000000001");
-    let skip = entry(1, &[(RequestId::NONE, Command::System(skip))]);
-
-    let mut applied = TestHost::new();
-    applied.apply(1, RequestId::NONE, &command(CounterCommand::Add(4)));
-    let halted = applied.apply_batch(std::slice::from_ref(&skip)).halted;
-    let reason = halted.expect("the entry was applied here").reason;
-    assert_eq!(reason, HaltReason::SkipsApplied(LogIndex(1)));
-
-    let mut skipped = TestHost::new();
-    let rows = skipped.host.skip(LogIndex(1));
-    skipped.store.commit(&rows);
-    let row = skipped.store.get(&[0x09]).expect("memory does not fail").expect("a row");
-    assert_eq!(hex(&row), "000000010000000000000001");
-    skipped.reload();
-    assert_eq!(skipped.apply_batch(&[skip]).halted, None, "after a restart");
-}
-
-#[test]
-fn record_halt_is_a_no_op() {
-    let record = SystemCommand::RecordHalt { index: LogIndex(1) };
-    assert_eq!(hex(&record.to_bytes()), "050000000000000001");
-    let mut host = TestHost::new();
-    host.apply(1, RequestId::NONE, &command(CounterCommand::Add(4)));
-    let record = entry(1, &[(RequestId::NONE, Command::System(record))]);
-    assert_eq!(host.apply_batch(&[record]).halted, None);
-}
-
-#[test]
 fn count_of_a_list_does_not_decide_its_allocation() {
     // That many elements exceed the address space, so an allocation for them aborts the test.
     let count = Bytes::copy_from_slice(&u32::MAX.to_be_bytes());

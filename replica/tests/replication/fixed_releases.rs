@@ -1,11 +1,10 @@
-//! A skip of an entry never undoes an acknowledged write, unless the operator forces it. The tests
+//! A halted group continues with a release that can apply the entry, and loses nothing. The tests
 //! run in simulated time, so that a node fails at an exact moment.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use machine::{GroupId, RequestId};
-use replica::MemberError;
 use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::{sleep, timeout};
 
@@ -49,27 +48,6 @@ async fn restart(cluster: &Cluster, nodes: &[u64]) {
     }
 }
 
-async fn replace(cluster: &Cluster, node: u64) {
-    cluster.kill(node).await;
-    cluster.restart(4).await.expect("the spare node starts");
-    for step in steps(node) {
-        change_members(cluster, step).await;
-    }
-}
-
-/// Skips the entry at which the leader is halted.
-async fn skip(cluster: &Cluster, is_forced: bool) -> Result<(), MemberError> {
-    let leader = settle(cluster).await;
-    let status = cluster.group(leader).expect("the leader runs").status();
-    assert!(status.halted.is_some(), "{status:?}");
-    cluster.skip_entry(status.applied + 1, is_forced).await
-}
-
-async fn assert_skip_is_refused(cluster: &Cluster, reason: &str) {
-    let refusal = skip(cluster, false).await.expect_err("the skip is refused").to_string();
-    assert!(refusal.contains(reason) && refusal.contains("--force"), "{refusal}");
-}
-
 /// Starts a cluster in which all members are halted at the same entry. Returns it and its leader.
 async fn start_halted() -> (Cluster, u64) {
     let (cluster, _) = start().await;
@@ -80,26 +58,14 @@ async fn start_halted() -> (Cluster, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entry_that_a_replaced_leader_has_acknowledged_is_skipped_only_by_force() {
-    let (cluster, leader) = start().await;
-    // The leader applies an entry before its followers do.
-    APPLIES_LEFT.set(1);
-    assert_eq!(propose(&cluster, &Command::PanicsAfterLimit).await, Some(1));
-    replace(&cluster, leader).await;
-    assert_skip_is_refused(&cluster, &format!("node {leader} led term")).await;
-
-    skip(&cluster, true).await.expect("the skip is forced");
-    assert_eq!(propose(&cluster, &write(1, 1)).await, Some(1), "the first command is lost");
-}
-
-#[tokio::test(start_paused = true)]
-async fn acknowledged_entry_that_panics_after_a_restart_is_not_skipped() {
-    let (cluster, leader) = start().await;
+async fn acknowledged_entry_that_panics_after_a_restart_is_kept() {
+    let (cluster, _) = start().await;
     APPLIES_LEFT.set(3);
     assert_eq!(propose(&cluster, &Command::PanicsAfterLimit).await, Some(1));
     settle(&cluster).await;
     restart(&cluster, &[1, 2, 3]).await;
-    assert_skip_is_refused(&cluster, &format!("node {leader} led term")).await;
+    settle(&cluster).await;
+    assert_eq!(propose(&cluster, &write(1, 1)).await, None, "the group is halted");
 
     APPLIES_LEFT.set(3);
     restart(&cluster, &[1, 2, 3]).await;
@@ -108,7 +74,7 @@ async fn acknowledged_entry_that_panics_after_a_restart_is_not_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entry_that_only_a_later_leader_has_applied_is_not_skipped() {
+async fn first_node_with_a_fixed_release_takes_over() {
     let (cluster, leader) = start_halted().await;
     let fixed = leader % 3 + 1;
     APPLIES_LEFT.set(1);
@@ -119,8 +85,6 @@ async fn entry_that_only_a_later_leader_has_applied_is_not_skipped() {
         }
     });
     acknowledged.await.expect("the node with the fixed release takes over");
-    replace(&cluster, fixed).await;
-    assert_skip_is_refused(&cluster, &format!("node {fixed} led term")).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,53 +110,4 @@ async fn only_member_that_has_applied_the_entry_is_not_removed() {
     cluster.transfer_leader(fixed).await.expect("another node leads");
     change_members(&cluster, remove).await;
     assert_eq!(propose(&cluster, &write(1, 1)).await, Some(2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn fixed_release_does_not_apply_an_entry_that_was_skipped_just_before_a_crash() {
-    let (cluster, _) = start_halted().await;
-    skip(&cluster, false).await.expect("no node has applied the entry");
-    assert_eq!(propose(&cluster, &write(1, 1)).await, Some(1));
-    APPLIES_LEFT.set(3);
-    restart(&cluster, &[1, 2, 3]).await;
-    settle(&cluster).await;
-    assert_eq!(propose(&cluster, &write(1, 2)).await, Some(2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn member_that_is_down_or_removed_may_have_applied_the_entry() {
-    for is_removed in [false, true] {
-        let (cluster, leader) = start_halted().await;
-        let follower = leader % 3 + 1;
-        cluster.kill(follower).await;
-        if is_removed {
-            replace(&cluster, follower).await;
-        }
-        let reason = if is_removed { "was removed" } else { "does not answer" };
-        assert_skip_is_refused(&cluster, &format!("node {follower} {reason}")).await;
-        skip(&cluster, true).await.expect("the skip is forced");
-        assert_eq!(propose(&cluster, &write(1, 1)).await, Some(1));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn entries_that_no_node_has_applied_are_skipped_after_restarts() {
-    let (cluster, _) = start().await;
-    APPLIES_LEFT.set(0);
-    // The second command gets its own entry before the first one is committed.
-    let second = async {
-        for _ in 0..10 {
-            tokio::task::yield_now().await;
-        }
-        propose(&cluster, &Command::PanicsAfterLimit).await
-    };
-    assert_eq!(tokio::join!(propose(&cluster, &Command::PanicsAfterLimit), second), (None, None));
-    for _ in 0..2 {
-        settle(&cluster).await;
-        restart(&cluster, &[1, 2, 3]).await;
-    }
-    for _ in 0..2 {
-        skip(&cluster, false).await.expect("every leader has recorded its halt");
-    }
-    assert_eq!(propose(&cluster, &write(1, 1)).await, Some(1));
 }
