@@ -27,7 +27,6 @@ use crate::receive::ReceiveOptions;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
 use crate::send::SendCapacity;
-use crate::settle::ReleaseOptions;
 use crate::topic_command::TopicCommand;
 use crate::{advance_ids, dedup, keys, load, work_finder};
 
@@ -108,26 +107,7 @@ impl QueueMachine {
             }
             Command::Settle { queue, settlements } => {
                 check_batch_size(settlements.len())?;
-                self.apply_to(queue, |queue| Ok(queue.settle(context, &settlements, rows)))
-            }
-            Command::Ack { queue, receipts } => {
-                check_batch_size(receipts.len())?;
-                self.apply_to(queue, |queue| Ok(queue.ack(context, &receipts, rows)))
-            }
-            Command::Extend { queue, receipts, lease_ms } => {
-                check_batch_size(receipts.len())?;
-                self.apply_to(queue, |queue| queue.extend(context, &receipts, lease_ms, rows))
-            }
-            Command::Release { queue, receipts, delay_ms, failed } => {
-                check_batch_size(receipts.len())?;
-                let options = ReleaseOptions { delay_ms, failed };
-                self.apply_to(queue, |queue| queue.release(context, &receipts, options, rows))
-            }
-            Command::ReturnUndelivered { queue, receipts } => {
-                check_batch_size(receipts.len())?;
-                let apply =
-                    |queue: &mut Queue| Ok(queue.return_undelivered(context, &receipts, rows));
-                self.apply_to(queue, apply)
+                self.apply_to(queue, |queue| queue.settle(context, &settlements, rows))
             }
             Command::Purge { queue } => {
                 let purge = |queue: &mut Queue| {

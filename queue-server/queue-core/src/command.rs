@@ -89,44 +89,6 @@ pub enum Command {
         /// messages count as received, but stay visible. Units: milliseconds.
         lease_ms: Option<u64>,
     },
-    /// Removes messages that were consumed. Reply: `Settled`, with success or `StaleReceipt` for
-    /// each receipt.
-    ///
-    /// Refuses: `CountOutOfRange`, `QueueMissing`.
-    #[layout(tag = 6)]
-    Ack {
-        /// The queue.
-        queue: QueueId,
-        /// The receipts.
-        receipts: Vec<DeliveryNumber>,
-    },
-    /// Extends or shortens leases. Reply: `Extended`, with success or `StaleReceipt` for each
-    /// receipt.
-    ///
-    /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`.
-    #[layout(tag = 7)]
-    Extend {
-        /// The queue.
-        queue: QueueId,
-        /// The receipts.
-        receipts: Vec<DeliveryNumber>,
-        /// Duration of the leases from now on. Units: milliseconds.
-        lease_ms: u64,
-    },
-    /// Ends leases early. Reply: `Settled`, with success or `StaleReceipt` for each receipt.
-    ///
-    /// Refuses: `CountOutOfRange`, `QueueMissing`, `DelayOutOfRange`.
-    #[layout(tag = 8)]
-    Release {
-        /// The queue.
-        queue: QueueId,
-        /// The receipts.
-        receipts: Vec<DeliveryNumber>,
-        /// How long the messages stay invisible. Units: milliseconds.
-        delay_ms: u64,
-        /// Whether the deliveries count as failures.
-        failed: bool,
-    },
     /// Drops all visible, delayed and half messages, and the acked messages that are kept for a
     /// rewind, and forgets the deduplication ids. Reply: `Purged`. A leased message is dropped when
     /// its lease ends.
@@ -206,17 +168,6 @@ pub enum Command {
         /// The queue's name.
         name: String,
     },
-    /// Returns messages that never reached a client. The deliveries do not count. Reply: `Settled`,
-    /// with success or `StaleReceipt` for each receipt.
-    ///
-    /// Refuses: `CountOutOfRange`, `QueueMissing`.
-    #[layout(tag = 16)]
-    ReturnUndelivered {
-        /// The queue.
-        queue: QueueId,
-        /// The receipts.
-        receipts: Vec<DeliveryNumber>,
-    },
     /// As `Send`, unless the queue remembers a send with this key: then the original reply is
     /// returned.
     ///
@@ -246,10 +197,12 @@ pub enum Command {
         /// As for `Receive`.
         lease_ms: Option<u64>,
     },
-    /// Acks messages and changes leases. Reply: `Settled`, with success, `LeaseOutOfRange`,
-    /// `LeaseExpired`, `ReceivedAgain`, `MessageMissing` or `LeaseTooLong` for each settlement.
+    /// Ends or changes leases. Reply: `Settled`, or `Extended` if an action is `Extend`. Each
+    /// settlement has its own result: success, `StaleReceipt`, `LeaseOutOfRange`, `LeaseExpired`,
+    /// `ReceivedAgain`, `MessageMissing` or `LeaseTooLong`.
     ///
-    /// Refuses: `CountOutOfRange`, `QueueMissing`.
+    /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange` (of an `Extend`),
+    /// `DelayOutOfRange`.
     #[layout(tag = 19)]
     Settle {
         /// The queue.
@@ -262,13 +215,26 @@ pub enum Command {
     Topic(TopicCommand),
 }
 
+impl Command {
+    /// A `Settle` with the same action for all receipts.
+    pub fn settle_each(
+        queue: QueueId,
+        receipts: impl IntoIterator<Item = DeliveryNumber>,
+        action: SettleAction,
+    ) -> Self {
+        let settlement = |receipt| Settlement { receipt, message: None, action };
+        Self::Settle { queue, settlements: receipts.into_iter().map(settlement).collect() }
+    }
+}
+
 /// What to do with one delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct Settlement {
     /// Its receipt.
     pub receipt: DeliveryNumber,
-    /// The id of the message, used to find it after the lease has ended.
-    pub message: MessageId,
+    /// The id of the message, used to find it after the lease has ended. Without it, the result for
+    /// such a lease is `StaleReceipt`.
+    pub message: Option<MessageId>,
     /// What to do.
     pub action: SettleAction,
 }
@@ -282,9 +248,24 @@ pub enum SettleAction {
     /// Acks the message even if the lease has ended, unless it is leased again.
     #[layout(tag = 2)]
     AckLate,
-    /// The lease ends after this time; 0 releases the message. Units: milliseconds.
+    /// The lease ends after this time; 0 releases the message. A delivery lasts at most 12 hours in
+    /// all, as in SQS. Units: milliseconds.
     #[layout(tag = 3)]
     SetLease(u64),
+    /// The lease ends after this time, however long it has lasted. Units: milliseconds.
+    #[layout(tag = 4)]
+    Extend(u64),
+    /// Ends the lease early.
+    #[layout(tag = 5)]
+    Release {
+        /// How long the message stays invisible. Units: milliseconds.
+        delay_ms: u64,
+        /// Whether the delivery counts as a failure.
+        failed: bool,
+    },
+    /// Returns a message that never reached a consumer. The delivery does not count.
+    #[layout(tag = 6)]
+    Return,
 }
 
 /// A message to send.

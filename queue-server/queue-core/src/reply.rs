@@ -52,11 +52,10 @@ pub enum Reply {
         /// The results.
         results: Vec<Option<Refusal>>,
     },
-    /// The result of an extension for each receipt, in order: `None` if the lease now ends at
-    /// `deadline`, or the refusal.
+    /// The result of an extension for each receipt, in order: `None` for success, or the refusal.
     #[layout(tag = 7)]
     Extended {
-        /// The new deadline.
+        /// The deadline that the last `Extend` sets.
         deadline: TimestampMs,
         /// The results.
         results: Vec<Option<Refusal>>,

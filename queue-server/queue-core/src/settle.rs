@@ -1,4 +1,4 @@
-//! Applies the commands with which a consumer *settles* a delivery: it acks the message, extends
+//! Applies the command with which a consumer *settles* a delivery: it acks the message, extends
 //! its lease, or releases it. The server also returns messages here that never reached a client.
 //!
 //! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
@@ -18,41 +18,7 @@ use crate::queue_kind::QueueKind;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
 
-/// How messages are released. See [`crate::Command::Release`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReleaseOptions {
-    pub(crate) delay_ms: u64,
-    pub(crate) failed: bool,
-}
-
 impl Queue {
-    fn valid_lease(&self, context: &Context, receipt: DeliveryNumber) -> Result<Lease, Refusal> {
-        self.leases.get_valid(receipt, context.now).copied().ok_or(Refusal::StaleReceipt)
-    }
-
-    /// See [`crate::Command::Ack`]. Each receipt has its own result.
-    pub(crate) fn ack(
-        &mut self,
-        context: &Context,
-        receipts: &[DeliveryNumber],
-        rows: &mut Rows,
-    ) -> Reply {
-        let results = receipts.iter().map(|receipt| self.ack_one(context, *receipt, rows).err());
-        Reply::Settled { results: results.collect() }
-    }
-
-    fn ack_one(
-        &mut self,
-        context: &Context,
-        receipt: DeliveryNumber,
-        rows: &mut Rows,
-    ) -> Result<(), Refusal> {
-        let lease = self.valid_lease(context, receipt)?;
-        self.end_lease(receipt);
-        self.finish_ack(context, lease.seq, rows);
-        Ok(())
-    }
-
     /// Retains or erases an acked message, which is neither ready nor leased any more.
     fn finish_ack(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
         let id = self.index.id(seq);
@@ -76,25 +42,6 @@ impl Queue {
             && self.retained.add(seq, self.lanes.floor(lane))
     }
 
-    /// For the refusals, see [`crate::Command::Extend`]. Each receipt has its own result.
-    pub(crate) fn extend(
-        &mut self,
-        context: &Context,
-        receipts: &[DeliveryNumber],
-        lease_ms: u64,
-        rows: &mut Rows,
-    ) -> Result<Reply, Refusal> {
-        Refusal::LeaseOutOfRange.unless((1..=MAX_LEASE_MS).contains(&lease_ms))?;
-        let deadline = context.now.plus(lease_ms);
-        let mut extend_one = |receipt: DeliveryNumber| {
-            let lease = self.valid_lease(context, receipt)?;
-            self.set_lease(context, receipt, lease.with_deadline(deadline), rows);
-            Ok(())
-        };
-        let results = receipts.iter().map(|receipt| extend_one(*receipt).err()).collect();
-        Ok(Reply::Extended { deadline, results })
-    }
-
     /// Replaces a lease by one with another deadline.
     pub(crate) fn set_lease(
         &mut self,
@@ -111,28 +58,14 @@ impl Queue {
         );
     }
 
-    /// For the refusals, see [`crate::Command::Release`]. Each receipt has its own result.
-    pub(crate) fn release(
+    fn release(
         &mut self,
         context: &Context,
-        receipts: &[DeliveryNumber],
-        options: ReleaseOptions,
+        (receipt, lease): (DeliveryNumber, Lease),
+        delay_ms: u64,
+        failed: bool,
         rows: &mut Rows,
-    ) -> Result<Reply, Refusal> {
-        Refusal::DelayOutOfRange.unless(options.delay_ms <= MAX_DELAY_MS)?;
-        let results =
-            receipts.iter().map(|receipt| self.release_one(context, *receipt, options, rows).err());
-        Ok(Reply::Settled { results: results.collect() })
-    }
-
-    fn release_one(
-        &mut self,
-        context: &Context,
-        receipt: DeliveryNumber,
-        ReleaseOptions { delay_ms, failed }: ReleaseOptions,
-        rows: &mut Rows,
-    ) -> Result<(), Refusal> {
-        let lease = self.valid_lease(context, receipt)?;
+    ) {
         let attempts = if failed { lease.attempts.fail() } else { lease.attempts };
         if failed {
             self.record_push_failure(context.now);
@@ -143,7 +76,6 @@ impl Queue {
             rows,
         );
         self.requeue(context, receipt, Lease { attempts, ..lease }, delay_ms, rows);
-        Ok(())
     }
 
     /// Ends a lease of zero duration, as a tick would.
@@ -196,10 +128,27 @@ impl Queue {
         context: &Context,
         settlements: &[Settlement],
         rows: &mut Rows,
-    ) -> Reply {
+    ) -> Result<Reply, Refusal> {
+        let mut extended_to = None;
+        for settlement in settlements {
+            match settlement.action {
+                SettleAction::Extend(lease_ms) => {
+                    Refusal::LeaseOutOfRange.unless((1..=MAX_LEASE_MS).contains(&lease_ms))?;
+                    extended_to = Some(context.now.plus(lease_ms));
+                }
+                SettleAction::Release { delay_ms, .. } => {
+                    Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
+                }
+                _ => {}
+            }
+        }
         let results =
             settlements.iter().map(|settlement| self.settle_one(context, *settlement, rows).err());
-        Reply::Settled { results: results.collect() }
+        let results = results.collect();
+        Ok(match extended_to {
+            Some(deadline) => Reply::Extended { deadline, results },
+            None => Reply::Settled { results },
+        })
     }
 
     fn settle_one(
@@ -212,34 +161,50 @@ impl Queue {
         if let SettleAction::SetLease(lease_ms) = action {
             Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS)?;
         }
+        let is_of_message = |lease: &Lease| message.is_none_or(|id| self.index.id(lease.seq) == id);
         let lease = self.leases.get_valid(receipt, context.now).copied();
-        let Some(lease) = lease.filter(|lease| self.index.id(lease.seq) == message) else {
+        let Some(lease) = lease.filter(is_of_message) else {
             return self.settle_late(context, settlement, rows);
         };
         match action {
-            SettleAction::Ack | SettleAction::AckLate => self.ack_one(context, receipt, rows),
-            SettleAction::SetLease(0) => {
-                let options = ReleaseOptions { delay_ms: 0, failed: false };
-                self.release_one(context, receipt, options, rows)
+            SettleAction::Ack | SettleAction::AckLate => {
+                self.end_lease(receipt);
+                self.finish_ack(context, lease.seq, rows);
             }
-            SettleAction::SetLease(lease_ms) => {
+            SettleAction::SetLease(0) => self.release(context, (receipt, lease), 0, false, rows),
+            SettleAction::SetLease(lease_ms) | SettleAction::Extend(lease_ms) => {
                 let lease = lease.with_deadline(context.now.plus(lease_ms));
-                Refusal::LeaseTooLong.unless(u64::from(lease.length_ms) <= MAX_LEASE_MS)?;
+                let is_unlimited = matches!(action, SettleAction::Extend(_));
+                Refusal::LeaseTooLong
+                    .unless(is_unlimited || u64::from(lease.length_ms) <= MAX_LEASE_MS)?;
                 self.set_lease(context, receipt, lease, rows);
-                Ok(())
+            }
+            SettleAction::Release { delay_ms, failed } => {
+                self.release(context, (receipt, lease), delay_ms, failed, rows);
+            }
+            SettleAction::Return => {
+                let id = self.index.id(lease.seq);
+                self.record_event(NewEvent::new(context.now, id, EventKind::Released, 0), rows);
+                self.end_lease(receipt);
+                // No dead-letter check is needed: the message returns to the attempts that it had
+                // while it was visible.
+                let attempts = lease.attempts.undo_receive();
+                self.make_visible(lease.seq, attempts, None, context.now, rows);
             }
         }
+        Ok(())
     }
 
     /// Settles a delivery after its lease has ended.
     ///
-    /// Refuses: `LeaseExpired`, `ReceivedAgain`, `MessageMissing`.
+    /// Refuses: `StaleReceipt`, `LeaseExpired`, `ReceivedAgain`, `MessageMissing`.
     fn settle_late(
         &mut self,
         context: &Context,
         Settlement { receipt, message, action }: Settlement,
         rows: &mut Rows,
     ) -> Result<(), Refusal> {
+        let message = message.ok_or(Refusal::StaleReceipt)?;
         // The lease still exists if it is parked, or if no tick has ended it yet.
         let receipt_seq = self.leases.get(receipt).map(|lease| lease.seq);
         let receipt_seq = receipt_seq.filter(|seq| self.index.id(*seq) == message);
@@ -260,29 +225,5 @@ impl Queue {
         }
         self.finish_ack(context, seq, rows);
         Ok(())
-    }
-
-    /// See [`crate::Command::ReturnUndelivered`]. Each receipt has its own result.
-    pub(crate) fn return_undelivered(
-        &mut self,
-        context: &Context,
-        receipts: &[DeliveryNumber],
-        rows: &mut Rows,
-    ) -> Reply {
-        let mut return_one = |receipt: DeliveryNumber| {
-            let lease = self.valid_lease(context, receipt)?;
-            let event =
-                NewEvent::new(context.now, self.index.id(lease.seq), EventKind::Released, 0);
-            self.record_event(event, rows);
-            self.end_lease(receipt);
-            // No dead-letter check is needed: the message returns to the attempts that it had while
-            // it was visible.
-            let attempts = lease.attempts.undo_receive();
-            self.make_visible(lease.seq, attempts, None, context.now, rows);
-            Ok(())
-        };
-        Reply::Settled {
-            results: receipts.iter().map(|receipt| return_one(*receipt).err()).collect(),
-        }
     }
 }

@@ -16,7 +16,7 @@ use machine::{
     Context, FeatureLevel, GroupId, Host, LogIndex, Machine as _, MemoryStore, Rows, TimestampMs,
 };
 use queue_core::limits::{MAX_BATCH, MAX_QUEUES};
-use queue_core::{Attributes, Command, NewMessage, QueueId, QueueMachine, Reply};
+use queue_core::{Attributes, Command, NewMessage, QueueId, QueueMachine, Reply, SettleAction};
 
 struct CountingAllocator;
 
@@ -173,7 +173,7 @@ impl RunningQueue {
         }
         receipts.sort_by_cached_key(|_| random(&mut self.seed));
         for receipts in receipts.chunks(MAX_BATCH) {
-            self.run(Command::Ack { queue: QUEUE, receipts: receipts.to_vec() });
+            self.run(Command::settle_each(QUEUE, receipts.to_vec(), SettleAction::Ack));
             self.send(receipts.len());
         }
     }

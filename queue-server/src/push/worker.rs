@@ -24,7 +24,7 @@ use machine::{RequestId, StoreFailure};
 use parking_lot::Mutex;
 use queue_core::{
     Command, LeasedMessage, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy, Secret,
-    SubscriptionAttributes, SubscriptionEndpoint, TopicId, next_retry,
+    SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId, next_retry,
 };
 use replica::{Group, View};
 use tokio::net::lookup_host;
@@ -323,7 +323,12 @@ impl Pusher {
             // The endpoint was changed to a queue. The state machine forwards released messages to
             // it.
             let (queue, receipts) = (subscriber.queue, vec![push.delivery.receipt]);
-            self.settle(Command::Release { queue, receipts, delay_ms: 0, failed: false }).await;
+            self.settle(Command::settle_each(
+                queue,
+                receipts,
+                SettleAction::Release { delay_ms: 0, failed: false },
+            ))
+            .await;
             return false;
         };
         let (group, topic) = (self.group.id(), subscriber.topic_id.0);
@@ -335,14 +340,18 @@ impl Pusher {
         }
         let receipts = vec![push.delivery.receipt];
         let command = match &posted {
-            Ok(()) => Command::Ack { queue: subscriber.queue, receipts },
+            Ok(()) => Command::settle_each(subscriber.queue, receipts, SettleAction::Ack),
             Err(error) => {
                 let (topic, name) = (&subscriber.topic, &subscriber.name);
                 let id = push.notification.message_id;
                 tracing::debug!(%topic, subscription = %name, id, %error, "a push failed");
                 let delay_ms =
                     retry_delay_ms(subscriber.attributes.strategy, push.delivery.attempts.failed);
-                Command::Release { queue: subscriber.queue, receipts, delay_ms, failed: true }
+                Command::settle_each(
+                    subscriber.queue,
+                    receipts,
+                    SettleAction::Release { delay_ms, failed: true },
+                )
             }
         };
         self.settle(command).await;

@@ -202,7 +202,11 @@ impl QueueService {
     ) -> ServiceResult<AckReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
-        let command = Command::Ack { queue, receipts: delivery_numbers(&call.receipts) };
+        let command = Command::settle_each(
+            queue,
+            delivery_numbers(&call.receipts),
+            queue_core::SettleAction::Ack,
+        );
         Ok(AckReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
@@ -221,8 +225,11 @@ impl QueueService {
             }
             lease_ms => lease_ms,
         };
-        let command =
-            Command::Extend { queue, receipts: delivery_numbers(&call.receipts), lease_ms };
+        let command = Command::settle_each(
+            queue,
+            delivery_numbers(&call.receipts),
+            queue_core::SettleAction::Extend(lease_ms),
+        );
         Ok(ExtendReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
@@ -233,12 +240,11 @@ impl QueueService {
     ) -> ServiceResult<ReleaseReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let (delay_ms, failed) = (call.delay_ms, call.failed);
-        let command = Command::Release {
+        let command = Command::settle_each(
             queue,
-            receipts: delivery_numbers(&call.receipts),
-            delay_ms,
-            failed,
-        };
+            delivery_numbers(&call.receipts),
+            queue_core::SettleAction::Release { delay_ms, failed },
+        );
         Ok(ReleaseReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
@@ -261,8 +267,8 @@ impl QueueService {
     }
 }
 
-fn delivery_numbers(receipts: &[u64]) -> Vec<DeliveryNumber> {
-    receipts.iter().copied().map(DeliveryNumber).collect()
+fn delivery_numbers(receipts: &[u64]) -> impl Iterator<Item = DeliveryNumber> {
+    receipts.iter().copied().map(DeliveryNumber)
 }
 
 /// Proposes a command that settles messages, and returns a result for each receipt.

@@ -15,7 +15,7 @@ use proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
 use queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PARTITIONS};
 use queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
-    partition_address,
+    SettleAction, partition_address,
 };
 use replica::limits::MAX_WRITE_PAUSE;
 use replica::{Applied, Group, ProposeError, ReadError, Receipt, View};
@@ -549,7 +549,7 @@ async fn return_messages(
     queue: QueueId,
     receipts: impl Iterator<Item = DeliveryNumber>,
 ) -> ServiceResult<()> {
-    let command = Command::ReturnUndelivered { queue, receipts: receipts.collect() };
+    let command = Command::settle_each(queue, receipts, SettleAction::Return);
     propose(group, RequestId::NONE, &command).await.map(drop)
 }
 

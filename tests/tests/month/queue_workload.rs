@@ -5,8 +5,8 @@ use bytes::Bytes;
 use queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, NewMessage,
     NotifyFormat, PeekState, Publication, QueueAddress, QueueId, QueueMachine, Reply,
-    RetryStrategy, SearchFilter, Secret, SubscriptionAttributes, SubscriptionEndpoint,
-    TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
+    RetryStrategy, SearchFilter, Secret, SettleAction, SubscriptionAttributes,
+    SubscriptionEndpoint, TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
 };
 
 use crate::{Run, is_level, scatter};
@@ -62,7 +62,7 @@ impl Run<QueueMachine> {
     fn consume(&mut self, queue: QueueId, expected: u64) {
         let receipts = self.receive(queue);
         assert_eq!(receipts.len() as u64, expected, "{queue:?} in round {}", self.round);
-        self.accept("ack", &Command::Ack { queue, receipts });
+        self.accept("ack", &Command::settle_each(queue, receipts, SettleAction::Ack));
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use machine::{
     Context, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
 };
-use queue_core::{Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply};
+use queue_core::{Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction};
 
 use crate::harness::ClusterHarness;
 
@@ -127,8 +127,12 @@ impl QueueUnderTest {
                     sequences: Vec::new(),
                 })
             }
-            Command::Ack { receipts, .. } if is_planted(QueueBug::ForgetsAcks) && is_triggered => {
-                Some(Reply::Settled { results: vec![None; receipts.len()] })
+            Command::Settle { settlements, .. }
+                if is_planted(QueueBug::ForgetsAcks)
+                    && is_triggered
+                    && settlements[0].action == SettleAction::Ack =>
+            {
+                Some(Reply::Settled { results: vec![None; settlements.len()] })
             }
             _ => None,
         }

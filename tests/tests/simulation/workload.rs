@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use machine::TimestampMs;
-use queue_core::{Command, DeliveryNumber, LeasedMessage, MessageId, NewMessage, QueueId, Reply};
+use queue_core::{
+    Command, DeliveryNumber, LeasedMessage, MessageId, NewMessage, QueueId, Reply, SettleAction,
+};
 use rand::Rng as _;
 
 use crate::client::SessionClient;
@@ -200,7 +202,8 @@ async fn release(
 ) {
     let (id, receipt) = (delivery.id, delivery.receipt);
     let delay_ms = client.rng.random_range(0..800);
-    let command = Command::Release { queue, receipts: vec![receipt], delay_ms, failed: true };
+    let command =
+        Command::settle_each(queue, [receipt], SettleAction::Release { delay_ms, failed: true });
     let response = client.call(run, &command).await;
     record_settlements(
         run,
@@ -218,7 +221,8 @@ pub(crate) async fn acknowledge(
     leases: &[(MessageId, DeliveryNumber)],
 ) {
     let receipts = leases.iter().map(|(_, receipt)| *receipt).collect();
-    let response = client.call(run, &Command::Ack { queue, receipts }).await;
+    let response =
+        client.call(run, &Command::settle_each(queue, receipts, SettleAction::Ack)).await;
     record_settlements(
         run,
         leases,
@@ -258,7 +262,7 @@ async fn extend(
     receipt: DeliveryNumber,
     lease_ms: u64,
 ) {
-    let command = Command::Extend { queue, receipts: vec![receipt], lease_ms };
+    let command = Command::settle_each(queue, [receipt], SettleAction::Extend(lease_ms));
     let outcome = match client.call(run, &command).await {
         None => None,
         Some(response) => match response.reply {

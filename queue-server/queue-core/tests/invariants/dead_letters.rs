@@ -3,7 +3,7 @@
 use queue_core::limits::{DEAD_LETTER_RETRY_MS, MIN_DEAD_LETTER_RETRY_MS};
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, Origin, PeekState,
-    QueueId,
+    QueueId, SettleAction,
 };
 
 use crate::test_group::{GROUP, START, TestGroup, settled_ok, with_dead_letter_queue};
@@ -25,7 +25,7 @@ fn deliver_once(test: &mut TestGroup, queue: QueueId, ending: &str) {
         "failed" => assert_eq!(test.release_failed(queue, receipt, 0), settled_ok()),
         "undelivered" => {
             assert_eq!(
-                test.run(&Command::ReturnUndelivered { queue, receipts: vec![receipt] }),
+                test.run(&Command::settle_each(queue, [receipt], SettleAction::Return)),
                 settled_ok()
             );
         }

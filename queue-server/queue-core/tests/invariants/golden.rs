@@ -100,13 +100,20 @@ fn format_of_commands_is_stable() {
             "050000000200000010010000000000007530",
         ),
         (Command::Receive { queue, count: 1, lease_ms: None }, "05000000020000000100"),
-        (Command::Ack { queue, receipts: vec![receipt] }, "0600000002000000010000200000000001"),
         (
-            Command::Extend { queue, receipts: vec![receipt], lease_ms: 1 },
+            Command::settle_each(queue, [receipt], SettleAction::Ack),
+            "0600000002000000010000200000000001",
+        ),
+        (
+            Command::settle_each(queue, [receipt], SettleAction::Extend(1)),
             "07000000020000000100002000000000010000000000000001",
         ),
         (
-            Command::Release { queue, receipts: vec![receipt], delay_ms: 1, failed: true },
+            Command::settle_each(
+                queue,
+                [receipt],
+                SettleAction::Release { delay_ms: 1, failed: true },
+            ),
             "0800000002000000010000200000000001000000000000000101",
         ),
         (Command::Purge { queue }, "0900000002"),
@@ -170,7 +177,7 @@ fn format_of_further_commands_is_stable() {
         (Command::MigrateQueue { name: "q".to_owned(), to: GroupId(3) }, "0e000000017100000003"),
         (Command::CancelMigration { name: "q".to_owned() }, "0f0000000171"),
         (
-            Command::ReturnUndelivered { queue, receipts: vec![receipt] },
+            Command::settle_each(queue, [receipt], SettleAction::Return),
             "1000000002000000010000200000000001",
         ),
         (
@@ -189,7 +196,7 @@ fn format_of_keys_settlements_and_metadata_is_stable() {
     let (queue, key) = (QueueId(2), || "k".to_owned());
     let actions = [SettleAction::Ack, SettleAction::AckLate, SettleAction::SetLease(5)];
     let settlement =
-        |action| Settlement { receipt: DeliveryNumber(3), message: MessageId(4), action };
+        |action| Settlement { receipt: DeliveryNumber(3), message: Some(MessageId(4)), action };
     let changes = AttributeChanges {
         delay_s: Some(9),
         group_batches: Some(true),

@@ -7,7 +7,7 @@ use queue_core::limits::MAX_BATCH;
 use queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, EventKind, MessageId, NewMessage,
     PeekState, QueueId, RedriveFilter, RedriveOptions, RedriveState, Refusal, Reply, SearchFilter,
-    TopicCommand, TransactionPolicy,
+    SettleAction, TopicCommand, TransactionPolicy,
 };
 
 use crate::test_group::{TestGroup, in_lane, message, with_dead_letter_queue};
@@ -239,7 +239,11 @@ fn dead_letter_waits_for_a_free_lane() {
         let reply = test.run_without_reload(&Command::Receive { queue, count: 9, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
         let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
-        test.run_without_reload(&Command::Release { queue, receipts, delay_ms: 0, failed: true });
+        test.run_without_reload(&Command::settle_each(
+            queue,
+            receipts,
+            SettleAction::Release { delay_ms: 0, failed: true },
+        ));
     };
     let tick = |test: &mut TestGroup| {
         while let Some(tick) =
@@ -265,10 +269,11 @@ fn dead_letter_waits_for_a_free_lane() {
         let reply =
             test.run_without_reload(&Command::Receive { queue: dead, count: 1, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
-        test.run_without_reload(&Command::Ack {
-            queue: dead,
-            receipts: vec![deliveries[0].receipt],
-        });
+        test.run_without_reload(&Command::settle_each(
+            dead,
+            [deliveries[0].receipt],
+            SettleAction::Ack,
+        ));
     }
     test.advance_ms(30_000);
     tick(&mut test);

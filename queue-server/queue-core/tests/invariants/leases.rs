@@ -2,7 +2,7 @@
 //! without a tick.
 
 use machine::{Machine as _, TimestampMs};
-use queue_core::{Attributes, Command, DueWork, Refusal, Reply};
+use queue_core::{Attributes, Command, DueWork, Refusal, Reply, SettleAction};
 
 use crate::test_group::{START, TestGroup, settled_ok};
 
@@ -90,7 +90,7 @@ fn extended_lease_counts_from_now() {
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     test.advance_ms(900);
     let deadline = START.plus(900 + 5_000);
-    let extend = Command::Extend { queue, receipts: vec![receipt], lease_ms: 5_000 };
+    let extend = Command::settle_each(queue, [receipt], SettleAction::Extend(5_000));
     assert_eq!(test.run(&extend), Reply::Extended { deadline, results: vec![None] });
     test.advance_ms(4_999);
     assert_eq!(test.tick(), 0);
@@ -109,7 +109,7 @@ fn tick_does_not_end_an_extended_lease() {
         .expect("rows can be read")
         .expect("the lease is due then");
     test.advance_ms(999);
-    test.run(&Command::Extend { queue, receipts: vec![receipt], lease_ms: 10_000 });
+    test.run(&Command::settle_each(queue, [receipt], SettleAction::Extend(10_000)));
     test.advance_ms(1);
     assert_eq!(test.run(&tick), Reply::Ticked { applied: 0, readied: vec![] });
     assert_eq!(test.counts(queue), (0, 1, 0));
@@ -143,10 +143,11 @@ fn undelivered_message_does_not_count_as_received() {
     let snapshot =
         |test: &TestGroup| (test.counts(queue), test.leftover_rows(), test.status(queue).memory);
     let before = snapshot(&test);
-    let return_undelivered = Command::ReturnUndelivered {
+    let return_undelivered = Command::settle_each(
         queue,
-        receipts: vec![test.receive(queue, 1, 60_000)[0].receipt],
-    };
+        [test.receive(queue, 1, 60_000)[0].receipt],
+        SettleAction::Return,
+    );
     assert_eq!(test.run(&return_undelivered), settled_ok());
     assert_eq!(snapshot(&test), before, "no further rows");
     assert_eq!(
@@ -159,7 +160,7 @@ fn undelivered_message_does_not_count_as_received() {
     assert_eq!((first.attempts.received, first.attempts.first_received), (1, START.plus(5)));
     test.release_failed(queue, first.receipt, 0);
     let second = test.receive(queue, 1, 60_000)[0];
-    test.run(&Command::ReturnUndelivered { queue, receipts: vec![second.receipt] });
+    test.run(&Command::settle_each(queue, [second.receipt], SettleAction::Return));
     let third = test.receive(queue, 1, 60_000)[0];
     assert_eq!(
         (third.attempts, third.attempts.received),

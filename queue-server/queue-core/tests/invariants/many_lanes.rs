@@ -8,7 +8,7 @@ use machine::{Machine as _, MemoryStore};
 use queue_core::limits::{MAX_BATCH, MAX_LANES_PER_STEP, MAX_REWIND_POSITIONS};
 use queue_core::{
     AttributeChanges, Attributes, Command, LeasedMessage, MigrationPhase, NewMessage, QueueId,
-    Refusal, Reply,
+    Refusal, Reply, SettleAction,
 };
 
 use crate::migrations::{REMOTE, deliver_outbox, run_until_idle, run_until_phase, start_migration};
@@ -53,7 +53,7 @@ fn receive_all(test: &mut TestGroup, queue: QueueId) -> Vec<LeasedMessage> {
 fn ack_all(test: &mut TestGroup, queue: QueueId, deliveries: &[LeasedMessage]) {
     for deliveries in deliveries.chunks(MAX_BATCH) {
         let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
-        test.run_without_reload(&Command::Ack { queue, receipts });
+        test.run_without_reload(&Command::settle_each(queue, receipts, SettleAction::Ack));
     }
     test.check_reload();
 }

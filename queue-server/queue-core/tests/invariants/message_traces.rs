@@ -6,7 +6,8 @@ use machine::TimestampMs;
 use queue_core::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_SEARCH_ROWS};
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, EventKind, Header, MessageId,
-    NewMessage, PeekState, QueueId, Reply, SearchCursor, SearchFilter, TransactionPolicy,
+    NewMessage, PeekState, QueueId, Reply, SearchCursor, SearchFilter, SettleAction,
+    TransactionPolicy,
 };
 
 use crate::settlements::settle;
@@ -45,7 +46,7 @@ fn trace_contains_every_event_in_order() {
     test.advance_ms(5_000);
     test.tick();
     let first = test.receive(queue, 1, 1_000)[0];
-    test.run(&Command::Extend { queue, receipts: vec![first.receipt], lease_ms: 2_000 });
+    test.run(&Command::settle_each(queue, [first.receipt], SettleAction::Extend(2_000)));
     test.release(queue, first.receipt, 1_000);
     test.advance_ms(1_000);
     test.tick();

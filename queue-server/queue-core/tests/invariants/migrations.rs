@@ -13,7 +13,7 @@ use queue_core::limits::DEAD_LETTER_RETRY_MS;
 use queue_core::{
     AssignLocation, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DirectoryCommand,
     DirectoryMachine, DueWork, MessageId, MigrationPhase, NameKind, NewMessage, QueueId, Refusal,
-    Reply, TransactionPolicy,
+    Reply, SettleAction, TransactionPolicy,
 };
 
 use crate::golden::hex;
@@ -213,7 +213,7 @@ fn source_redirects_after_the_cutover() {
     let commands = [
         Command::Send { queue, messages: vec![message("c", 0)] },
         Command::Receive { queue, count: 1, lease_ms: None },
-        Command::Ack { queue, receipts: vec![receipt] },
+        Command::settle_each(queue, [receipt], SettleAction::Ack),
         Command::Purge { queue },
         Command::DeleteQueue { name: "orders".to_owned() },
         Command::CreateQueue {

@@ -5,6 +5,7 @@
 use queue_core::limits::{MAX_BATCH, MAX_MESSAGE_GROUP_BYTES, MAX_TENANT_BYTES};
 use queue_core::{
     Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Refusal, Reply,
+    SettleAction,
 };
 
 use crate::test_group::{START, TestGroup, in_lane, message, with_dead_letter_queue};
@@ -251,7 +252,11 @@ fn send_is_refused_only_if_it_needs_a_lane_above_the_limit() {
         let reply = test.run_without_reload(&Command::Receive { queue, count: 1, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
         assert_eq!(test.body(deliveries[0].id), expected);
-        test.run_without_reload(&Command::Ack { queue, receipts: vec![deliveries[0].receipt] });
+        test.run_without_reload(&Command::settle_each(
+            queue,
+            [deliveries[0].receipt],
+            SettleAction::Ack,
+        ));
     }
     assert!(
         matches!(test.run_without_reload(&one_more("new")), Reply::Sent { .. }),

@@ -151,29 +151,36 @@ impl History {
             }
             Step::Ack(name, picks) => self.with_queue(*name, |history, at| {
                 let receipts: Vec<_> = picks.iter().map(|pick| history.receipt(*pick)).collect();
-                let reply =
-                    history.run(Command::Ack { queue: history.id(at), receipts: receipts.clone() });
+                let reply = history.run(Command::settle_each(
+                    history.id(at),
+                    receipts.clone(),
+                    SettleAction::Ack,
+                ));
                 (reply, history.model.ack(at, &receipts, now))
             }),
             Step::Extend(name, pick, lease_ms) => self.with_queue(*name, |history, at| {
                 let (queue, receipt) = (history.id(at), history.receipt(*pick));
-                let reply = history.run(Command::Extend {
+                let reply = history.run(Command::settle_each(
                     queue,
-                    receipts: vec![receipt],
-                    lease_ms: *lease_ms,
-                });
+                    [receipt],
+                    SettleAction::Extend(*lease_ms),
+                ));
                 (reply, history.model.extend(at, receipt, *lease_ms, now))
             }),
             Step::Release(name, pick, delay_ms, failed) => self.with_queue(*name, |history, at| {
                 let (queue, receipt) = (history.id(at), history.receipt(*pick));
                 let (receipts, delay_ms, failed) = (vec![receipt], *delay_ms, *failed);
-                let reply = history.run(Command::Release { queue, receipts, delay_ms, failed });
+                let reply = history.run(Command::settle_each(
+                    queue,
+                    receipts,
+                    SettleAction::Release { delay_ms, failed },
+                ));
                 (reply, history.model.release(at, receipt, (delay_ms, failed), now))
             }),
             Step::ReturnUndelivered(name, pick) => self.with_queue(*name, |history, at| {
                 let (queue, receipt) = (history.id(at), history.receipt(*pick));
                 let reply =
-                    history.run(Command::ReturnUndelivered { queue, receipts: vec![receipt] });
+                    history.run(Command::settle_each(queue, [receipt], SettleAction::Return));
                 (reply, history.model.return_undelivered(at, receipt, now))
             }),
             Step::Purge(name) => self.with_queue(*name, |history, at| {
@@ -265,7 +272,7 @@ impl History {
         let issued_receipt =
             |queue: &Queue| u64::from(queue.id.0) == receipt.0 >> 44 && !queue.is_deleted;
         let Some(at) = self.model.queues.iter().position(issued_receipt) else { return };
-        let settlement = Settlement { receipt, message, action };
+        let settlement = Settlement { receipt, message: Some(message), action };
         let reply = self.run(Command::Settle { queue: self.id(at), settlements: vec![settlement] });
         let results = vec![self.model.settle(at, settlement, self.test.now).err()];
         assert_eq!(reply, Reply::Settled { results }, "{settlement:?}");

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use machine::{BodyRef, MemoryStore, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs};
 use queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageId, NewMessage, PeekState, QueueId, Reply,
-    SearchCandidates, SearchFilter, matches_search,
+    SearchCandidates, SearchFilter, SettleAction, matches_search,
 };
 
 use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
@@ -235,7 +235,7 @@ fn paged_peek_ends_and_shows_every_remaining_message() {
         let Reply::Received { deliveries } = test.run_without_reload(&receive) else { return };
         consumed += deliveries.len();
         let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
-        test.run_without_reload(&Command::Ack { queue, receipts });
+        test.run_without_reload(&Command::settle_each(queue, receipts, SettleAction::Ack));
     });
     let missed = ids[consumed..].iter().filter(|id| !seen_ids.contains(id)).count();
     assert_eq!((consumed > 5_000, missed), (true, 0));

@@ -579,15 +579,17 @@ impl Model {
     pub(crate) fn settle(
         &mut self,
         at: usize,
-        Settlement { receipt, message: id, action }: Settlement,
+        Settlement { receipt, message, action }: Settlement,
         now: TimestampMs,
     ) -> Result<(), Refusal> {
+        let id = message.expect("the other settlements have methods of their own");
         let queue = &mut self.queues[at];
         if queue.find_lease(receipt, now).is_some() {
             match action {
                 SettleAction::Ack | SettleAction::AckLate => self.ack(at, &[receipt], now),
                 SettleAction::SetLease(0) => self.release(at, receipt, (0, false), now),
                 SettleAction::SetLease(lease_ms) => self.extend(at, receipt, lease_ms, now),
+                other => panic!("{other:?} has a method of its own"),
             };
             return Ok(());
         }

@@ -9,7 +9,8 @@ use queue_core::limits::{
 };
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
-    DueWork, Header, MessageId, NewMessage, QueueId, Refusal, Reply, TransactionPolicy,
+    DueWork, Header, MessageId, NewMessage, QueueId, Refusal, Reply, SettleAction,
+    TransactionPolicy,
 };
 
 use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
@@ -378,20 +379,19 @@ fn redelivery_passes_new_messages_at_the_limit() {
 fn receipt_refusals_are_checked_in_order() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let receipt = DeliveryNumber(5);
-    let ack = |queue, count| Command::Ack { queue, receipts: vec![receipt; count] };
-    let extend = |queue, count, lease_ms| Command::Extend {
-        queue,
-        receipts: vec![receipt; count],
-        lease_ms,
+    let ack = |queue, count| Command::settle_each(queue, vec![receipt; count], SettleAction::Ack);
+    let extend = |queue, count, lease_ms| {
+        Command::settle_each(queue, vec![receipt; count], SettleAction::Extend(lease_ms))
     };
-    let release = |queue, count, delay_ms| Command::Release {
-        queue,
-        receipts: vec![receipt; count],
-        delay_ms,
-        failed: true,
+    let release = |queue, count, delay_ms| {
+        Command::settle_each(
+            queue,
+            vec![receipt; count],
+            SettleAction::Release { delay_ms, failed: true },
+        )
     };
     let return_undelivered =
-        |queue, count| Command::ReturnUndelivered { queue, receipts: vec![receipt; count] };
+        |queue, count| Command::settle_each(queue, vec![receipt; count], SettleAction::Return);
     let table = [
         (ack(MISSING_QUEUE, 0), Refusal::CountOutOfRange),
         (ack(MISSING_QUEUE, 129), Refusal::CountOutOfRange),

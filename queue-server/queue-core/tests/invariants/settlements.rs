@@ -17,7 +17,8 @@ pub(crate) fn settle(
     delivery: LeasedMessage,
     action: SettleAction,
 ) -> Option<Refusal> {
-    let settlements = vec![Settlement { receipt: delivery.receipt, message: delivery.id, action }];
+    let settlements =
+        vec![Settlement { receipt: delivery.receipt, message: Some(delivery.id), action }];
     match test.run(&Command::Settle { queue, settlements }) {
         Reply::Settled { results } => results[0],
         other => panic!("unexpected reply {other:?}"),
@@ -114,7 +115,7 @@ fn settlement_does_not_touch_another_message() {
 fn lease_ends_at_most_twelve_hours_after_the_receive() {
     let (mut test, queue, delivery) = with_leased_message(Attributes::default(), 1_000);
     test.advance_ms(500);
-    test.run(&Command::Extend { queue, receipts: vec![delivery.receipt], lease_ms: 5_000 });
+    test.run(&Command::settle_each(queue, [delivery.receipt], SettleAction::Extend(5_000)));
     test.advance_ms(2_500);
     for (lease_ms, expected) in [
         (MAX_LEASE_MS + 1, Some(Refusal::LeaseOutOfRange)),

@@ -14,7 +14,7 @@ use machine::{
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
     LeasedMessage, MessageCounts, MessageId, MessageView, NewMessage, PeekState, QueueId,
-    QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, TopicCommand,
+    QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, SettleAction, TopicCommand,
 };
 
 /// The id of the replication group in which a test runs, unless it creates further groups.
@@ -206,7 +206,7 @@ impl TestGroup {
         queue: QueueId,
         receipts: &[DeliveryNumber],
     ) -> Vec<Option<Refusal>> {
-        let reply = self.run(&Command::Ack { queue, receipts: receipts.to_vec() });
+        let reply = self.run(&Command::settle_each(queue, receipts.to_vec(), SettleAction::Ack));
         let Reply::Settled { results } = reply else { panic!("unexpected reply {reply:?}") };
         results
     }
@@ -218,7 +218,11 @@ impl TestGroup {
         receipt: DeliveryNumber,
         delay_ms: u64,
     ) -> Reply {
-        self.run(&Command::Release { queue, receipts: vec![receipt], delay_ms, failed: false })
+        self.run(&Command::settle_each(
+            queue,
+            [receipt],
+            SettleAction::Release { delay_ms, failed: false },
+        ))
     }
 
     pub(crate) fn release_failed(
@@ -227,7 +231,11 @@ impl TestGroup {
         receipt: DeliveryNumber,
         delay_ms: u64,
     ) -> Reply {
-        self.run(&Command::Release { queue, receipts: vec![receipt], delay_ms, failed: true })
+        self.run(&Command::settle_each(
+            queue,
+            [receipt],
+            SettleAction::Release { delay_ms, failed: true },
+        ))
     }
 
     pub(crate) fn status(&self, queue: QueueId) -> QueueStatus {

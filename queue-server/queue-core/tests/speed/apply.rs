@@ -17,6 +17,7 @@ use machine::{
 };
 use queue_core::{
     Attributes, Command, DeliveryNumber, Header, NewMessage, QueueId, QueueMachine, Reply,
+    SettleAction,
 };
 
 const QUEUE: QueueId = QueueId(1);
@@ -120,7 +121,7 @@ fn measure(name: &str, batch: usize, waiting: usize, message: &NewMessage) {
     for _ in 0..ROUNDS {
         group.apply(&send, &mut sending);
         let receipts = receipts(group.apply(&receive, &mut receiving));
-        group.apply(&Command::Ack { queue: QUEUE, receipts }, &mut acking);
+        group.apply(&Command::settle_each(QUEUE, receipts, SettleAction::Ack), &mut acking);
     }
     sending.print(&format!("{name}: send"), batch);
     receiving.print(&format!("{name}: receive"), batch);

@@ -33,7 +33,7 @@ pub(crate) fn settlement(wire: &wire::Settlement) -> Option<Settlement> {
         wire::SettleAction::SetLease => SettleAction::SetLease(wire.lease_ms),
     };
     let (receipt, message) = (DeliveryNumber(wire.receipt), MessageId(wire.message_id));
-    Some(Settlement { receipt, message, action })
+    Some(Settlement { receipt, message: Some(message), action })
 }
 
 pub(crate) fn new_message(message: wire::NewMessage) -> NewMessage {

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use machine::GroupId;
 use parking_lot::Mutex;
-use queue_core::{Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply};
+use queue_core::{
+    Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply, SettleAction,
+};
 use replica::simulation::OutboxNetwork;
 
 use super::client::AppClient;
@@ -163,7 +165,8 @@ pub(crate) async fn ack(
     work_queue: WorkQueue,
     work: &LeasedWork,
 ) {
-    let command = Command::Ack { queue: env.queues.id(work_queue), receipts: vec![work.receipt] };
+    let command =
+        Command::settle_each(env.queues.id(work_queue), [work.receipt], SettleAction::Ack);
     match client.call(env, &env.queues.harness, &command).await.map(|response| response.reply) {
         Some(Reply::Settled { .. }) | None => {}
         Some(other) => env.report(format!("queue: unexpected reply to an ack: {other:?}")),
