@@ -21,7 +21,6 @@ use std::io;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use machine::Layout;
 use parking_lot::Mutex;
 
 /// How many low bits of an epoch are random. The higher bits count the recoveries.
@@ -30,8 +29,10 @@ const RANDOM_BITS: u32 = 48;
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of recoveries of a cluster, and a random id of the last one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterEpoch(u64);
+
+machine::newtype!(ClusterEpoch(u64));
 
 impl ClusterEpoch {
     /// The epoch of a cluster that was never recovered.

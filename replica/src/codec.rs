@@ -17,7 +17,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::{EntryPayload, Membership};
 
-use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES};
+use crate::limits::MAX_NODE_ADDRESS_BYTES;
 use crate::raft_types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, Vote};
 
 const BLANK: u8 = 0;
@@ -178,15 +178,14 @@ pub(crate) fn read_vote(input: &mut Reader) -> Result<Vote, DecodeError> {
 }
 
 /// The members of a group.
-#[derive(Layout)]
 struct MembershipLayout {
     /// The sets of voters. There is one set, or two in a joint configuration.
-    #[layout(max = 2)]
     configs: Vec<Vec<u64>>,
     /// All members with their addresses.
-    #[layout(max = MAX_MEMBERS)]
     nodes: Vec<(u64, String)>,
 }
+
+machine::layout!(struct MembershipLayout { configs, nodes });
 
 impl From<&Membership<u64, BasicNode>> for MembershipLayout {
     fn from(membership: &Membership<u64, BasicNode>) -> Self {

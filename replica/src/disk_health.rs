@@ -1,21 +1,22 @@
 //! The health of a disk, as nodes report it to each other. `disk_monitor` determines it.
 
-use machine::Layout;
-
 /// The health of a disk, from best to worst.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
 pub enum DiskHealth {
     /// None of the following.
     #[default]
-    #[layout(tag = 0)]
-    Healthy,
+    Healthy = 0,
     /// Writes keep taking longer than an election timeout, or did so a moment ago.
-    #[layout(tag = 1)]
-    Slow,
+    Slow = 1,
     /// Less than the reserve is free.
-    #[layout(tag = 2)]
-    NearlyFull,
+    NearlyFull = 2,
     /// A write takes five election timeouts, or fails.
-    #[layout(tag = 3)]
-    Hanging,
+    Hanging = 3,
 }
+
+machine::layout!(enum DiskHealth {
+    0 => Healthy,
+    1 => Slow,
+    2 => NearlyFull,
+    3 => Hanging,
+});

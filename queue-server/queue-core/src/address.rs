@@ -5,7 +5,7 @@
 //! that queue by its address. The queue may be in another replication group, that is, in a state
 //! machine with another log.
 
-use machine::{GroupId, Layout};
+use machine::GroupId;
 
 use crate::ids::QueueId;
 use crate::limits::{GROUP_BITS, MAX_NAME_CHARS};
@@ -13,7 +13,7 @@ use crate::names::is_queue_name;
 use crate::refusal::Refusal;
 
 /// A queue in this or another replication group.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct QueueAddress {
     /// The replication group of the queue. `None` means the group in which the address is stored.
     pub group: Option<GroupId>,
@@ -33,13 +33,15 @@ pub(crate) struct TransferTarget<'a> {
 }
 
 /// Why a message cannot enter a queue now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum BlockedReason {
     /// The queue does not exist.
     QueueMissing = 1,
     /// The queue is full.
     QueueFull = 2,
 }
+
+bilrost::empty_state_via_for_overwrite!(BlockedReason);
 
 impl QueueAddress {
     /// Omits the group from the address if it is `home`, the group that stores the address.

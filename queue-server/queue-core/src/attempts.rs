@@ -1,10 +1,10 @@
 //! Delivery attempts of a message: what consumers see, and what a dead-letter policy counts.
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 /// The delivery attempts of one message in one queue. The counts start again at 0 in a dead-letter
 /// queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DeliveryAttempts {
     /// How often the message was received. Deliveries that never reached the client do not count.
     pub received: u32,
@@ -13,6 +13,8 @@ pub struct DeliveryAttempts {
     /// When it was first received.
     pub first_received: TimestampMs,
 }
+
+machine::layout!(struct DeliveryAttempts { received, failed, first_received });
 
 impl DeliveryAttempts {
     /// These attempts plus one receive at `now`.
@@ -36,6 +38,7 @@ impl DeliveryAttempts {
 }
 
 /// The row with the attempts of a message that was received before and is ready again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct AttemptsRow(pub(crate) DeliveryAttempts);
+
+impl Tagged for AttemptsRow {}

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, TimestampMs};
 
 use crate::address::{QueueAddress, check_group};
 use crate::attempts::DeliveryAttempts;
@@ -23,44 +23,85 @@ use crate::limits::{
 use crate::metadata::Metadata;
 use crate::refusal::Refusal;
 
-/// The attributes of a queue.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-pub struct Attributes {
+/// Defines [`Attributes`] and [`AttributeChanges`] from a table of name, type and default. An
+/// optional attribute also names the encoding of its change.
+macro_rules! attributes {
+    ($($(#[$doc:meta])* $name:ident: $type:ty = $default:expr $(=> $encoding:ty)?;)+) => {
+        /// The attributes of a queue.
+        #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+        pub struct Attributes {
+            /// Key-value pairs that clients store with the queue.
+            pub metadata: Metadata,
+            $($(#[$doc])* pub $name: $type,)+
+        }
+
+        /// Changes to the attributes of a queue. `None` leaves an attribute unchanged, and
+        /// `Some(None)` removes a policy.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+        pub struct AttributeChanges {
+            /// Keys of [`Attributes::metadata`] to set; `None` removes a key.
+            #[bilrost(encoding(map<general, machine::Nested>))]
+            pub metadata: BTreeMap<String, Option<String>>,
+            /// The values that keys of the metadata must have before the change (compare-and-set).
+            /// An empty value matches a missing key.
+            pub expected_metadata: BTreeMap<String, String>,
+            $($(#[$doc])* $(#[bilrost(encoding($encoding))])? pub $name: Option<$type>,)+
+        }
+
+        impl Default for Attributes {
+            fn default() -> Self {
+                Self { metadata: Metadata::default(), $($name: $default,)+ }
+            }
+        }
+
+        impl Attributes {
+            /// These attributes with `changes` applied.
+            #[must_use]
+            pub fn changed(&self, changes: AttributeChanges) -> Self {
+                Self {
+                    metadata: self.metadata.changed(changes.metadata),
+                    $($name: changes.$name.unwrap_or_else(|| Clone::clone(&self.$name)),)+
+                }
+            }
+        }
+    };
+}
+
+// A new attribute is appended. In queues that exist already, it has the value zero.
+attributes! {
     /// Maximum of visible, leased, delayed and half messages together (CMQ: maxMsgHeapNum).
-    pub max_messages: u64,
+    max_messages: u64 = MAX_MESSAGES_DEFAULT;
     /// How long a receive waits by default. Used by the API servers. Units: seconds.
-    pub polling_wait_s: u32,
+    polling_wait_s: u32 = 0;
     /// How long a lease lasts by default. Units: seconds.
-    pub visibility_timeout_s: u32,
+    visibility_timeout_s: u32 = VISIBILITY_TIMEOUT_S_DEFAULT;
     /// Largest message: its body and its attributes.
-    pub max_message_bytes: u32,
+    max_message_bytes: u32 = MAX_MESSAGE_BYTES_DEFAULT;
     /// How long a message stays after it became visible in this queue. Units: seconds.
-    pub retention_s: u32,
+    retention_s: u32 = RETENTION_S_DEFAULT;
     /// How long an acked message is kept, so that a rewind can deliver it again. 0 disables
     /// rewinds. Must not exceed the retention. Units: seconds.
-    pub rewind_s: u32,
+    rewind_s: u32 = 0;
     /// How long a deduplication id is remembered, even if its message was consumed or rolled back
     /// meanwhile. A purge forgets the id. A window of 0 disables deduplication. Units: seconds.
-    pub dedup_window_s: u32,
+    dedup_window_s: u32 = 0;
     /// Where messages go that cannot be consumed. Without a policy, they stay in the queue.
-    pub dead_letter: Option<DeadLetterPolicy>,
+    dead_letter: Option<DeadLetterPolicy> = None => machine::Nested;
     /// How undecided half messages are checked with their producers. Without a policy, the queue
-    /// refuses half messages.
-    pub transaction: Option<TransactionPolicy>,
-    /// Whether every event of a message is recorded.
-    pub trace: bool,
+    /// refuses half messages; those that exist can still be committed, but are not checked any more.
+    transaction: Option<TransactionPolicy> = None => machine::Nested;
+    /// Whether every event of a message is recorded. Recorded events stay until they expire.
+    trace: bool = false;
     /// Delay of a message that has none of its own. Units: seconds.
-    pub delay_s: u32,
+    delay_s: u32 = 0;
     /// Whether a receive takes several consecutive messages of a message group.
-    pub group_batches: bool,
+    group_batches: bool = false;
     /// Whether a deduplication id is compared only within its message group.
-    pub dedup_per_group: bool,
-    /// Key-value pairs that clients store with the queue.
-    pub metadata: Metadata,
+    dedup_per_group: bool = false;
 }
 
 /// When undecided half messages are checked with their producers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TransactionPolicy {
     /// Time from the send to the first check; it doubles after each check, up to an hour. Units:
     /// seconds.
@@ -70,7 +111,7 @@ pub struct TransactionPolicy {
 }
 
 /// When a message becomes a dead letter, and where it goes.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DeadLetterPolicy {
     /// The replication group of the dead-letter queue. `None`: the same as the source queue.
     pub group: Option<GroupId>,
@@ -85,7 +126,7 @@ pub struct DeadLetterPolicy {
 }
 
 /// What a dead-letter policy counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum DeadLetterCount {
     /// Receives (CMQ's policy 0).
     Received = 0,
@@ -94,65 +135,6 @@ pub enum DeadLetterCount {
     /// Seconds since the message became visible (CMQ's policy 1). A leased message moves when its
     /// lease ends.
     Age = 2,
-}
-
-/// Changes to the attributes of a queue. A field that is `None` leaves its attribute unchanged.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-pub struct AttributeChanges {
-    /// See [`Attributes::max_messages`].
-    pub max_messages: Option<u64>,
-    /// See [`Attributes::polling_wait_s`].
-    pub polling_wait_s: Option<u32>,
-    /// See [`Attributes::visibility_timeout_s`].
-    pub visibility_timeout_s: Option<u32>,
-    /// See [`Attributes::max_message_bytes`].
-    pub max_message_bytes: Option<u32>,
-    /// See [`Attributes::retention_s`].
-    pub retention_s: Option<u32>,
-    /// See [`Attributes::rewind_s`].
-    pub rewind_s: Option<u32>,
-    /// See [`Attributes::dedup_window_s`].
-    pub dedup_window_s: Option<u32>,
-    /// See [`Attributes::dead_letter`]; `Some(None)` removes the policy.
-    pub dead_letter: Option<Option<DeadLetterPolicy>>,
-    /// See [`Attributes::transaction`]; `Some(None)` removes the policy: half messages that exist
-    /// can still be committed, but are not checked any more.
-    pub transaction: Option<Option<TransactionPolicy>>,
-    /// See [`Attributes::trace`]. Recorded events stay until they expire.
-    pub trace: Option<bool>,
-    /// See [`Attributes::delay_s`]. Messages that are delayed already keep their times.
-    pub delay_s: Option<u32>,
-    /// See [`Attributes::group_batches`].
-    pub group_batches: Option<bool>,
-    /// See [`Attributes::dedup_per_group`]. A message that is sent after the change may not be
-    /// recognized as a duplicate of one that was sent before.
-    pub dedup_per_group: Option<bool>,
-    /// Keys of [`Attributes::metadata`] to set; `None` removes a key.
-    pub metadata: BTreeMap<String, Option<String>>,
-    /// The values that keys of the metadata must have before the change (compare-and-set). An empty
-    /// value matches a missing key.
-    pub expected_metadata: BTreeMap<String, String>,
-}
-
-impl Default for Attributes {
-    fn default() -> Self {
-        Self {
-            max_messages: MAX_MESSAGES_DEFAULT,
-            polling_wait_s: 0,
-            visibility_timeout_s: VISIBILITY_TIMEOUT_S_DEFAULT,
-            max_message_bytes: MAX_MESSAGE_BYTES_DEFAULT,
-            retention_s: RETENTION_S_DEFAULT,
-            rewind_s: 0,
-            dedup_window_s: 0,
-            dead_letter: None,
-            transaction: None,
-            trace: false,
-            delay_s: 0,
-            group_batches: false,
-            dedup_per_group: false,
-            metadata: Metadata::default(),
-        }
-    }
 }
 
 impl DeadLetterPolicy {
@@ -216,27 +198,6 @@ impl Attributes {
             policy.group = policy.group.filter(|group| *group != home);
         }
         self
-    }
-
-    /// These attributes with `changes` applied.
-    #[must_use]
-    pub fn changed(&self, changes: AttributeChanges) -> Self {
-        Self {
-            max_messages: changes.max_messages.unwrap_or(self.max_messages),
-            polling_wait_s: changes.polling_wait_s.unwrap_or(self.polling_wait_s),
-            visibility_timeout_s: changes.visibility_timeout_s.unwrap_or(self.visibility_timeout_s),
-            max_message_bytes: changes.max_message_bytes.unwrap_or(self.max_message_bytes),
-            retention_s: changes.retention_s.unwrap_or(self.retention_s),
-            rewind_s: changes.rewind_s.unwrap_or(self.rewind_s),
-            dedup_window_s: changes.dedup_window_s.unwrap_or(self.dedup_window_s),
-            dead_letter: changes.dead_letter.unwrap_or_else(|| self.dead_letter.clone()),
-            transaction: changes.transaction.unwrap_or(self.transaction),
-            trace: changes.trace.unwrap_or(self.trace),
-            delay_s: changes.delay_s.unwrap_or(self.delay_s),
-            group_batches: changes.group_batches.unwrap_or(self.group_batches),
-            dedup_per_group: changes.dedup_per_group.unwrap_or(self.dedup_per_group),
-            metadata: self.metadata.changed(changes.metadata),
-        }
     }
 
     pub(crate) fn visibility_timeout_ms(&self) -> u64 {

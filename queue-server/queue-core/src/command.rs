@@ -7,7 +7,7 @@
 //! variants of [`crate::Refusal`] that a command can return.
 
 use bytes::Bytes;
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Tagged, TimestampMs};
 
 use crate::attributes::{AttributeChanges, Attributes};
 use crate::due_work::DueWork;
@@ -17,8 +17,7 @@ use crate::message::Header;
 use crate::topic_command::TopicCommand;
 
 /// A command. Each variant documents its reply, and its refusals in order of precedence.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(size_hint = command_bytes)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
     /// Creates a queue. Reply: `Created`.
     ///
@@ -26,7 +25,7 @@ pub enum Command {
     /// `DeadLetterQueueMissing`, `TooManyQueues`, `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
     /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`, `TokenFenced`.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     CreateQueue {
         /// Its name.
         name: String,
@@ -42,7 +41,7 @@ pub enum Command {
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
     /// `MetadataOutOfRange`, `GroupOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
     /// `QueueMigrating`.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     SetQueueAttributes {
         /// The queue's name.
         name: String,
@@ -53,7 +52,7 @@ pub enum Command {
     /// ticks.
     ///
     /// Refuses: `NameInvalid`, `QueueMissing`.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     DeleteQueue {
         /// The queue's name.
         name: String,
@@ -66,7 +65,7 @@ pub enum Command {
     /// `PriorityOutOfRange`, `TenantOutOfRange`, `MessageGroupOutOfRange`, `DedupIdOutOfRange`,
     /// `TooManyLanes`, `DelayInTransaction`, `NotTransactional`,
     /// `TooManyHalfMessages`.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Send {
         /// The queue.
         queue: QueueId,
@@ -79,7 +78,7 @@ pub enum Command {
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`, `TooManyLeased`,
     /// `NumbersExhausted`.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Receive {
         /// The queue.
         queue: QueueId,
@@ -94,7 +93,7 @@ pub enum Command {
     /// its lease ends.
     ///
     /// Refuses: `QueueMissing`.
-    #[layout(tag = 9)]
+    #[bilrost(tag(9), message)]
     Purge {
         /// The queue.
         queue: QueueId,
@@ -103,7 +102,7 @@ pub enum Command {
     /// Items that are not due by the timestamp of the entry do nothing. Reply: `Ticked`.
     ///
     /// Refuses: `CountOutOfRange`.
-    #[layout(tag = 10)]
+    #[bilrost(tag(10), message)]
     Tick {
         /// The items.
         items: Vec<DueWork>,
@@ -112,7 +111,7 @@ pub enum Command {
     /// Other messages do not change. Reply: `Rewound`.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `RewindOff`, `RewindPositionChanged`.
-    #[layout(tag = 11)]
+    #[bilrost(tag(11), message)]
     Rewind {
         /// The queue.
         queue: QueueId,
@@ -127,7 +126,7 @@ pub enum Command {
     /// `HalfSettled` for each id. Repeating a decision succeeds as long as the queue remembers it.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
-    #[layout(tag = 12)]
+    #[bilrost(tag(12), message)]
     Confirm {
         /// The queue.
         queue: QueueId,
@@ -140,7 +139,7 @@ pub enum Command {
     /// schedules the next check of each. Reply: `TransactionChecks`, or `Empty`.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `NotTransactional`.
-    #[layout(tag = 13)]
+    #[bilrost(tag(13), message)]
     TakeTransactionChecks {
         /// The queue.
         queue: QueueId,
@@ -152,7 +151,7 @@ pub enum Command {
     ///
     /// Refuses: `NameInvalid`, `QueueMissing`, `TooManyQueues`, `GroupOutOfRange`,
     /// `RedriveRunning`, `QueueMigrated`, `QueueMigrating`, `MigrationToSameGroup`.
-    #[layout(tag = 14)]
+    #[bilrost(tag(14), message)]
     MigrateQueue {
         /// The queue's name.
         name: String,
@@ -163,7 +162,7 @@ pub enum Command {
     /// Reply: `Done`.
     ///
     /// Refuses: `MigrationMissing`, `MigrationCutOver`.
-    #[layout(tag = 15)]
+    #[bilrost(tag(15), message)]
     CancelMigration {
         /// The queue's name.
         name: String,
@@ -173,7 +172,7 @@ pub enum Command {
     ///
     /// Refuses: as `Send`. If the key is remembered: `IdempotencyKeyReused` if the first send had a
     /// different number of messages.
-    #[layout(tag = 17)]
+    #[bilrost(tag(17), message)]
     SendWithKey {
         /// The queue.
         queue: QueueId,
@@ -186,7 +185,7 @@ pub enum Command {
     /// unchanged: then the leases restart, and the reply has the same messages and receipts.
     ///
     /// Refuses: as `Receive`, and `DedupIdOutOfRange`.
-    #[layout(tag = 18)]
+    #[bilrost(tag(18), message)]
     ReceiveWithKey {
         /// The queue.
         queue: QueueId,
@@ -203,7 +202,7 @@ pub enum Command {
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange` (of an `Extend`),
     /// `DelayOutOfRange`.
-    #[layout(tag = 19)]
+    #[bilrost(tag(19), message)]
     Settle {
         /// The queue.
         queue: QueueId,
@@ -211,8 +210,15 @@ pub enum Command {
         settlements: Vec<Settlement>,
     },
     /// A command for topics or redrives.
-    #[layout(flatten)]
+    #[bilrost(20)]
     Topic(TopicCommand),
+}
+
+machine::tagged_enum!(Command::DeleteQueue { name });
+impl Tagged for Command {
+    fn is_valid(&self) -> bool {
+        !matches!(self, Self::Tick { items } if items.iter().any(DueWork::is_too_large))
+    }
 }
 
 impl Command {
@@ -228,7 +234,7 @@ impl Command {
 }
 
 /// What to do with one delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Settlement {
     /// Its receipt.
     pub receipt: DeliveryNumber,
@@ -240,23 +246,23 @@ pub struct Settlement {
 }
 
 /// What a [`Settlement`] does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SettleAction {
     /// Acks the message while the lease lasts.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Ack,
     /// Acks the message even if the lease has ended, unless it is leased again.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     AckLate,
     /// The lease ends after this time; 0 releases the message. A delivery lasts at most 12 hours in
     /// all, as in SQS. Units: milliseconds.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     SetLease(u64),
     /// The lease ends after this time, however long it has lasted. Units: milliseconds.
-    #[layout(tag = 4)]
+    #[bilrost(4)]
     Extend(u64),
     /// Ends the lease early.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Release {
         /// How long the message stays invisible. Units: milliseconds.
         delay_ms: u64,
@@ -264,12 +270,14 @@ pub enum SettleAction {
         failed: bool,
     },
     /// Returns a message that never reached a consumer. The delivery does not count.
-    #[layout(tag = 6)]
+    #[bilrost(tag(6), message)]
     Return,
 }
 
+machine::tagged_enum!(SettleAction::Ack);
+
 /// A message to send.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct NewMessage {
     /// The body, followed by the attributes; see [`crate::append_attributes`].
     pub body: Bytes,
@@ -280,6 +288,7 @@ pub struct NewMessage {
     /// The headers.
     pub headers: Vec<Header>,
     /// 0 to 9; higher priorities are delivered first.
+    #[bilrost(encoding(varint))]
     pub priority: u8,
     /// Its tenant, at most 128 bytes, or empty if it has none. Tenants with the same priority are
     /// served in turn.
@@ -307,18 +316,5 @@ impl Default for NewMessage {
             dedup_id: String::new(),
             is_half: false,
         }
-    }
-}
-
-/// Estimates the encoded size of a command, to preallocate its buffer.
-fn command_bytes(command: &Command) -> usize {
-    // Estimated size of a message without its headers and body.
-    const MESSAGE_BYTES: usize = 64;
-    match command {
-        Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
-            let bytes = |message: &NewMessage| message.body.len().saturating_add(MESSAGE_BYTES);
-            messages.iter().map(bytes).fold(MESSAGE_BYTES, usize::saturating_add)
-        }
-        _ => MESSAGE_BYTES,
     }
 }

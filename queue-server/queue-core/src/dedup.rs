@@ -22,7 +22,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Destination, Key, Layout, RowSource, Rows, StoreFailure, TimestampMs};
+use machine::{Destination, Key, Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs};
 
 use crate::command::NewMessage;
 use crate::due_work::WorkOutcome;
@@ -40,34 +40,39 @@ use crate::queue_machine::QueueMachine;
 use crate::reply::Reply;
 
 /// Identifies a repeated message or request.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Oneof)]
 pub(crate) enum DedupKey {
     /// A deduplication id. It is compared within the message group `group`, or within the whole
     /// queue if `group` is empty.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Message { group: String, id: String },
     /// The idempotency key of a send.
-    #[layout(tag = 2)]
+    #[bilrost(2)]
     Send(String),
     /// The idempotency key of a receive.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Receive(String),
     /// The idempotency key of a publish.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Publish { topic: TopicId, key: String },
 }
 
+machine::tagged_enum!(DedupKey::Send(text));
+impl Tagged for DedupKey {}
+
 /// The original result, which is returned again for a repeated message or request.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum FirstResult {
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Message { id: MessageId, sequence: u64 },
     /// The reply to a send or a publish.
-    #[layout(tag = 2)]
+    #[bilrost(2)]
     Send(Reply),
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Receive { deadline: TimestampMs, receipts: Vec<DeliveryNumber> },
 }
+
+machine::tagged_enum!(FirstResult::Send(reply));
 
 /// When a window ends, and its number in the queue.
 pub(crate) type DedupWindow = (TimestampMs, u64);
@@ -91,20 +96,22 @@ pub(crate) enum Duplicate {
 }
 
 /// The lookup row, which is stored under the deduplication key.
-#[derive(Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Debug, PartialEq, Eq, bilrost::Message)]
 struct DedupKeyRow {
     window: DedupWindow,
     result: FirstResult,
 }
 
+impl Tagged for DedupKeyRow {}
+
 /// The expiry row, which is stored under the end of the window.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DedupEntry {
     pub(crate) key: DedupKey,
     pub(crate) result: FirstResult,
 }
+
+impl Tagged for DedupEntry {}
 
 impl DedupKey {
     fn per_queue(message: &NewMessage) -> Self {

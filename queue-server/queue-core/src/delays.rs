@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use machine::{Layout, Rows, TimestampMs};
+use machine::{Layout, Rows, Tagged, TimestampMs};
 
 use crate::ids::QueueId;
 use crate::keys;
@@ -90,9 +90,10 @@ impl DelayedCounts {
 }
 
 /// How many delays end within a span. A row from an old epoch is ignored when loading.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DelaySpanRow {
     pub(crate) epoch: u32,
     pub(crate) count: u32,
 }
+
+impl Tagged for DelaySpanRow {}

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use machine::{
-    Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
+    Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, Tagged,
+    TimestampMs,
 };
 
 use crate::directory_command::{
@@ -37,8 +38,7 @@ const TOPIC_ROW: u8 = 0x21;
 const DIRECTORY_ROW: u8 = 0x24;
 
 /// The row of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct NameRow {
     location: QueueLocation,
     /// The token of the first assignment. Lower epochs belong to an earlier queue with this name.
@@ -49,15 +49,18 @@ struct NameRow {
     check_at: Option<TimestampMs>,
 }
 
+impl Tagged for NameRow {}
+
 /// The row of the directory itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct DirectoryRow {
     /// The greatest token or epoch that the directory has seen.
     last_epoch: u64,
     /// The groups that have had a name. Any of them may have a redirect.
     groups: Vec<GroupId>,
 }
+
+impl Tagged for DirectoryRow {}
 
 /// The state of the directory. All of it is in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -528,10 +531,10 @@ mod tests {
             |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let id = || "AKIDa".to_owned();
         let commands = [
-            (assign("ab", &[1, 258], "c"), "01010000000261620000000200000001000001020000000163"),
+            (assign("ab", &[1, 258], "c"), "050c090261620401008201050163"),
             (
                 create("AKIDa", "s", grant("q*", 3)),
-                "0200000005414b4944610000000173000000010000000271 2a03",
+                "211609140505414b494461050301017305060502712a0403",
             ),
             (
                 DirectoryCommand::Key(KeyCommand::Rotate {
@@ -539,14 +542,14 @@ mod tests {
                     secret: secret("t"),
                     overlap_ms: 5,
                 }),
-                "0300000005414b49446100000001740000000000000005",
+                "21100d0e0505414b49446105030101740405",
             ),
             (
                 DirectoryCommand::Key(KeyCommand::Grant { id: id(), grants: grant("q", 1) }),
-                "0400000005414b49446100000001000000017101",
+                "2110110e0505414b49446105050501710401",
             ),
-            (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "0500000005414b494461"),
-            (DirectoryCommand::Tick, "07"),
+            (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "210915070505414b494461"),
+            (DirectoryCommand::Tick, "1d00"),
         ];
         for (command, golden) in commands {
             assert_eq!(hex(&command.to_bytes()), golden.replace(' ', ""), "{command:?}");
@@ -558,11 +561,11 @@ mod tests {
                     location: QueueLocation { group: GroupId(3), epoch: 1 },
                     token: 2,
                 })),
-                "01010000000300000000000000010000000000000002",
+                "050a01080504040304010402",
             ),
-            (DirectoryReply::Location(Err(DirectoryRefusal::NoGroup)), "010002"),
-            (DirectoryReply::KeyDone(Err(KeyRefusal::KeyMissing)), "020006"),
-            (DirectoryReply::KeyDone(Ok(())), "0201"),
+            (DirectoryReply::Location(Err(DirectoryRefusal::NoGroup)), "05020402"),
+            (DirectoryReply::KeyDone(Err(KeyRefusal::KeyMissing)), "09020406"),
+            (DirectoryReply::KeyDone(Ok(())), "09020100"),
         ];
         for (reply, golden) in replies {
             assert_eq!(hex(&reply.to_bytes()), golden, "{reply:?}");
@@ -584,8 +587,7 @@ mod tests {
             .rows()
             .find(|(key, _)| key.first() == Some(&0x22))
             .map(|(key, value)| (hex(key), hex(value)));
-        let golden = "01 00000005414b494461 0000000174 01 0000000173 0000000000000007 \
-                      00000001 00000002712a03 0000000000000001 0000000000000002";
+        let golden = "0505414b494461050301017405070103010173040705060502712a040304010402";
         assert_eq!(row, Some(("22414b494461".to_owned(), golden.replace(' ', ""))));
     }
 }

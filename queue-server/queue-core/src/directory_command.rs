@@ -1,7 +1,7 @@
 //! The commands and replies of the directory: the state machine that records which replication
 //! group holds each queue and topic, and which key pairs exist (see `directory`).
 
-use machine::{GroupId, Layout};
+use machine::{GroupId, Tagged};
 
 use crate::key_pairs::{KeyCommand, KeyRefusal};
 use crate::partition_counts::SetPartitions;
@@ -10,7 +10,7 @@ use crate::partition_counts::SetPartitions;
 const MAX_GROUPS: usize = 64;
 
 /// What a name belongs to. A queue and a topic may have the same name, and be in different groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
 pub enum NameKind {
     /// A queue.
     Queue = 1,
@@ -18,8 +18,10 @@ pub enum NameKind {
     Topic = 2,
 }
 
+bilrost::empty_state_via_for_overwrite!(NameKind);
+
 /// The replication group of a queue or topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct QueueLocation {
     /// The group that holds the queue or topic, or will hold it once it is created.
     pub group: GroupId,
@@ -29,7 +31,7 @@ pub struct QueueLocation {
 }
 
 /// The permission to create a queue or topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Assignment {
     /// Where it may be created.
     pub location: QueueLocation,
@@ -40,14 +42,13 @@ pub struct Assignment {
 
 /// Looks up the location of a name, and assigns one if it has none. The name is freed again unless
 /// its queue or topic exists [`crate::limits::NAME_CHECK_DELAY_MS`] later.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct AssignLocation {
     /// What the name belongs to.
     pub kind: NameKind,
     /// The name of the queue or topic.
     pub name: String,
     /// The replication groups to choose from. The one with the fewest names is chosen.
-    #[layout(max = MAX_GROUPS)]
     pub groups: Vec<GroupId>,
     /// The name of a related queue, such as the dead-letter queue. If that queue has a location,
     /// its group is chosen. May be empty.
@@ -55,7 +56,7 @@ pub struct AssignLocation {
 }
 
 /// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 7.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum DirectoryRefusal {
     /// The name is invalid.
     NameInvalid = 1,
@@ -67,37 +68,49 @@ pub enum DirectoryRefusal {
     TooManyPartitions = 8,
 }
 
+bilrost::empty_state_via_for_overwrite!(DirectoryRefusal);
+
 /// A command for the directory.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum DirectoryCommand {
     /// Reply: `Location`.
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     AssignLocation(AssignLocation),
     /// Sets the number of partitions of a queue. Reply: `Partitions`. A refusal is returned in a
     /// `Location` reply.
-    #[layout(tag = 6)]
+    #[bilrost(6)]
     SetPartitions(SetPartitions),
     /// Asks the groups about the names that may be unused. The leader proposes it. Reply: `Ticked`.
-    #[layout(tag = 7)]
+    #[bilrost(tag(7), message)]
     Tick,
     /// Manages key pairs. Reply: `KeyDone`.
-    #[layout(flatten)]
+    #[bilrost(8)]
     Key(KeyCommand),
 }
 
+machine::tagged_enum!(DirectoryCommand::Tick);
+impl Tagged for DirectoryCommand {
+    fn is_valid(&self) -> bool {
+        !matches!(self, Self::AssignLocation(assign) if assign.groups.len() > MAX_GROUPS)
+    }
+}
+
 /// The reply of the directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum DirectoryReply {
     /// The location of a name.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), encoding(machine::Nested))]
     Location(Result<Assignment, DirectoryRefusal>),
     /// The result of a key command.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), encoding(machine::Nested))]
     KeyDone(Result<(), KeyRefusal>),
     /// The number of partitions that the queue has now.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Partitions(u32),
     /// The tick was applied.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Ticked,
 }
+
+machine::tagged_enum!(DirectoryReply::Ticked);
+impl Tagged for DirectoryReply {}

@@ -9,18 +9,21 @@
 //! within a queue (see `lanes`).
 
 use bytes::Bytes;
-use machine::{Key, Layout, TimestampMs};
+use machine::{Key, TimestampMs};
 
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{MAX_ERASED_EVENTS, MAX_REDRIVE_CANDIDATES, MAX_TICK_DEDUP_WINDOWS};
+use crate::limits::{
+    MAX_ERASED_EVENTS, MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_REDRIVE_CANDIDATES,
+    MAX_TICK_DEDUP_WINDOWS,
+};
 use crate::migration_batch::MigrationBatch;
 
 /// One item of a tick.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum DueWork {
     /// A lease has expired, or the delay of a released message has ended.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Lease {
         /// The queue.
         queue: QueueId,
@@ -32,7 +35,7 @@ pub enum DueWork {
         body: Option<Bytes>,
     },
     /// The delay of a sent message has ended, or the queue was purged.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Delay {
         /// The queue.
         queue: QueueId,
@@ -47,7 +50,7 @@ pub enum DueWork {
     /// The message at `seq` and all before it in its lane have outlived the retention. The leader
     /// also lists the first message that has not expired. That item drops nothing, and only sets
     /// when a tick visits the lane next.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Expire {
         /// The queue.
         queue: QueueId,
@@ -55,7 +58,7 @@ pub enum DueWork {
         seq: u64,
     },
     /// The rows and bodies of purged or expired messages can be deleted.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Erase {
         /// The queue.
         queue: QueueId,
@@ -63,16 +66,15 @@ pub enum DueWork {
     /// The windows of deduplication ids and idempotency keys, the times for which they are
     /// remembered, have ended. The leader also lists the first window that has not ended. That one
     /// is not deleted, and only sets when a tick looks at the windows next.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     DedupWindows {
         /// The queue.
         queue: QueueId,
         /// The end and the number of each window, in order.
-        #[layout(max = MAX_TICK_DEDUP_WINDOWS)]
         windows: Vec<(TimestampMs, u64)>,
     },
     /// A half message has outlived the retention, or its last transaction check was not answered.
-    #[layout(tag = 6)]
+    #[bilrost(tag(6), message)]
     HalfMessage {
         /// The queue.
         queue: QueueId,
@@ -80,7 +82,7 @@ pub enum DueWork {
         id: MessageId,
     },
     /// As `Expire`, for acked messages that are retained for a rewind.
-    #[layout(tag = 7)]
+    #[bilrost(tag(7), message)]
     ExpireRetained {
         /// The queue.
         queue: QueueId,
@@ -89,7 +91,7 @@ pub enum DueWork {
     },
     /// Erases the oldest events of a queue, which exceed the age or count limit. The range may
     /// include the first event that is kept; its timestamp sets the next due time.
-    #[layout(tag = 8)]
+    #[bilrost(tag(8), message)]
     Events {
         /// The queue.
         queue: QueueId,
@@ -99,7 +101,7 @@ pub enum DueWork {
         to: u64,
     },
     /// The visible message at `seq` is a dead letter because of its age.
-    #[layout(tag = 9)]
+    #[bilrost(tag(9), message)]
     DeadLetterByAge {
         /// The queue.
         queue: QueueId,
@@ -109,7 +111,7 @@ pub enum DueWork {
         body: Option<Bytes>,
     },
     /// A message of a subscription is ready to be forwarded to the endpoint queue.
-    #[layout(tag = 10)]
+    #[bilrost(tag(10), message)]
     Forward {
         /// The queue.
         queue: QueueId,
@@ -119,7 +121,7 @@ pub enum DueWork {
         body: Option<Bytes>,
     },
     /// The next step of a redrive.
-    #[layout(tag = 11)]
+    #[bilrost(tag(11), message)]
     Redrive {
         /// The queue that is redriven.
         queue: QueueId,
@@ -127,7 +129,7 @@ pub enum DueWork {
         batch: RedriveBatch,
     },
     /// The next step of a migration to another replication group.
-    #[layout(tag = 12)]
+    #[bilrost(tag(12), message)]
     Migrate {
         /// The queue that is migrated.
         queue: QueueId,
@@ -136,15 +138,17 @@ pub enum DueWork {
     },
     /// A migration to this replication group has ended, and further message groups can deliver the
     /// messages that were sent meanwhile.
-    #[layout(tag = 13)]
+    #[bilrost(tag(13), message)]
     ResumeLanes {
         /// The queue.
         queue: QueueId,
     },
 }
 
+machine::tagged_enum!(DueWork::Erase { queue });
+
 /// The part of a queue that one step of a redrive has scanned.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveBatch {
     /// The position at which the scan started. It must equal the cursor of the job, or the step is
     /// ignored.
@@ -153,12 +157,11 @@ pub struct RedriveBatch {
     /// end of the queue.
     pub to: u64,
     /// The messages that match, in the order of positions.
-    #[layout(max = MAX_REDRIVE_CANDIDATES)]
     pub candidates: Vec<RedriveCandidate>,
 }
 
 /// A message that matches the filter of a redrive.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveCandidate {
     /// Its position.
     pub seq: u64,
@@ -178,6 +181,19 @@ pub(crate) enum WorkOutcome {
 }
 
 impl DueWork {
+    /// Whether a list is longer than any that a leader proposes.
+    pub(crate) const fn is_too_large(&self) -> bool {
+        match self {
+            Self::DedupWindows { windows, .. } => windows.len() > MAX_TICK_DEDUP_WINDOWS,
+            Self::Redrive { batch, .. } => batch.candidates.len() > MAX_REDRIVE_CANDIDATES,
+            Self::Migrate { batch, .. } => {
+                batch.windows.len() > MAX_MIGRATION_DEDUP_IDS
+                    || batch.messages.len() > MAX_MIGRATION_MESSAGES
+            }
+            _ => false,
+        }
+    }
+
     /// The position of the message, if the item is about one that has a position.
     pub(crate) const fn position(&self) -> Option<(QueueId, u64)> {
         match self {

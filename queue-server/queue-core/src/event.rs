@@ -1,14 +1,14 @@
 //! The events that a queue records if its `trace` attribute is set: what happened to a message, or
 //! to the queue as a whole.
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::ids::{MessageId, QueueId};
 
 /// What happened. Each variant documents the meaning of [`QueueEvent::detail`] ("Detail") and
 /// [`QueueEvent::other`] ("Other queue"). A *position* locates a message in its queue, and a *lane*
 /// is an ordered list of messages within a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
 pub enum EventKind {
     /// Sent. Detail: its position, or 0 if it is delayed.
     Sent = 1,
@@ -60,6 +60,8 @@ pub enum EventKind {
     DeadLetterBlocked = 22,
 }
 
+bilrost::empty_state_via_for_overwrite!(EventKind);
+
 /// One event of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueEvent {
@@ -80,8 +82,7 @@ pub struct QueueEvent {
 }
 
 /// An event without its number. This is also the value of its row.
-#[derive(Clone, Copy, Debug, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, bilrost::Message)]
 pub(crate) struct NewEvent {
     pub(crate) time: TimestampMs,
     /// The message, or 0 for an event of the whole queue.
@@ -91,6 +92,8 @@ pub(crate) struct NewEvent {
     /// The queue that the message came from or moved to, or 0 if there is none in this group.
     pub(crate) other: QueueId,
 }
+
+impl Tagged for NewEvent {}
 
 impl NewEvent {
     pub(crate) const fn new(

@@ -10,7 +10,7 @@
 //! rows. When a queue has too many events, the floor is raised. Memory holds only these numbers,
 //! not the events.
 
-use machine::{Layout, Rows, TimestampMs};
+use machine::{Layout, Rows, Tagged, TimestampMs};
 
 use crate::due_work::WorkOutcome;
 use crate::event::NewEvent;
@@ -19,8 +19,7 @@ use crate::keys;
 use crate::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_EVENTS_PER_QUEUE};
 
 /// The range of event numbers that one queue has in use.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct EventLog {
     /// The number of the next event.
     pub(crate) next: u64,
@@ -31,6 +30,8 @@ pub(crate) struct EventLog {
     /// Lower bound of the time of every event that is not erased.
     pub(crate) oldest: TimestampMs,
 }
+
+impl Tagged for EventLog {}
 
 impl EventLog {
     /// Whether the rows of all events are erased.

@@ -12,13 +12,11 @@
 //! A topic filters either by tags or by routing keys. A message has a *routing key*, and a
 //! subscription has *binding keys*, which are patterns for routing keys.
 
-use machine::Layout;
-
 use crate::limits::{MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS, MAX_TAG_CHARS, MAX_TAGS};
 use crate::refusal::Refusal;
 
 /// How the subscriptions of a topic select messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Enumeration)]
 pub enum FilterKind {
     /// By tags.
     #[default]
@@ -26,6 +24,8 @@ pub enum FilterKind {
     /// By routing keys.
     Routing = 2,
 }
+
+bilrost::empty_state_via_for_overwrite!(FilterKind);
 
 impl FilterKind {
     /// Checks the tags or binding keys of a subscription.

@@ -15,14 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::ids::MessageId;
 use crate::limits::MAX_TRANSACTION_OUTCOMES;
 
 /// When one half message is checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct HalfMessage {
     pub(crate) sent: TimestampMs,
     /// When the next check is due; after the last one, when the message is rolled back.
@@ -35,13 +34,16 @@ pub(crate) struct HalfMessage {
     pub(crate) lane: u32,
 }
 
+impl Tagged for HalfMessage {}
+
 /// The outcome of a half message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransactionOutcome {
     pub(crate) id: MessageId,
     pub(crate) is_commit: bool,
 }
+
+impl Tagged for TransactionOutcome {}
 
 /// The half messages of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,27 +12,35 @@
 //!
 //! Invariant: no message id is used twice.
 
-use machine::{BodyRef, GroupId, Layout};
+use machine::{BodyRef, GroupId};
 
 use crate::id_pool::is_pooled;
 use crate::limits::{DELIVERY_BITS, GROUP_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS};
 
 /// Id of a queue, from 1 on. A queue that is created again under the same name gets another id.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId(pub u32);
 
+machine::newtype!(QueueId(u32));
+
 /// Id of a topic. Topics and queues share one counter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(pub u32);
 
+machine::newtype!(TopicId(u32));
+
 /// Id of a message. It stays the same when the message moves to a dead-letter queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(pub u64);
+
+machine::newtype!(MessageId(u64));
 
 /// The number of one delivery of one message. The consumer gets it as its receipt. The numbers of a
 /// queue only grow, so a receipt can also serve as a fencing token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryNumber(pub u64);
+
+machine::newtype!(DeliveryNumber(u64));
 
 impl MessageId {
     /// The id of the `count`-th message of `queue`. Returns `None` if a component does not fit its

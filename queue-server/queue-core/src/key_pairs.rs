@@ -5,7 +5,7 @@
 use core::fmt::{self, Debug, Formatter};
 use std::collections::BTreeMap;
 
-use machine::{Key, Layout, LoadError, RowSource, Rows, TimestampMs};
+use machine::{Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs};
 
 use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_SECRET_BYTES};
 use crate::load::scan;
@@ -21,7 +21,7 @@ const ALL_PERMISSIONS: u8 =
 const ID_PREFIX: &str = "AKID";
 
 /// The secret half of a key pair. It is never printed.
-#[derive(Clone, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Secret(String);
 
 /// What a key may do with a queue.
@@ -37,17 +37,17 @@ pub enum Permission {
 }
 
 /// Permissions on all queues with names that match a pattern.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Grant {
     /// A name, or a prefix followed by `*`; case-sensitive.
     pub pattern: String,
     /// A bit set of [`Permission`]s.
+    #[bilrost(encoding(varint))]
     pub permissions: u8,
 }
 
 /// A key pair and its permissions.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct KeyPair {
     /// The public half.
     pub id: String,
@@ -62,6 +62,8 @@ pub struct KeyPair {
     /// When the secret was last changed.
     pub rotated: TimestampMs,
 }
+
+impl Tagged for KeyPair {}
 
 impl Secret {
     /// Wraps a secret.
@@ -130,10 +132,10 @@ impl KeyPair {
 }
 
 /// A command that manages key pairs.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum KeyCommand {
     /// Creates a pair. Refuses: `KeyInvalid`, `KeyExists`, `TooManyKeys`.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Create {
         /// The public half: `AKID` and letters or digits.
         id: String,
@@ -143,7 +145,7 @@ pub enum KeyCommand {
         grants: Vec<Grant>,
     },
     /// Changes the secret. Refuses: `KeyInvalid`, `KeyMissing`.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Rotate {
         /// The public half.
         id: String,
@@ -154,7 +156,7 @@ pub enum KeyCommand {
     },
     /// Changes the permissions on the given patterns. Grants for other patterns stay. Refuses:
     /// `KeyInvalid`, `KeyMissing`.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Grant {
         /// The public half.
         id: String,
@@ -162,15 +164,17 @@ pub enum KeyCommand {
         grants: Vec<Grant>,
     },
     /// Deletes a pair. Refuses: `KeyMissing`.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Revoke {
         /// The public half.
         id: String,
     },
 }
 
+machine::tagged_enum!(KeyCommand::Revoke { id });
+
 /// Why a key command is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum KeyRefusal {
     /// An id, a secret or a grant is invalid.
     KeyInvalid = 4,
@@ -181,6 +185,8 @@ pub enum KeyRefusal {
     /// The limit on key pairs is reached.
     TooManyKeys = 7,
 }
+
+bilrost::empty_state_via_for_overwrite!(KeyRefusal);
 
 impl fmt::Display for KeyRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

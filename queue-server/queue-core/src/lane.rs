@@ -2,7 +2,7 @@
 //! same priority, tenant and message group; `lanes` explains how lanes work. Each message has a
 //! *position* (`seq`) in its lane. A lane is *served* when a receive takes a message from it.
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 use sha2::{Digest, Sha256};
 
 use crate::limits::PRIORITY_DEFAULT;
@@ -12,7 +12,7 @@ use crate::limits::PRIORITY_DEFAULT;
 ///
 /// It is 96 bits of SHA-256 over a random key of the queue and the name. No client learns the key,
 /// so none can choose names that collide. The default, all zeros, stands for the empty name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub(crate) struct NameHash {
     pub(crate) high: u32,
     pub(crate) low: u64,
@@ -35,8 +35,9 @@ impl NameHash {
 }
 
 /// What the messages of a lane have in common.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub(crate) struct LaneName {
+    #[bilrost(encoding(varint))]
     pub(crate) priority: u8,
     pub(crate) tenant: NameHash,
     pub(crate) group: NameHash,
@@ -80,7 +81,7 @@ impl LaneName {
 }
 
 /// The watermarks of a lane. Units: positions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Watermarks {
     /// The position of the next message that is appended.
     pub(crate) next: u64,
@@ -105,7 +106,7 @@ impl Watermarks {
 
 /// A lower bound for the position and the enqueue time of the visible messages of a lane. The
 /// message itself may be gone. No message of the lane expires earlier than this one would.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct OldestMessage {
     pub(crate) seq: u64,
     /// The enqueue time, or 0 until the next tick has read it from the row of the message.
@@ -113,7 +114,7 @@ pub(crate) struct OldestMessage {
 }
 
 /// When a lane was last served. Units: deliveries of its queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ServiceTime {
     pub(crate) lane: u64,
     /// When the lane's tenant was last served. Only the first lane of a tenant holds it (see
@@ -122,8 +123,8 @@ pub(crate) struct ServiceTime {
 }
 
 /// A lane of a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub(crate) struct QueueLane {
     pub(crate) name: LaneName,
     pub(crate) watermarks: Watermarks,
@@ -138,25 +139,27 @@ pub(crate) struct QueueLane {
     /// Whether this is a deferred lane that has not been resumed after its migration yet.
     pub(crate) awaits_arrival: bool,
     /// Messages that have a position in the lane: visible, leased, retained or stale.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     pub(crate) stored: u64,
     /// Ready messages at or above the floor.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     pub(crate) visible: u64,
     /// Messages below the floor that were dropped and are not erased yet.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     pub(crate) stale: u64,
     /// Messages under a lease.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     pub(crate) leased: u64,
     /// Whether this is a deferred lane that cannot be served yet, see `deferred_lanes`.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     pub(crate) is_paused: bool,
     /// The visible messages before the first leased one, see `group_batches`. It is 0 if no message
     /// is leased, or group batches do not apply to this lane.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     pub(crate) max_batch: u64,
 }
+
+impl Tagged for QueueLane {}
 
 /// The part of a lane's state that [`crate::lanes::Lanes`] keeps sums and indexes of. The default
 /// is that of a lane that does not exist.

@@ -26,7 +26,7 @@ use crate::keys::{self, pack_of, pack_offset, pack_start};
 use crate::packed_messages::check_runs;
 
 /// Keeps a message invisible until a deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lease {
     /// The position of the message in its queue.
     pub(crate) seq: u64,
@@ -40,6 +40,8 @@ pub(crate) struct Lease {
     /// parked, too.
     pub(crate) is_in_transit: bool,
 }
+
+machine::layout!(struct Lease { seq, deadline, attempts, length_ms, is_parked, is_in_transit });
 
 impl Lease {
     /// The lease of a message that is received at `now`.
@@ -169,17 +171,20 @@ impl Leases {
 }
 
 /// Leases with consecutive delivery numbers and positions that are otherwise equal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LeaseRun {
     offset: u8,
     count: u8,
     first: Lease,
 }
 
+machine::layout!(struct LeaseRun { offset, count, first });
+
 /// The leases of a pack.
-#[derive(Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1, check = check_leases)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LeasePack(Vec<LeaseRun>);
+
+machine::layout!(struct LeasePack(list), version = 1, check = check_leases);
 
 fn check_leases(pack: &LeasePack) -> Result<(), DecodeError> {
     check_runs(pack.0.iter().map(|run| (run.offset, run.count)), "run of leases")

@@ -263,6 +263,8 @@ pub const MAX_ERASED_MESSAGES: usize = 4_096;
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
 /// Messages of one queue on their way to other replication groups. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
+/// Transfers that one outbox record accepts. The record is encoded again for each.
+pub const MAX_ACCEPTED_PER_RECORD: usize = 16;
 /// How long a message stays in its queue after a last delivery with a lease of zero duration.
 pub const MIN_LAST_LEASE_MS: u64 = 250;
 /// Longest delay before retrying a dead letter that the dead-letter queue rejected. The delay is

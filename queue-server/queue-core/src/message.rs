@@ -3,7 +3,7 @@
 //! are called *plain*, and share rows (see `packed_messages`).
 
 use bytes::Bytes;
-use machine::{GroupId, Layout, Rows, TimestampMs};
+use machine::{GroupId, Layout, Rows, Tagged, TimestampMs};
 
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
@@ -14,8 +14,7 @@ use crate::partition::split_partition_name;
 use crate::subscription::NotifyFormat;
 
 /// A message in its queue.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1, size_hint = row_bytes)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct MessageRow {
     /// Its id, and the key of its body.
     pub id: MessageId,
@@ -35,6 +34,7 @@ pub struct MessageRow {
     /// How it was published, if it came through a topic.
     pub published: Option<TopicOrigin>,
     /// 0 to 9; higher priorities are delivered first.
+    #[bilrost(encoding(varint))]
     pub priority: u8,
     /// Its tenant, or empty if it has none. Tenants with the same priority are served in turn.
     pub tenant: String,
@@ -48,8 +48,10 @@ pub struct MessageRow {
     pub sequence: u64,
 }
 
+impl Tagged for MessageRow {}
+
 /// A named value of a message.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Header {
     /// Its name.
     pub name: String,
@@ -58,7 +60,7 @@ pub struct Header {
 }
 
 /// Where a message came from, and why. Only the last of several moves is remembered.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Origin {
     /// The replication group of the queue it left.
     pub group: GroupId,
@@ -79,7 +81,7 @@ pub struct Origin {
 }
 
 /// How a message was published. Every subscription has a copy with an id of its own.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TopicOrigin {
     /// The topic's name. Consumers in another replication group cannot look it up by id.
     pub topic: String,
@@ -91,15 +93,6 @@ pub struct TopicOrigin {
     pub tags: Vec<String>,
     /// The notification format of its subscription.
     pub format: NotifyFormat,
-}
-
-/// Estimates the encoded size of a row, to preallocate its buffer.
-fn row_bytes(row: &MessageRow) -> usize {
-    // A row without headers.
-    const ROW_BYTES: usize = 80;
-    let header_bytes =
-        |header: &Header| header.name.len().saturating_add(header.value.len()).saturating_add(8);
-    row.headers.iter().map(header_bytes).fold(ROW_BYTES, usize::saturating_add)
 }
 
 impl MessageRow {

@@ -17,7 +17,7 @@ use crate::message::MessageRow;
 use crate::refusal::Refusal;
 
 /// A typed value of a message.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageAttribute {
     /// Its name.
     pub name: String,
@@ -26,6 +26,8 @@ pub struct MessageAttribute {
     /// Its value.
     pub value: Bytes,
 }
+
+machine::layout!(struct MessageAttribute { name, data_type, value });
 
 /// Appends attributes to a body. Returns the body for a command, and its `attribute_bytes`.
 #[must_use]

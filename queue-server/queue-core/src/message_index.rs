@@ -33,7 +33,7 @@ use crate::run_map::{MessageRun, RunMap};
 const WORD_BITS: usize = 64;
 
 /// Which messages of a page are packed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Packing {
     #[default]
     None = 0,
@@ -42,9 +42,17 @@ enum Packing {
     Some = 2,
 }
 
+machine::layout!(enum Packing {
+    0 => None,
+    1 => All,
+    2 => Some,
+});
+
 /// One bit for each position of a page.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-struct PackedBitmap(#[layout(max = MAX_PAGE_PIECES / WORD_BITS)] Vec<u64>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PackedBitmap(Vec<u64>);
+
+machine::layout!(struct PackedBitmap(list));
 
 /// The messages of a page: ready, leased and retained ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -344,9 +352,10 @@ fn offset(page: u64, seq: u64) -> u16 {
 }
 
 /// The ranges of positions of one page, as offsets: start, end.
-#[derive(Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RangesRow(Vec<(u16, u16)>);
+
+machine::layout!(struct RangesRow(list), version = 1);
 
 impl RangesRow {
     /// The ranges as positions. Errors: they are not in order, or not within `page`.
@@ -376,7 +385,7 @@ pub(crate) fn write_ranges(set: &RangeSet, page: u64, key: Key, rows: &mut Rows)
 }
 
 /// Consecutive positions with consecutive ids.
-#[derive(Debug, PartialEq, Eq, Layout)]
+#[derive(Debug, PartialEq, Eq)]
 struct IdRun {
     /// Offset in the page.
     start: u16,
@@ -384,11 +393,14 @@ struct IdRun {
     first: MessageId,
 }
 
+machine::layout!(struct IdRun { start, count, first });
+
 /// The ids of the messages of one page.
-#[derive(Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct IdsRow {
     packing: Packing,
     bitmap: Option<PackedBitmap>,
     runs: Vec<IdRun>,
 }
+
+machine::layout!(struct IdsRow { packing, bitmap, runs }, version = 1);

@@ -4,8 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use machine::{DecodeError, Layout, Reader, Writer};
-
 use crate::limits::{MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_KEY_BYTES, MAX_METADATA_KEYS};
 
 /// Keys and their values. The map is behind an `Arc`, because the attributes of a queue are cloned
@@ -24,15 +22,12 @@ impl From<BTreeMap<String, String>> for Metadata {
     }
 }
 
-impl Layout for Metadata {
-    fn encode(&self, out: &mut Writer) {
-        self.entries().encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        BTreeMap::<String, String>::decode(input).map(Self::from)
-    }
-}
+machine::proxied!(
+    Metadata as BTreeMap<String, String>,
+    General,
+    |metadata| metadata.entries().clone(),
+    |entries| Some(entries.into())
+);
 
 impl Metadata {
     /// The keys and their values.

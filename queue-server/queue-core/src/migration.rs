@@ -12,38 +12,40 @@
 //! longer be cancelled. A finished migration stays as a redirect to the new group, until a queue
 //! with this name is migrated back, or the name is freed.
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Tagged, TimestampMs};
 
 use crate::dedup::DedupWindow;
 use crate::ids::QueueId;
 use crate::refusal::Refusal;
 
 /// The progress of a migration at its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum MigrationPhase {
     /// Waiting for the target to create the queue. The source still serves clients.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Requested,
     /// Deduplication ids are being sent. The source still serves clients.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     DedupIds,
     /// After the cutover, leased and half messages are sent. Clients cannot use the queue until the
     /// target opens it.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Leases,
     /// The target serves clients; the remaining messages are being sent.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Backlog,
     /// The target has all messages.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Done,
     /// The target cannot take the queue, which stayed here.
-    #[layout(tag = 6)]
+    #[bilrost(6)]
     Rejected(Refusal),
     /// The migration was cancelled, or the queue was deleted.
-    #[layout(tag = 7)]
+    #[bilrost(tag(7), message)]
     Cancelled,
 }
+
+machine::tagged_enum!(MigrationPhase::Requested);
 
 impl MigrationPhase {
     /// Whether the migration has not ended.
@@ -65,8 +67,7 @@ impl MigrationPhase {
 }
 
 /// A migration to another replication group, and its row.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OutgoingMigration {
     /// The id of the queue in this group.
     pub queue: QueueId,
@@ -99,10 +100,11 @@ pub struct OutgoingMigration {
     pub(crate) is_name_freed: bool,
 }
 
+impl Tagged for OutgoingMigration {}
+
 /// A migration from another replication group, and its row. It is deleted when all messages have
 /// arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct IncomingMigration {
     /// The source replication group.
     pub from: GroupId,
@@ -116,3 +118,5 @@ pub struct IncomingMigration {
     /// dropped, unless they are leased.
     pub(crate) is_purged: bool,
 }
+
+impl Tagged for IncomingMigration {}

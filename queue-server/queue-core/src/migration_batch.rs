@@ -10,7 +10,7 @@
 //! ```
 
 use bytes::Bytes;
-use machine::{Key, Layout, StoreFailure, TimestampMs, prefix_end};
+use machine::{Key, StoreFailure, TimestampMs, prefix_end};
 
 use crate::due_work::DueWork;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
@@ -23,25 +23,23 @@ use crate::queue::Queue;
 use crate::work_finder::{BodyForTick, WorkFinder};
 
 /// One step of a migration.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct MigrationBatch {
     /// The number of earlier steps. The batch is ignored if the migration has advanced since.
     pub step: u64,
     /// Whether `windows` ends with the last deduplication window that has to be sent.
     pub is_last_window: bool,
     /// The keys of deduplication windows, in order.
-    #[layout(max = MAX_MIGRATION_DEDUP_IDS)]
     pub windows: Vec<(TimestampMs, u64)>,
     /// Messages, in the order in which they are sent.
-    #[layout(max = MAX_MIGRATION_MESSAGES)]
     pub messages: Vec<MigratingMessage>,
 }
 
 /// A message of a migration batch, with its body.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum MigratingMessage {
     /// A visible message.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Ready {
         /// Its position.
         seq: u64,
@@ -49,7 +47,7 @@ pub enum MigratingMessage {
         body: Bytes,
     },
     /// A delayed message.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Delayed {
         /// The queue's delay epoch when the message was sent. A purge starts a new epoch, so a
         /// message of an older epoch was purged.
@@ -62,7 +60,7 @@ pub enum MigratingMessage {
         body: Bytes,
     },
     /// A leased message.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Leased {
         /// The delivery.
         delivery: DeliveryNumber,
@@ -72,7 +70,7 @@ pub enum MigratingMessage {
         body: Bytes,
     },
     /// A half message.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Half {
         /// Its id.
         id: MessageId,
@@ -80,6 +78,8 @@ pub enum MigratingMessage {
         body: Bytes,
     },
 }
+
+machine::tagged_enum!(MigratingMessage::Ready { seq, body });
 
 impl MigratingMessage {
     /// Adds the keys to prefetch for the message.

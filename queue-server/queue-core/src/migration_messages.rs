@@ -13,7 +13,7 @@
 //! ```
 
 use bytes::Bytes;
-use machine::{Layout, TimestampMs};
+use machine::TimestampMs;
 
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::Attributes;
@@ -26,36 +26,38 @@ use crate::totals::QueueTotals;
 
 /// A record between the two replication groups. Tags 1 and 10 to 12 are used by
 /// [`crate::outbox_record::OutboxRecord`].
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum MigrationMessage {
     /// Requests that the target create the queue.
-    #[layout(tag = 2)]
+    #[bilrost(2)]
     Create(NewQueueRequest),
     /// The target has created the queue.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Created { number: u64, name: String, target: QueueId },
     /// The target cannot take the queue.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Rejected { number: u64, refusal: Refusal },
     /// The migration was cancelled. The target deletes its copy, and the queue stays at the source.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Cancel { target: QueueId },
     /// Deduplication ids and idempotency keys that the queue remembers.
-    #[layout(tag = 6)]
+    #[bilrost(tag(6), message)]
     DedupIds { target: QueueId, ids: Vec<MigratedDedupId> },
     /// One message of the queue.
-    #[layout(tag = 7)]
+    #[bilrost(7)]
     Message(Box<MigratedMessage>),
     /// From now on the target owns the queue.
-    #[layout(tag = 8)]
+    #[bilrost(8)]
     Open(OpenQueueRequest),
     /// All messages were sent.
-    #[layout(tag = 9)]
+    #[bilrost(tag(9), message)]
     Done { target: QueueId },
 }
 
+machine::tagged_enum!(MigrationMessage::Cancel { target });
+
 /// The queue to create at the target.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct NewQueueRequest {
     /// The number of the migration at its source.
     pub(crate) number: u64,
@@ -71,7 +73,7 @@ pub(crate) struct NewQueueRequest {
 }
 
 /// The counters with which the target continues.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct OpenQueueRequest {
     pub(crate) target: QueueId,
     pub(crate) next_delivery: u64,
@@ -81,13 +83,13 @@ pub(crate) struct OpenQueueRequest {
     pub(crate) dedup_ids: DedupSummary,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct MigratedDedupId {
     pub(crate) window: DedupWindow,
     pub(crate) entry: DedupEntry,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct MigratedMessage {
     pub(crate) target: QueueId,
     pub(crate) state: MigratedState,
@@ -96,13 +98,13 @@ pub(crate) struct MigratedMessage {
 }
 
 /// The state of a message that is migrated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum MigratedState {
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Ready { attempts: DeliveryAttempts },
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Delayed,
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Leased {
         delivery: DeliveryNumber,
         deadline: TimestampMs,
@@ -111,6 +113,8 @@ pub(crate) enum MigratedState {
         is_parked: bool,
     },
     /// An uncommitted transactional message. `next` is when it is checked next or rolled back.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Half { next: TimestampMs, checks: u32, has_exhausted_checks: bool },
 }
+
+machine::tagged_enum!(MigratedState::Delayed);

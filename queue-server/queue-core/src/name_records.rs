@@ -16,7 +16,7 @@
 //! Tokens and the epochs of locations come from one Lamport clock: each is the current time, but
 //! greater than all that its group has seen. So they are ordered whatever the groups' clocks say.
 
-use machine::{Destination, GroupId, Layout, OutboxStream, Rows};
+use machine::{Destination, GroupId, Layout, OutboxStream, Rows, Tagged};
 
 use crate::directory_command::{NameKind, QueueLocation};
 use crate::outbox_record::OutboxRecord;
@@ -25,37 +25,42 @@ use crate::outbox_record::OutboxRecord;
 const STREAM: OutboxStream = OutboxStream(0);
 
 /// A record from a group to the directory.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum ToDirectory {
     /// A queue has migrated. If it migrates twice, the later report may arrive first, so the
     /// directory keeps the location with the greater epoch.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Migrated { name: String, location: QueueLocation },
     /// A queue or topic was deleted.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Deleted { kind: NameKind, name: String },
     /// The group has nothing with this name, and refuses a create with this token or a lower one.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Unused { kind: NameKind, name: String, token: u64 },
     /// The group has a message for a queue that it does not have. The queue may have been created
     /// again in another group.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Locate { name: String },
 }
 
+machine::tagged_enum!(ToDirectory::Locate { name });
+impl Tagged for ToDirectory {}
+
 /// A record from the directory to a group.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum FromDirectory {
     /// Asks whether the name is unused. The group answers only if it is.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Check { kind: NameKind, name: String, token: u64 },
     /// The name of a queue in another group is free. `token` and `epoch` were its last ones.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Freed { name: String, token: u64, epoch: u64 },
     /// The answer to `Locate`, if the name belongs to another group.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Located { name: String, group: GroupId },
 }
+
+machine::tagged_enum!(FromDirectory::Located { name, group });
 
 impl ToDirectory {
     /// Posts the record, unless it repeats the previous one.

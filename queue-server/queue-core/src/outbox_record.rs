@@ -3,7 +3,7 @@
 //! `Accepted` or `Rejected` (see `remote_transfer`).
 
 use bytes::Bytes;
-use machine::{DecodeError, Layout, Reader, Writer};
+use machine::Tagged;
 
 use crate::address::BlockedReason;
 use crate::ids::QueueId;
@@ -12,32 +12,31 @@ use crate::migration_messages::MigrationMessage;
 use crate::name_records::FromDirectory;
 use crate::remote_transfer::TransferSource;
 
-/// The tag of [`OutboxRecord::Accepted`].
-pub(crate) const ACCEPTED: u8 = 10;
-
 /// A record from one replication group to another.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum OutboxRecord {
     /// A message for a queue of the other replication group.
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     Transfer(Box<TransferRecord>),
-    /// These transfers were accepted. The list is encoded without a length, so that further
-    /// transfers can be appended to an encoded record.
-    #[layout(tag = ACCEPTED)]
-    Accepted(#[layout(with = until_end)] Vec<TransferSource>),
+    /// These transfers were accepted.
+    #[bilrost(10)]
+    Accepted(Vec<TransferSource>),
     /// A transfer was rejected. The body returns to the source, which did not keep a copy.
-    #[layout(tag = 11)]
+    #[bilrost(tag(11), message)]
     Rejected { source: TransferSource, reason: BlockedReason, body: Bytes },
     /// A record of the migration of a whole queue.
-    #[layout(flatten)]
+    #[bilrost(2)]
     Migration(MigrationMessage),
     /// A record from the directory.
-    #[layout(tag = 12)]
+    #[bilrost(12)]
     Directory(FromDirectory),
 }
 
+machine::tagged_enum!(OutboxRecord::Transfer(transfer_record));
+impl Tagged for OutboxRecord {}
+
 /// A message on its way to another replication group.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransferRecord {
     pub(crate) source: TransferSource,
     /// The id of the queue in the other replication group, or 0 to look it up by name.
@@ -45,21 +44,4 @@ pub(crate) struct TransferRecord {
     pub(crate) name: String,
     pub(crate) row: MessageRow,
     pub(crate) body: Bytes,
-}
-
-/// A list without a length: it ends with the record.
-mod until_end {
-    use super::{DecodeError, Layout, Reader, TransferSource, Writer};
-
-    pub(super) fn encode(sources: &[TransferSource], out: &mut Writer) {
-        sources.iter().for_each(|source| source.encode(out));
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Vec<TransferSource>, DecodeError> {
-        let mut sources = Vec::new();
-        while input.left() > 0 {
-            sources.push(TransferSource::decode(input)?);
-        }
-        Ok(sources)
-    }
 }

@@ -23,7 +23,7 @@ use crate::limits::PACK_SIZE;
 use crate::message::MessageRow;
 
 /// Consecutive messages that were sent at the same time and have the same size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PackedRun {
     offset: u8,
     count: u8,
@@ -32,10 +32,13 @@ struct PackedRun {
     body_bytes: u32,
 }
 
+machine::layout!(struct PackedRun { offset, count, first, sent, body_bytes });
+
 /// The messages of a pack.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1, check = check_messages)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MessagePack(Vec<PackedRun>);
+
+machine::layout!(struct MessagePack(list), version = 1, check = check_messages);
 
 fn check_messages(pack: &MessagePack) -> Result<(), DecodeError> {
     check_runs(pack.0.iter().map(|run| (run.offset, run.count)), "run of messages")

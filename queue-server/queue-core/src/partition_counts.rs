@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Layout, LoadError, RowSource, Rows};
+use machine::{Layout, LoadError, RowSource, Rows, Tagged};
 
 use crate::load::{read_name, scan};
 
@@ -18,7 +18,7 @@ const ROW: u8 = 0x23;
 /// Sets how many partitions a queue has.
 ///
 /// Refuses: `NameInvalid` (also if the queue has no location), `TooManyPartitions`.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetPartitions {
     /// The queue's name.
     pub name: String,
@@ -27,9 +27,10 @@ pub struct SetPartitions {
     pub partitions: u32,
 }
 
-#[derive(Debug, Layout)]
-#[layout(version = 1)]
+#[derive(Debug, bilrost::Message)]
 struct PartitionsRow(u32);
+
+impl Tagged for PartitionsRow {}
 
 /// The number of partitions of partitioned queues, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,7 +118,7 @@ mod tests {
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let row = store.rows().find(|(key, _)| key.first() == Some(&ROW));
-        let expected = (&Bytes::from_static(b"\x23orders"), &Bytes::from_static(&[1, 0, 0, 0, 2]));
+        let expected = (&Bytes::from_static(b"\x23orders"), &Bytes::from_static(&[0, 2]));
         assert_eq!(row, Some(expected));
         let names = [("orders", 2), ("Orders", 1), ("orders.0", 1), ("orders.1", 1), ("others", 1)];
         for (name, partitions) in names {
@@ -138,11 +139,11 @@ mod tests {
     #[test]
     fn formats_are_stable() {
         let command = set("ab", 258);
-        assert_eq!(command.to_bytes(), Bytes::from_static(b"\x06\0\0\0\x02ab\0\0\x01\x02"));
+        assert_eq!(command.to_bytes(), Bytes::from_static(b"\x19\x07\x05\x02ab\x04\x82\x01"));
         assert_eq!(DirectoryCommand::from_bytes(&command.to_bytes()), Ok(command));
         let replies: [(DirectoryReply, &[u8]); 2] = [
-            (DirectoryReply::Partitions(3), &[3, 0, 0, 0, 3]),
-            (DirectoryReply::Location(Err(DirectoryRefusal::TooManyPartitions)), &[1, 0, 8]),
+            (DirectoryReply::Partitions(3), &[12, 3]),
+            (DirectoryReply::Location(Err(DirectoryRefusal::TooManyPartitions)), &[5, 2, 4, 8]),
         ];
         for (reply, bytes) in replies {
             assert_eq!(reply.to_bytes(), Bytes::from_static(bytes));

@@ -12,7 +12,7 @@
 //! that were enqueued before the start are moved. Otherwise a message that fails again would be
 //! redriven forever.
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Tagged, TimestampMs};
 
 use crate::address::{BlockedReason, QueueAddress, TransferTarget, check_group};
 use crate::attempts::DeliveryAttempts;
@@ -24,7 +24,7 @@ use crate::queue::Queue;
 use crate::refusal::Refusal;
 
 /// What a redrive does.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveOptions {
     /// The target queue. If it is `None`, each message returns to the queue it came from, and a
     /// message that was sent directly to this queue stays.
@@ -45,7 +45,7 @@ pub struct RedriveOptions {
 }
 
 /// Which messages a redrive moves: those that match all conditions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveFilter {
     /// The message has this header.
     pub header: Option<Header>,
@@ -65,7 +65,7 @@ pub struct RedriveFilter {
 }
 
 /// The state of a redrive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum RedriveState {
     /// Ticks move messages.
     Running = 1,
@@ -77,9 +77,10 @@ pub enum RedriveState {
     Failed = 4,
 }
 
+bilrost::empty_state_via_for_overwrite!(RedriveState);
+
 /// A redrive, and its row.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveJob {
     /// What it does.
     pub options: RedriveOptions,
@@ -114,10 +115,13 @@ pub struct RedriveJob {
     pub(crate) first_delivery: DeliveryNumber,
 }
 
+impl Tagged for RedriveJob {}
+
 /// The row with the redrives before the last one, newest first.
-#[derive(Debug, Layout)]
-#[layout(version = 1)]
+#[derive(Debug, bilrost::Message)]
 pub(crate) struct EarlierRedrives(pub(crate) Vec<RedriveJob>);
+
+impl Tagged for EarlierRedrives {}
 
 impl RedriveOptions {
     /// Refuses, in this order: `HeadersOutOfRange`, `GroupOutOfRange`.

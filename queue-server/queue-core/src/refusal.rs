@@ -1,35 +1,10 @@
 //! Refusals: the reasons why a command is not applied. Their numbers are part of the public API.
 
-use core::fmt::{Display, Formatter};
+machine::refusals! {
+    /// Why a command was not applied. It changed nothing. If several refusals apply, every replica
+    /// returns the same one.
+    pub enum Refusal;
 
-use machine::Layout;
-
-/// Defines the refusals from a table of name, number and text.
-macro_rules! refusals {
-    ($($name:ident = $number:tt, $text:literal;)*) => {
-        /// Why a command was not applied. It changed nothing.
-        ///
-        /// Invariant: if several refusals apply, every replica returns the same one.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
-        #[repr(u8)]
-        pub enum Refusal {
-            $(#[doc = $text] $name = $number,)*
-        }
-
-        impl Refusal {
-            /// All refusals in the order of their numbers, which is also their order of precedence.
-            pub const ALL: &[Self] = &[$(Self::$name,)*];
-
-            const fn text(self) -> &'static str {
-                match self {
-                    $(Self::$name => $text,)*
-                }
-            }
-        }
-    };
-}
-
-refusals! {
     CountOutOfRange = 1, "the batch is empty or has too many entries";
     NameInvalid = 2, "the name must be 1 to 80 letters, digits, '-' or '_', and may end with .fifo";
     QueueMissing = 3, "the queue does not exist";
@@ -109,21 +84,9 @@ refusals! {
 }
 
 impl Refusal {
-    /// Its number.
-    #[must_use]
-    pub const fn number(self) -> u16 {
-        self as u16
-    }
-
     /// Returns this refusal as an error unless the condition holds.
     pub(crate) const fn unless(self, condition: bool) -> Result<(), Self> {
         if condition { Ok(()) } else { Err(self) }
-    }
-}
-
-impl Display for Refusal {
-    fn fmt(&self, f: &mut Formatter<'_>) -> core::fmt::Result {
-        f.write_str(self.text())
     }
 }
 

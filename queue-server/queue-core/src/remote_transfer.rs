@@ -16,7 +16,7 @@
 //! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
-use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs, Writer};
+use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
 
 use crate::address::BlockedReason;
 use crate::attempts::DeliveryAttempts;
@@ -24,25 +24,27 @@ use crate::attributes::DeadLetterCount;
 use crate::event::{EventKind, NewEvent};
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::leases::Lease;
-use crate::limits::MAX_IN_TRANSIT;
-use crate::outbox_record::{ACCEPTED, OutboxRecord};
+use crate::limits::{MAX_ACCEPTED_PER_RECORD, MAX_IN_TRANSIT};
+use crate::outbox_record::OutboxRecord;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::transfer::outbox_stream;
 
 /// Why a message moves to another queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum TransferCause {
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     DeadLetter(DeadLetterCount),
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Forward,
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Redrive,
 }
 
+machine::tagged_enum!(TransferCause::Forward);
+
 /// The source queue and lease of a message in transit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransferSource {
     pub(crate) group: GroupId,
     pub(crate) queue: QueueId,
@@ -65,13 +67,12 @@ impl QueueMachine {
         }
         let to = Destination { group: source.group, stream: outbox_stream(name) };
         // Consecutive acceptances are batched into one outbox record.
-        if let Some(last_record) =
-            rows.last_post(to).filter(|last_record| last_record.first() == Some(&ACCEPTED))
+        if let Some(last_record) = rows.last_post(to)
+            && let Ok(OutboxRecord::Accepted(mut sources)) = OutboxRecord::from_bytes(last_record)
+            && sources.len() < MAX_ACCEPTED_PER_RECORD
         {
-            let mut extended = Writer::with_capacity(last_record.len().saturating_add(32));
-            extended.raw(last_record);
-            source.encode(&mut extended);
-            *last_record = extended.finish();
+            sources.push(source);
+            *last_record = OutboxRecord::Accepted(sources).to_bytes();
             return;
         }
         rows.post(to, OutboxRecord::Accepted(vec![source]).to_bytes());

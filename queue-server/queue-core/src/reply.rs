@@ -1,29 +1,29 @@
 //! The replies of the queue state machine. A receive returns positions, not bodies: the API server
 //! reads the bodies afterwards, so they do not pass through the log a second time.
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::attempts::DeliveryAttempts;
 use crate::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 use crate::refusal::Refusal;
 
 /// The reply to a command.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Reply {
     /// The command was refused, and changed nothing.
-    #[layout(tag = 0)]
+    #[bilrost(0)]
     Refused(Refusal),
     /// The queue was created.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Created {
         /// Its id.
         queue: QueueId,
     },
     /// The command was applied.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Done,
     /// The messages were stored.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Sent {
         /// Their ids, in the order of the send.
         ids: Vec<MessageId>,
@@ -37,37 +37,39 @@ pub enum Reply {
         sequences: Vec<u64>,
     },
     /// Messages were leased; never empty.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Received {
         /// The messages, in the order of delivery.
         deliveries: Vec<LeasedMessage>,
     },
     /// Nothing is ready.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Empty,
     /// The result of an ack, release or commit for each receipt or id, in order: `None` for
     /// success, or the refusal.
-    #[layout(tag = 6)]
+    #[bilrost(tag(6), message)]
     Settled {
         /// The results.
+        #[bilrost(encoding(packed<machine::Nested>))]
         results: Vec<Option<Refusal>>,
     },
     /// The result of an extension for each receipt, in order: `None` for success, or the refusal.
-    #[layout(tag = 7)]
+    #[bilrost(tag(7), message)]
     Extended {
         /// The deadline that the last `Extend` sets.
         deadline: TimestampMs,
         /// The results.
+        #[bilrost(encoding(packed<machine::Nested>))]
         results: Vec<Option<Refusal>>,
     },
     /// The messages were dropped.
-    #[layout(tag = 8)]
+    #[bilrost(tag(8), message)]
     Purged {
         /// Number of visible, delayed and half messages.
         messages: u64,
     },
     /// The tick was applied.
-    #[layout(tag = 9)]
+    #[bilrost(tag(9), message)]
     Ticked {
         /// Number of items that were applied. The others were not due.
         applied: u32,
@@ -75,31 +77,31 @@ pub enum Reply {
         readied: Vec<QueueId>,
     },
     /// Acked messages are visible again.
-    #[layout(tag = 10)]
+    #[bilrost(tag(10), message)]
     Rewound {
         /// Their number.
         messages: u64,
     },
     /// Half messages to check with their producers; never empty.
-    #[layout(tag = 11)]
+    #[bilrost(tag(11), message)]
     TransactionChecks {
         /// The checks, in the order in which they became due.
         checks: Vec<TransactionCheck>,
     },
     /// The topic was created.
-    #[layout(tag = 12)]
+    #[bilrost(tag(12), message)]
     TopicCreated {
         /// Its id.
         topic: TopicId,
     },
     /// The subscription was created.
-    #[layout(tag = 13)]
+    #[bilrost(tag(13), message)]
     Subscribed {
         /// The id of the queue that buffers its messages, which also identifies the subscription.
         queue: QueueId,
     },
     /// The messages wait in the queues of the subscriptions that they match.
-    #[layout(tag = 14)]
+    #[bilrost(tag(14), message)]
     Published {
         /// Their ids, in the order of the publish.
         ids: Vec<MessageId>,
@@ -110,9 +112,12 @@ pub enum Reply {
     },
 }
 
+machine::tagged_enum!(Reply::Done);
+impl Tagged for Reply {}
+
 /// A half message (an undecided transactional message) that its producer should now commit or roll
 /// back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TransactionCheck {
     /// The message.
     pub id: MessageId,
@@ -125,7 +130,7 @@ pub struct TransactionCheck {
 }
 
 /// A message that was received.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct LeasedMessage {
     /// Its position in the queue, by which its row is read.
     pub seq: u64,

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 
-use machine::{DecodeError, Layout, Rows, TimestampMs};
+use machine::{DecodeError, Layout, Rows, Tagged, TimestampMs};
 
 use crate::ids::QueueId;
 use crate::keys;
@@ -28,8 +28,8 @@ use crate::packed_map::{PackedMap, PackedSet, narrow};
 use crate::range_set::RangeSet;
 
 /// The retained messages of one lane.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub(crate) struct RetainedLane {
     /// No message below this position can be restored.
     floor: u64,
@@ -39,12 +39,14 @@ pub(crate) struct RetainedLane {
     /// The epoch in which the lane was last changed.
     epoch: u32,
     /// Messages that can be restored.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     len: u64,
     /// Messages below the floor.
-    #[layout(skip)]
+    #[bilrost(ignore)]
     stale: u64,
 }
+
+impl Tagged for RetainedLane {}
 
 /// The retained messages of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,12 +3,10 @@
 //!
 //! Source: CMQ documentation 406/4552.
 
-use machine::Layout;
-
 use crate::limits::{BACKOFF_MS, BACKOFF_RETRIES, DECAY_RETRIES, MAX_DECAY_DELAY_MS};
 
 /// How failed pushes are repeated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Enumeration)]
 pub enum RetryStrategy {
     /// Retries 3 times, each after a random delay of 10 to 20 s.
     Backoff = 1,
@@ -16,6 +14,8 @@ pub enum RetryStrategy {
     #[default]
     ExponentialDecay = 2,
 }
+
+bilrost::empty_state_via_for_overwrite!(RetryStrategy);
 
 impl RetryStrategy {
     /// Retries before a message is given up.

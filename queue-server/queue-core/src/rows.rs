@@ -1,7 +1,7 @@
 //! The rows that describe a queue: its definition and its counters. Other rows are defined where
 //! they are used.
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::address::BlockedReason;
 use crate::attributes::Attributes;
@@ -12,8 +12,7 @@ use crate::subscription::DeliveryFailure;
 use crate::totals::QueueTotals;
 
 /// The row of the state machine itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct MachineRow {
     /// The last assigned id of a queue or topic.
     pub(crate) last_queue: QueueId,
@@ -28,9 +27,11 @@ pub(crate) struct MachineRow {
     pub(crate) lane_limit: LaneLimit,
 }
 
+impl Tagged for MachineRow {}
+
 /// The limit on the lanes of all queues of a replication group. It is stored, so that the replicas
 /// refuse the same sends even while their releases have different defaults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct LaneLimit {
     pub(crate) lanes: u64,
 }
@@ -42,8 +43,7 @@ impl Default for LaneLimit {
 }
 
 /// The state of a queue that only management commands change.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct QueueDefinition {
     pub(crate) name: String,
     pub(crate) attributes: Attributes,
@@ -53,8 +53,10 @@ pub(crate) struct QueueDefinition {
     pub(crate) is_deleted: bool,
 }
 
+impl Tagged for QueueDefinition {}
+
 /// Summary of the deduplication ids and idempotency keys that a queue remembers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DedupSummary {
     pub(crate) count: u64,
     /// When a tick has to look for expired keys next. A key that was stored while the last tick
@@ -68,8 +70,7 @@ pub(crate) struct DedupSummary {
 
 /// The row that changes with almost every command: the counters, and the state of the default lane
 /// (see `lanes`).
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct CountersRow {
     pub(crate) counters: QueueCounters,
     pub(crate) default_lane: (Watermarks, ServiceTime),
@@ -83,8 +84,10 @@ pub(crate) struct CountersRow {
     pub(crate) retained_epoch: u32,
 }
 
+impl Tagged for CountersRow {}
+
 /// Counters over all lanes of a queue.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct QueueCounters {
     /// The counter from which the next message id is built.
     pub(crate) next_message: u64,

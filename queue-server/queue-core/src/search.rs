@@ -9,7 +9,7 @@
 //! entries.
 
 use bytes::Bytes;
-use machine::{Layout, RowSource, StoreFailure, TimestampMs};
+use machine::{RowSource, StoreFailure, Tagged, TimestampMs};
 
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
@@ -52,16 +52,16 @@ pub struct SearchFilter {
 }
 
 /// The last message that a search looked at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SearchCursor {
     /// A message with a position.
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     Position(u64),
     /// A leased message.
-    #[layout(tag = 2)]
+    #[bilrost(2)]
     Delivery(DeliveryNumber),
     /// A message that was sent with a delay.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Delayed {
         /// When the delay ends.
         due: TimestampMs,
@@ -69,9 +69,12 @@ pub enum SearchCursor {
         id: MessageId,
     },
     /// A half message.
-    #[layout(tag = 4)]
+    #[bilrost(4)]
     Half(MessageId),
 }
+
+machine::tagged_enum!(SearchCursor::Position(number));
+impl Tagged for SearchCursor {}
 
 /// The messages that a search looks at, before their bodies are read.
 #[derive(Clone, Debug, Default)]

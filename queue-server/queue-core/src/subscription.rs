@@ -2,7 +2,7 @@
 //! messages in a queue of its own. From there they are *pushed* to a URL, or *forwarded* to another
 //! queue.
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Tagged, TimestampMs};
 
 use crate::address::{BlockedReason, QueueAddress, check_group};
 use crate::attributes::{Attributes, DeadLetterCount, DeadLetterPolicy};
@@ -16,21 +16,23 @@ use crate::retry::RetryStrategy;
 use crate::topic::TopicAttributes;
 
 /// Where a subscription delivers its messages.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SubscriptionEndpoint {
     /// Into a queue.
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     Queue(QueueAddress),
     /// To a URL. The server receives from the subscription's queue and pushes the messages.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Http {
         /// Starts with `http://` or `https://` and contains no spaces.
         url: String,
     },
 }
 
+machine::tagged_enum!(SubscriptionEndpoint::Http { url });
+
 /// The contents of a push request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Enumeration)]
 pub enum NotifyFormat {
     /// A JSON object that contains the body.
     #[default]
@@ -39,8 +41,10 @@ pub enum NotifyFormat {
     Simplified = 2,
 }
 
+bilrost::empty_state_via_for_overwrite!(NotifyFormat);
+
 /// The attributes of a subscription.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SubscriptionAttributes {
     /// Where messages are delivered.
     pub endpoint: SubscriptionEndpoint,
@@ -59,7 +63,7 @@ pub struct SubscriptionAttributes {
 
 /// Changes to the attributes of a subscription. A field that is `None` leaves its attribute
 /// unchanged.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct SubscriptionChanges {
     /// See [`SubscriptionAttributes::endpoint`].
     pub endpoint: Option<SubscriptionEndpoint>,
@@ -68,8 +72,10 @@ pub struct SubscriptionChanges {
     /// See [`SubscriptionAttributes::format`].
     pub format: Option<NotifyFormat>,
     /// See [`SubscriptionAttributes::filters`]; an empty list removes them.
+    #[bilrost(encoding(packed))]
     pub filters: Option<Vec<String>>,
     /// See [`SubscriptionAttributes::dead_letter`]; `Some(None)` removes it.
+    #[bilrost(encoding(machine::Nested))]
     pub dead_letter: Option<Option<QueueAddress>>,
     /// See [`SubscriptionAttributes::secret`]. For a day, pushes are also signed with the previous
     /// secret.
@@ -77,7 +83,7 @@ pub struct SubscriptionChanges {
 }
 
 /// The failed deliveries of a subscription since the last successful one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DeliveryFailure {
     /// When the first one failed.
     pub since: TimestampMs,
@@ -91,8 +97,7 @@ pub struct DeliveryFailure {
 }
 
 /// A subscription in memory, and its row.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Subscription {
     pub(crate) topic: TopicId,
     /// The subscription's name.
@@ -103,6 +108,8 @@ pub(crate) struct Subscription {
     pub(crate) created: TimestampMs,
     pub(crate) modified: TimestampMs,
 }
+
+impl Tagged for Subscription {}
 
 impl SubscriptionAttributes {
     /// These attributes with `changes` applied.

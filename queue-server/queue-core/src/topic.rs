@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::filter::FilterKind;
 use crate::ids::QueueId;
@@ -20,7 +20,7 @@ use crate::limits::{
 use crate::refusal::Refusal;
 
 /// The attributes of a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TopicAttributes {
     /// Largest message: its body and its attributes.
     pub max_message_bytes: u32,
@@ -33,7 +33,7 @@ pub struct TopicAttributes {
 }
 
 /// Changes to the attributes of a topic. A field that is `None` leaves its attribute unchanged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct TopicChanges {
     /// See [`TopicAttributes::max_message_bytes`].
     pub max_message_bytes: Option<u32>,
@@ -44,8 +44,7 @@ pub struct TopicChanges {
 }
 
 /// The state of a topic that only management commands change.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TopicDefinition {
     /// The topic's name.
     pub(crate) name: String,
@@ -54,9 +53,10 @@ pub(crate) struct TopicDefinition {
     pub(crate) modified: TimestampMs,
 }
 
+impl Tagged for TopicDefinition {}
+
 /// The state of a topic that changes with every publish.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TopicCounters {
     /// The counter from which the next message id is built.
     pub(crate) next_message: u64,
@@ -65,6 +65,8 @@ pub(crate) struct TopicCounters {
     /// How far `next_message` was advanced without a publish, see `advance_ids` and `id_pool`.
     pub(crate) skipped: u64,
 }
+
+impl Tagged for TopicCounters {}
 
 /// One topic in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,6 @@
 //! command can return.
 
 use bytes::Bytes;
-use machine::Layout;
 
 use crate::ids::{QueueId, TopicId};
 use crate::message::Header;
@@ -14,13 +13,13 @@ use crate::topic::{TopicAttributes, TopicChanges};
 
 /// A command for topics or redrives. Each variant documents its reply, and its refusals in order of
 /// precedence.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum TopicCommand {
     /// Creates a topic. Reply: `TopicCreated`.
     ///
     /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`,
     /// `TopicExists`, `TooManyTopics`, `TokenFenced`.
-    #[layout(tag = 20)]
+    #[bilrost(tag(20), message)]
     Create {
         /// Its name. A queue may have the same name.
         name: String,
@@ -33,7 +32,7 @@ pub enum TopicCommand {
     /// too.
     ///
     /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`, `TopicMissing`.
-    #[layout(tag = 21)]
+    #[bilrost(tag(21), message)]
     Set {
         /// The topic's name.
         name: String,
@@ -43,7 +42,7 @@ pub enum TopicCommand {
     /// Deletes a topic. Reply: `Done`.
     ///
     /// Refuses: `NameInvalid`, `TopicMissing`, `TopicHasSubscriptions`.
-    #[layout(tag = 22)]
+    #[bilrost(tag(22), message)]
     Delete {
         /// The topic's name.
         name: String,
@@ -54,7 +53,7 @@ pub enum TopicCommand {
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `GroupOutOfRange`,
     /// `TopicMissing`, `SubscriptionExists`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
     /// `EndpointInvalid`, `EndpointQueueMissing`, `TooManySubscriptions`.
-    #[layout(tag = 23)]
+    #[bilrost(tag(23), message)]
     Subscribe {
         /// The topic's name.
         topic: String,
@@ -69,7 +68,7 @@ pub enum TopicCommand {
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing` (if it is changed), `GroupOutOfRange`,
     /// `TopicMissing`, `SubscriptionMissing`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
     /// `EndpointInvalid`, `EndpointQueueMissing` (if it is changed).
-    #[layout(tag = 24)]
+    #[bilrost(tag(24), message)]
     SetSubscription {
         /// The topic's name.
         topic: String,
@@ -81,7 +80,7 @@ pub enum TopicCommand {
     /// Deletes a subscription with its waiting messages. Reply: `Done`.
     ///
     /// Refuses: `NameInvalid`, `TopicMissing`, `SubscriptionMissing`.
-    #[layout(tag = 25)]
+    #[bilrost(tag(25), message)]
     Unsubscribe {
         /// The topic's name.
         topic: String,
@@ -94,7 +93,7 @@ pub enum TopicCommand {
     /// Refuses: `CountOutOfRange`, `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`,
     /// `SendTooLarge`, `QueueFull`, `NumbersExhausted`, `TopicMissing`, `TagsOutOfRange`,
     /// `RoutingKeyOutOfRange`, `NoSubscription`, `NothingMatches`, `PublishTooLarge`.
-    #[layout(tag = 26)]
+    #[bilrost(tag(26), message)]
     Publish {
         /// The topic.
         topic: TopicId,
@@ -107,7 +106,7 @@ pub enum TopicCommand {
     /// Refuses: `QueueMissing`, `HeadersOutOfRange`, `GroupOutOfRange`, `RedriveRunning`,
     /// `RateOutOfRange`, `RedriveToItself`, `RedriveTargetMissing`, `FilterUnusable`,
     /// `RedriveIdOutOfRange`, `QueueMigrating`.
-    #[layout(tag = 27)]
+    #[bilrost(tag(27), message)]
     Redrive {
         /// The queue.
         queue: QueueId,
@@ -117,7 +116,7 @@ pub enum TopicCommand {
     /// Stops a redrive. Messages that were moved stay where they are. Reply: `Done`.
     ///
     /// Refuses: `QueueMissing`, `RedriveMissing`.
-    #[layout(tag = 28)]
+    #[bilrost(tag(28), message)]
     StopRedrive {
         /// The queue.
         queue: QueueId,
@@ -129,7 +128,7 @@ pub enum TopicCommand {
     ///
     /// Refuses: `DedupIdOutOfRange`, then as `Publish`. If the key is
     /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.
-    #[layout(tag = 29)]
+    #[bilrost(tag(29), message)]
     PublishWithKey {
         /// The topic.
         topic: TopicId,
@@ -140,8 +139,10 @@ pub enum TopicCommand {
     },
 }
 
+machine::tagged_enum!(TopicCommand::Delete { name });
+
 /// A message to publish.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Publication {
     /// The body, followed by the attributes; see [`crate::append_attributes`].
     pub body: Bytes,

@@ -1,8 +1,6 @@
 //! The cumulative counters of a queue, for its status and its metrics. A *half message* is a
 //! transactional message that is neither committed nor rolled back yet.
 
-use machine::Layout;
-
 /// Defines the totals, and how those of two queues are added.
 macro_rules! totals {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -13,7 +11,7 @@ macro_rules! totals {
         /// `forwarded` + `given_up` + `redriven`. For a queue that is being migrated here, messages
         /// that have not arrived yet are missing from the right side of the equation. Retained
         /// messages are not migrated, and count as acked.
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
         pub struct QueueTotals {
             $($(#[$doc])* pub $name: u64,)*
         }

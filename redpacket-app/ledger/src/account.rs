@@ -6,7 +6,7 @@
 //!
 //! Invariant: an account's row does not grow with the number of its journal entries.
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Tagged, TimestampMs};
 
 use crate::ids::{AccountId, PacketId};
 use crate::limits::{MAX_BALANCE_FEN, MAX_CURRENCIES};
@@ -17,7 +17,6 @@ use crate::reply::{Effect, OperationResult};
 use crate::row_key::RowKey;
 use crate::statement::StatementTail;
 use crate::transaction::Transaction;
-use crate::varint;
 
 /// The first byte of a customer's [`AccountKey`].
 pub(crate) const CUSTOMER: u8 = 1;
@@ -27,27 +26,36 @@ const ISSUE: u8 = 4;
 const SUSPENSE: u8 = 5;
 
 /// An account of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Oneof)]
 pub enum AccountKey {
     /// The account of a user or merchant. Its available balance is never negative.
-    #[layout(tag = CUSTOMER)]
+    #[bilrost(1)]
     Customer(AccountId),
     /// The money of a packet that is neither claimed nor refunded. The escrow is in the payer's
     /// shard, and its balance is never negative.
-    #[layout(tag = ESCROW)]
+    #[bilrost(2)]
     Escrow(PacketId),
     /// What this shard owes to the given shard. It is negative if that shard owes money to this
     /// one.
-    #[layout(tag = CLEARING)]
+    #[bilrost(tag(3), message)]
     Clearing(GroupId, Currency),
     /// The counterpart of top-ups and withdrawals. A top-up debits it, so its balance is minus the
     /// net amount that has entered the ledger through this shard.
-    #[layout(tag = ISSUE)]
+    #[bilrost(4)]
     Issue(Currency),
     /// Money that could not be credited to its account, until an operator retries it.
-    #[layout(tag = SUSPENSE)]
+    #[bilrost(5)]
     Suspense(Currency),
 }
+
+machine::layout!(enum AccountKey {
+    CUSTOMER => Customer(account),
+    ESCROW => Escrow(packet),
+    CLEARING => Clearing(group, currency),
+    ISSUE => Issue(currency),
+    SUSPENSE => Suspense(currency),
+});
+machine::tagged_enum!(AccountKey::Customer(account));
 
 impl AccountKey {
     /// Appends the same bytes as [`Layout::encode`], without an allocation.
@@ -79,32 +87,31 @@ impl AccountKey {
 }
 
 /// The kind of a customer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum CustomerKind {
     /// A person.
-    #[layout(tag = 1)]
-    User,
+    User = 1,
     /// A shop.
-    #[layout(tag = 2)]
-    Merchant,
+    Merchant = 2,
 }
+
+bilrost::empty_state_via_for_overwrite!(CustomerKind);
 
 /// The status of an account: which transfers it allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum AccountStatus {
     /// Debits and credits are allowed.
-    #[layout(tag = 1)]
-    Open,
+    Open = 1,
     /// Only credits are allowed. Existing holds can still be posted.
-    #[layout(tag = 2)]
-    Frozen,
+    Frozen = 2,
     /// No transfers are allowed, permanently. The balance is zero.
-    #[layout(tag = 3)]
-    Closed,
+    Closed = 3,
 }
 
+bilrost::empty_state_via_for_overwrite!(AccountStatus);
+
 /// The fields of a customer's account. Invariant: `balance - held >= 0`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Customer {
     /// User or merchant.
     pub kind: CustomerKind,
@@ -118,13 +125,10 @@ pub struct Customer {
     /// applies.
     pub max_balance: Fen,
     /// Number of holds that debit or credit the account.
-    #[layout(with = varint)]
     pub holds: u32,
     /// Number of shares of packets that the customer has claimed and the ledger has not booked yet.
-    #[layout(with = varint)]
     pub pending_credits: u32,
     /// Number of packets paid by the account that have money in escrow.
-    #[layout(with = varint)]
     pub packets: u32,
     /// The newest lines of the account's statement.
     pub statement: StatementTail,
@@ -154,51 +158,50 @@ impl Customer {
 }
 
 /// The fields that depend on the kind of account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum AccountBody {
     /// For [`AccountKey::Customer`].
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     Customer(Customer),
     /// For [`AccountKey::Escrow`].
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Escrow {
         /// The account that paid for the packet. It is in the same shard as the escrow.
         payer: AccountId,
         /// The day on which the payment counts towards the payer's spending limit, in the format of
         /// [`crate::SpendingLimit::day`]. It is 0 if the payment does not count.
-        #[layout(with = varint)]
         limit_day: u64,
     },
     /// For [`AccountKey::Clearing`]. Each count is also the serial number of the last payment in
     /// its direction.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     Clearing {
         /// Payments sent to the other group.
-        #[layout(with = varint)]
         sent: u64,
         /// Payments received from the other group.
-        #[layout(with = varint)]
         received: u64,
     },
     /// For [`AccountKey::Issue`] and [`AccountKey::Suspense`].
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Internal,
 }
 
+machine::tagged_enum!(AccountBody::Internal);
+
 /// The row of an account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Account {
     /// The currency of the balance.
     pub currency: Currency,
     /// Credits minus debits.
     pub balance: Fen,
     /// The time of the command that created the account.
-    #[layout(with = varint)]
     pub opened: TimestampMs,
     /// The fields that depend on the kind of account.
     pub body: AccountBody,
 }
+
+impl Tagged for Account {}
 
 impl Account {
     /// An account without money.

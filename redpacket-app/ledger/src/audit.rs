@@ -18,7 +18,7 @@ mod totals;
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, Layout, LoadError, prefix_end};
+use machine::{GroupId, LoadError, Tagged, prefix_end};
 
 use self::checksum::Checksums;
 use crate::account::{Account, AccountKey};
@@ -38,8 +38,7 @@ use crate::view::LedgerView;
 
 /// What an audit has computed from the journal up to one entry. The default is the empty
 /// checkpoint, before the first entry.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct AuditCheckpoint {
     /// The last audited entry.
     pub last: JournalNumber,
@@ -48,14 +47,18 @@ pub struct AuditCheckpoint {
     /// The sums of the balances, without `held`.
     pub sums: BTreeMap<Currency, BalanceSums>,
     /// The balances of the clearing, issue and suspense accounts.
+    #[bilrost(encoding(map<general, machine::Wide>))]
     balances: BTreeMap<AccountKey, i128>,
     /// The number of payments to each other shard.
     pub sent: BTreeMap<(GroupId, Currency), u64>,
     /// The number of payments from each other shard.
     pub received: BTreeMap<(GroupId, Currency), u64>,
     /// The checksum of the balances of all escrows.
+    #[bilrost(encoding(machine::Wide))]
     escrows: u128,
 }
+
+impl Tagged for AuditCheckpoint {}
 
 /// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,47 +4,42 @@
 //! Invariant: a command declares every row that it may read, regardless of the effects of earlier
 //! commands. To declare a row is to list its key in [`Command::keys`].
 
-use machine::{Key, Layout};
+use machine::{Key, Tagged};
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, PendingCreditKey, TransferId};
-use crate::limits::{MAX_BATCH_ITEMS, MAX_BATCH_ITEMS_DECODED, MAX_TICK_HOLDS};
+use crate::limits::{MAX_BATCH_ITEMS, MAX_TICK_HOLDS};
 use crate::operation::{BatchItem, CreditShare, Operation};
 use crate::row_key::{KeyList, RowKey};
 use crate::rows;
 
-/// Bytes of a typical item: a transfer with a caller's reference.
-const ITEM_BYTES: usize = 80;
-/// Bytes of a batch without its items.
-const BATCH_HEADER_BYTES: usize = 8;
-/// Bytes that are enough for most commands other than batches.
-const SINGLE_COMMAND_BYTES: usize = 128;
-
 /// A command of a ledger shard.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(size_hint = Self::expected_bytes)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
     /// One operation.
-    #[layout(flatten)]
+    #[bilrost(67)]
     Single(Operation),
     /// Many operations, each with its own result. A batch with too many items is refused as a whole
     /// with `BatchTooLarge`.
-    #[layout(tag = 64)]
-    Batch(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<BatchItem>),
+    #[bilrost(64)]
+    Batch(Vec<BatchItem>),
     /// Ends the listed holds if they have expired by machine time. The leader proposes this
     /// command. A list that is too long is refused with `BatchTooLarge`.
-    #[layout(tag = 65)]
-    Tick(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<DueHold>),
+    #[bilrost(65)]
+    Tick(Vec<DueHold>),
     /// Stores the number of the last journal entry that was published to the journal topic. The
     /// number never decreases, and never exceeds the end of the journal.
-    #[layout(tag = 66)]
+    #[bilrost(66)]
     Published(JournalNumber),
 }
 
+machine::tagged_enum!(Command::Published(number));
+impl Tagged for Command {}
+
 /// An expired hold (a reservation of money). The accounts are named so that a `Tick` can declare
 /// their rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DueHold {
     /// The hold.
     pub hold: TransferId,
@@ -55,14 +50,6 @@ pub struct DueHold {
 }
 
 impl Command {
-    fn expected_bytes(&self) -> usize {
-        if let Self::Batch(items) = self {
-            items.len().saturating_mul(ITEM_BYTES).saturating_add(BATCH_HEADER_BYTES)
-        } else {
-            SINGLE_COMMAND_BYTES
-        }
-    }
-
     /// Whether the command has more items than allowed. Such a command still decodes, so that it is
     /// refused and does not halt the group.
     pub(crate) const fn is_too_large(&self) -> bool {

@@ -21,12 +21,12 @@
 //! record blocks all records after it.
 
 use bytes::Bytes;
-use machine::{Destination, GroupId, Key, Layout, OutboxStream, TimestampMs};
+use machine::{Destination, GroupId, Key, Layout, OutboxStream, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{
-    AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, memo,
+    AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId,
 };
 use crate::money::{Fen, Money};
 use crate::operation::{CrossShardTransfer, Transfer};
@@ -34,10 +34,10 @@ use crate::order::PAYMENT_CODE;
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
 use crate::row_key::RowKey;
+use crate::rows;
 use crate::suspense::IncomingCredit;
 use crate::transaction::{Posting, Transaction};
 use crate::transfer::check_code;
-use crate::{rows, varint};
 
 /// The outbox stream of order events. `PacketPaid` records use the default stream, so slow order
 /// events do not delay new packets.
@@ -45,18 +45,20 @@ pub const ORDER_EVENTS: OutboxStream = OutboxStream(1);
 
 /// Identifies a payment between two shards. No two payments with the same source and target have
 /// the same id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Oneof)]
 pub enum PaymentId {
     /// A share of a red packet.
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     Share(ShareId),
     /// A transfer.
-    #[layout(tag = 2)]
+    #[bilrost(2)]
     Transfer(TransferId),
     /// A transfer that is returned, because its target could not credit it.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Reversal(TransferId),
 }
+
+machine::tagged_enum!(PaymentId::Share(share));
 
 impl PaymentId {
     /// The idempotency key in the shard that receives the payment from `source`.
@@ -71,11 +73,11 @@ impl PaymentId {
 }
 
 /// A record of the outbox.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum LedgerRecord {
     /// An event for the app's servers: a packet was paid for. They create it from
     /// [`crate::LedgerView::paid_packet`].
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     PacketPaid {
         /// The group with the escrow.
         group: GroupId,
@@ -83,7 +85,7 @@ pub enum LedgerRecord {
         packet: PacketId,
     },
     /// Money for a customer of another shard.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Payment {
         /// The shard that sent it.
         source: GroupId,
@@ -99,19 +101,17 @@ pub enum LedgerRecord {
         /// The code of the transfer. A reversal has the number of the [`Refusal`] that caused it.
         code: u16,
         /// The caller's reference.
-        #[layout(with = memo)]
+        #[bilrost(encoding(machine::Wide))]
         memo: u128,
         /// The sequence number among the payments in this currency from the source to the target.
         /// It starts at 1 and has no gaps.
-        #[layout(with = varint)]
         serial: u64,
         /// The day on which the payment counts towards the payer's spending limit, in the format of
         /// [`crate::SpendingLimit::day`]. It is 0 if the payment does not count.
-        #[layout(with = varint)]
         limit_day: u64,
     },
     /// An event for the app's servers: an order was paid.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     OrderPaid {
         /// The merchant's group.
         group: GroupId,
@@ -129,7 +129,7 @@ pub enum LedgerRecord {
         number: Bytes,
     },
     /// An event for the app's servers: an order was refunded in whole or in part.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     OrderRefunded {
         /// The merchant's group.
         group: GroupId,
@@ -149,6 +149,9 @@ pub enum LedgerRecord {
         refund: Bytes,
     },
 }
+
+machine::tagged_enum!(LedgerRecord::PacketPaid { group, packet });
+impl Tagged for LedgerRecord {}
 
 /// Appends the keys of the rows that [`Transaction::receive`] reads for `record`.
 pub(crate) fn record_keys(record: &Bytes, keys: &mut Vec<Key>) {

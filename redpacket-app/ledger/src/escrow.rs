@@ -16,7 +16,7 @@
 //! lost, repeated or forged message cannot change what was paid.
 
 use bytes::Bytes;
-use machine::{GroupId, Layout, LoadError, TimestampMs, prefix_end};
+use machine::{GroupId, Layout, LoadError, Tagged, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
@@ -34,12 +34,13 @@ use crate::view::LedgerView;
 
 /// The row of a paid packet. It is deleted when the escrow is empty. The other fields of a
 /// [`PaidPacket`] are in the escrow account.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct PaidPacketRow {
     pub(crate) order: OrderId,
     pub(crate) details: Bytes,
 }
+
+impl Tagged for PaidPacketRow {}
 
 /// A paid packet with money in escrow.
 #[derive(Clone, Debug, PartialEq, Eq)]

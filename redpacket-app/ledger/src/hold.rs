@@ -10,13 +10,13 @@
 //! until a `Tick` command from the leader deletes the hold. So a late tick keeps money reserved for
 //! longer, but it never allows the money to be spent twice.
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey};
 use crate::command::DueHold;
 use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
 use crate::idempotency::{IdempotencyKey, StoredResult};
-use crate::ids::{AccountId, TransferId, memo};
+use crate::ids::{AccountId, TransferId};
 use crate::limits::MAX_HOLD_MS;
 use crate::money::{Fen, Money};
 use crate::operation::{Hold, PostHold, VoidHold};
@@ -27,8 +27,7 @@ use crate::transaction::{Posting, Transaction};
 use crate::transfer::check_code;
 
 /// A hold that has not ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ActiveHold {
     /// The account that will pay.
     pub debit: AccountId,
@@ -43,9 +42,11 @@ pub struct ActiveHold {
     /// The caller's code for the kind of transfer.
     pub code: u16,
     /// The caller's reference.
-    #[layout(with = memo)]
+    #[bilrost(encoding(machine::Wide))]
     pub memo: u128,
 }
+
+impl Tagged for ActiveHold {}
 
 impl ActiveHold {
     /// The account of this shard that is credited when the hold is posted: the payee, or the
@@ -61,12 +62,13 @@ impl ActiveHold {
 
 /// The value of a row in the index of holds by deadline. A `Tick` command must name the accounts of
 /// each expired hold, and the leader copies them from here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct HoldAccounts {
     pub(crate) debit: AccountId,
     pub(crate) credit: AccountKey,
 }
+
+impl Tagged for HoldAccounts {}
 
 impl Transaction<'_> {
     pub(crate) fn hold(&mut self, hold: &Hold) -> OperationResult {

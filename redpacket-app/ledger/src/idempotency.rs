@@ -128,8 +128,10 @@ impl Layout for IdempotencyKey {
 
 /// The first half of a SHA-256 digest. It distinguishes a repeated operation from the reuse of an
 /// id.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint(pub [u8; 16]);
+
+machine::newtype!(Fingerprint([u8; 16]));
 
 impl Fingerprint {
     pub(crate) fn of(bytes: &[u8]) -> Self {
@@ -141,7 +143,7 @@ impl Fingerprint {
 }
 
 /// The record that is stored permanently under an idempotency key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredResult {
     /// What the operation did. Every repeat gets this effect as its result.
     pub effect: Effect,
@@ -149,3 +151,5 @@ pub struct StoredResult {
     /// order and for a sent reversal, where it is never compared.
     pub fingerprint: Fingerprint,
 }
+
+machine::layout!(struct StoredResult { effect, fingerprint });

@@ -1,26 +1,36 @@
 //! The identifiers of the ledger, and the function that assigns an account to a shard.
 
-use machine::{GroupId, Layout, mix_bits};
+use machine::{GroupId, mix_bits};
 
 /// A customer's account. Any number, chosen by the caller.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u128);
 
+machine::newtype!(AccountId(u128));
+
 /// A red packet and its escrow account. Chosen by the caller.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PacketId(pub u128);
 
+machine::newtype!(PacketId(u128));
+
 /// An order: either a user's order to pay for a red packet, or an order that a merchant placed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u128);
 
+machine::newtype!(OrderId(u128));
+
 /// A transfer or a hold. Chosen by the caller. It is also the idempotency key, which never expires.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u128);
 
+machine::newtype!(TransferId(u128));
+
 /// The position of an entry in the journal of a shard. Numbers start at 1 and have no gaps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JournalNumber(pub u64);
+
+machine::newtype!(JournalNumber(u64));
 
 impl JournalNumber {
     /// The next number.
@@ -31,7 +41,7 @@ impl JournalNumber {
 }
 
 /// One share of a red packet: the part of its money that one user claims.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bilrost::Message)]
 pub struct ShareId {
     /// The packet.
     pub packet: PacketId,
@@ -39,8 +49,10 @@ pub struct ShareId {
     pub share: u32,
 }
 
+machine::layout!(struct ShareId { packet, share });
+
 /// Identifies a pending credit: a share that was claimed but is not booked to the account yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub struct PendingCreditKey {
     /// The account that will be credited. It is in this shard.
     pub account: AccountId,
@@ -50,22 +62,7 @@ pub struct PendingCreditKey {
     pub share: ShareId,
 }
 
-/// The encoding of a `memo` field, a number that the caller attaches to a transfer. Most memos are
-/// zero, which takes only one byte.
-pub(crate) mod memo {
-    use machine::{DecodeError, Reader, Writer};
-
-    pub(crate) fn encode(memo: &u128, out: &mut Writer) {
-        out.bool(*memo != 0);
-        if *memo != 0 {
-            out.u128(*memo);
-        }
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<u128, DecodeError> {
-        if input.bool()? { input.u128() } else { Ok(0) }
-    }
-}
+machine::layout!(struct PendingCreditKey { account, source, share });
 
 /// Selects the group that holds `account`. The order of `groups` does not matter. If `groups` is
 /// empty, returns [`GroupId::DIRECTORY`], which holds no accounts.

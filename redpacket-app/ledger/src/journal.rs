@@ -165,8 +165,10 @@ impl JournalEntry {
 }
 
 /// The hash of the journal up to the end of a page.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChainHash(pub [u8; 32]);
+
+machine::newtype!(ChainHash([u8; 32]));
 
 impl ChainHash {
     /// The hash of the page that follows `previous`. `body` is given in parts.

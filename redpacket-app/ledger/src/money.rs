@@ -51,6 +51,8 @@ impl core::fmt::Display for Fen {
     }
 }
 
+machine::proxied!(Fen as i64, Varint, |fen| fen.0, |fen| Some(Self(fen)));
+
 /// A zigzag varint: the sign is the lowest bit, so that small negative amounts are short.
 impl Layout for Fen {
     fn encode(&self, out: &mut Writer) {
@@ -64,8 +66,10 @@ impl Layout for Fen {
 }
 
 /// The numeric code of a currency. Source: ISO 4217.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Currency(pub u16);
+
+machine::newtype!(Currency(u16));
 
 impl Currency {
     /// Renminbi yuan.
@@ -73,13 +77,15 @@ impl Currency {
 }
 
 /// An amount in a currency.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Money {
     /// The amount.
     pub amount: Fen,
     /// The currency.
     pub currency: Currency,
 }
+
+machine::layout!(struct Money { amount, currency });
 
 impl Money {
     /// `fen` hundredths of a yuan.

@@ -10,99 +10,102 @@
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
 
 use bytes::Bytes;
-use machine::{GroupId, Layout};
+use machine::{GroupId, Tagged};
 
 use crate::account::{AccountKey, CustomerKind};
 use crate::idempotency::{Fingerprint, IdempotencyKey};
 use crate::ids::{
-    AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, memo,
+    AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId,
 };
 use crate::money::{Currency, Fen, Money};
 
 /// An operation on the ledger.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Operation {
     /// See [`OpenAccount`].
-    #[layout(tag = 1)]
+    #[bilrost(1)]
     OpenAccount(OpenAccount),
     /// Closes a customer's account forever.
     ///
     /// Refuses: `AccountUnknown`, `HasHolds`, `HasPendingCredits`, `HasLivePackets`,
     /// `BalanceNotZero`.
-    #[layout(tag = 2)]
+    #[bilrost(2)]
     CloseAccount(AccountId),
     /// Moves money from the issue account to a customer.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Fund(ExternalTransfer),
     /// Moves money from a customer to the issue account.
-    #[layout(tag = 4)]
+    #[bilrost(4)]
     Withdraw(ExternalTransfer),
     /// See [`Transfer`].
-    #[layout(tag = 5)]
+    #[bilrost(5)]
     Transfer(Transfer),
     /// See [`Hold`].
-    #[layout(tag = 6)]
+    #[bilrost(6)]
     Hold(Hold),
     /// See [`PostHold`].
-    #[layout(tag = 7)]
+    #[bilrost(7)]
     PostHold(PostHold),
     /// See [`VoidHold`].
-    #[layout(tag = 8)]
+    #[bilrost(8)]
     VoidHold(VoidHold),
     /// See [`PayPacket`].
-    #[layout(tag = 9)]
+    #[bilrost(9)]
     PayPacket(PayPacket),
     /// Resolves a `PayPacket` with an unknown outcome. If the order was paid, returns the result of
     /// that payment. Otherwise cancels the order, so that a late payment is refused.
-    #[layout(tag = 10)]
+    #[bilrost(10)]
     SettleOrCancel(OrderId),
     /// See [`CreditShare`].
-    #[layout(tag = 11)]
+    #[bilrost(11)]
     CreditShare(CreditShare),
     /// See [`RefundPacket`].
-    #[layout(tag = 12)]
+    #[bilrost(12)]
     RefundPacket(RefundPacket),
     /// See [`AddPendingCredit`].
-    #[layout(tag = 13)]
+    #[bilrost(13)]
     AddPendingCredit(AddPendingCredit),
     /// Removes a pending credit from the index of its account.
-    #[layout(tag = 14)]
+    #[bilrost(14)]
     RemovePendingCredit(PendingCreditKey),
     /// See [`RetrySuspenseItem`].
-    #[layout(tag = 15)]
+    #[bilrost(15)]
     RetrySuspenseItem(RetrySuspenseItem),
     /// See [`CrossShardTransfer`].
-    #[layout(tag = 16)]
+    #[bilrost(16)]
     CrossShardTransfer(CrossShardTransfer),
     /// See [`RestrictAccount`].
-    #[layout(tag = 17)]
+    #[bilrost(17)]
     RestrictAccount(RestrictAccount),
     /// See [`SetSpendingLimit`].
-    #[layout(tag = 18)]
+    #[bilrost(18)]
     SetSpendingLimit(SetSpendingLimit),
     /// See [`PlaceOrder`].
-    #[layout(tag = 19)]
+    #[bilrost(19)]
     PlaceOrder(PlaceOrder),
     /// See [`PayOrder`].
-    #[layout(tag = 20)]
+    #[bilrost(20)]
     PayOrder(PayOrder),
     /// See [`CloseOrder`].
-    #[layout(tag = 21)]
+    #[bilrost(21)]
     CloseOrder(CloseOrder),
     /// See [`RefundOrder`].
-    #[layout(tag = 22)]
+    #[bilrost(22)]
     RefundOrder(RefundOrder),
     /// See [`SetPasswordHash`].
-    #[layout(tag = 23)]
+    #[bilrost(23)]
     SetPasswordHash(SetPasswordHash),
     /// Counts an attempt at a payment password before the hash is compared. Refuses:
     /// `PasswordLocked`.
-    #[layout(tag = 24)]
+    #[bilrost(24)]
     BeginPasswordCheck(PasswordCheck),
     /// Resets the attempt counter after a correct password.
-    #[layout(tag = 25)]
+    #[bilrost(25)]
     ClearPasswordChecks(PasswordCheck),
 }
+
+machine::tagged_enum!(Operation::CloseAccount(account));
+impl Tagged for Operation {}
 
 impl Operation {
     /// The key under which the operation is applied once. Returns `None` for operations that move
@@ -171,7 +174,7 @@ impl Operation {
 }
 
 /// One operation of a batch.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct BatchItem {
     /// Whether this item is linked to the next one. Linked items form a chain, which is applied as
     /// a whole or not at all. A chain ends at its first item that is not linked.
@@ -195,7 +198,7 @@ impl BatchItem {
 /// Opens a customer's account.
 ///
 /// Refuses: `AccountClosed`, `AccountDiffers`, `TooManyCurrencies`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OpenAccount {
     /// The account.
     pub account: AccountId,
@@ -209,7 +212,7 @@ pub struct OpenAccount {
 /// concurrent changes of different fields do not overwrite each other.
 ///
 /// Refuses: `LimitInvalid`, `AccountUnknown`, `AccountClosed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RestrictAccount {
     /// The account.
     pub account: AccountId,
@@ -225,7 +228,7 @@ pub struct RestrictAccount {
 /// value.
 ///
 /// Refuses: `LimitInvalid`, `AccountUnknown`, `AccountClosed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetSpendingLimit {
     /// The account.
     pub account: AccountId,
@@ -238,12 +241,13 @@ pub struct SetSpendingLimit {
 }
 
 /// An attempt at a payment password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PasswordCheck {
     /// The account.
     pub account: AccountId,
     /// What the password is for. Each scope has its own counter, so guesses in one scope do not
     /// lock the others.
+    #[bilrost(encoding(machine::Wide))]
     pub scope: u128,
     /// Set for an unknown username. Counters for such names share a fixed number of slots, so they
     /// cannot fill the store. If this attempt creates a counter, it replaces the counter in this
@@ -255,7 +259,7 @@ pub struct PasswordCheck {
 /// Sets the hash of an account's payment password.
 ///
 /// Refuses: `DetailsTooLarge`, `AccountUnknown`, `AccountClosed`, `PasswordChanged`.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetPasswordHash {
     /// The account.
     pub account: AccountId,
@@ -272,7 +276,7 @@ pub struct SetPasswordHash {
 /// `CreditClosed`, `CurrencyMismatch`, `MaxBalanceExceeded`, `BalanceLimit`. For `Withdraw`:
 /// `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DebitUnknown`, `DebitClosed`, `DebitFrozen`,
 /// `CurrencyMismatch`, `InsufficientFunds`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ExternalTransfer {
     /// Idempotency key.
     pub id: TransferId,
@@ -281,7 +285,7 @@ pub struct ExternalTransfer {
     /// The amount.
     pub money: Money,
     /// The caller's reference.
-    #[layout(with = memo)]
+    #[bilrost(encoding(machine::Wide))]
     pub memo: u128,
 }
 
@@ -290,7 +294,7 @@ pub struct ExternalTransfer {
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `SameAccount`, `DebitUnknown`,
 /// `CreditUnknown`, `DebitClosed`, `CreditClosed`, `DebitFrozen`, `CurrencyMismatch`,
 /// `InsufficientFunds`, `MaxBalanceExceeded`, `CodeReserved`, `BalanceLimit`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Transfer {
     /// Idempotency key.
     pub id: TransferId,
@@ -303,7 +307,7 @@ pub struct Transfer {
     /// The caller's code for the kind of transfer.
     pub code: u16,
     /// The caller's reference.
-    #[layout(with = memo)]
+    #[bilrost(encoding(machine::Wide))]
     pub memo: u128,
 }
 
@@ -313,7 +317,7 @@ pub struct Transfer {
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `SameAccount`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
 /// `CodeReserved`, `BalanceLimit`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CrossShardTransfer {
     /// The transfer. Only its debit account is in this shard.
     pub transfer: Transfer,
@@ -330,7 +334,7 @@ pub struct CrossShardTransfer {
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DurationInvalid`, `GroupInvalid`,
 /// `SameAccount`, `DebitUnknown`, `CreditUnknown`, `DebitClosed`, `CreditClosed`, `DebitFrozen`,
 /// `CurrencyMismatch`, `InsufficientFunds`, `MaxBalanceExceeded`, `CodeReserved`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Hold {
     /// Idempotency key and id of the hold.
     pub id: TransferId,
@@ -347,7 +351,7 @@ pub struct Hold {
     /// The caller's code for the kind of transfer.
     pub code: u16,
     /// The caller's reference.
-    #[layout(with = memo)]
+    #[bilrost(encoding(machine::Wide))]
     pub memo: u128,
 }
 
@@ -356,7 +360,7 @@ pub struct Hold {
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `HoldUnknown`, `HoldEnded`,
 /// `HoldDiffers`, `AmountExceedsHold`, `BalanceLimit`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PostHold {
     /// Idempotency key.
     pub id: TransferId,
@@ -373,7 +377,7 @@ pub struct PostHold {
 /// Ends a hold without a payment.
 ///
 /// Refuses: `IdReused`, `HoldUnknown`, `HoldEnded`, `HoldDiffers`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct VoidHold {
     /// Idempotency key.
     pub id: TransferId,
@@ -390,7 +394,7 @@ pub struct VoidHold {
 /// Refuses: `IdReused`, `OrderCancelled`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `PacketExists`,
 /// `InsufficientFunds`, `PaymentLimit`, `DayLimit`.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PayPacket {
     /// Idempotency key.
     pub order: OrderId,
@@ -412,7 +416,7 @@ pub struct PayPacket {
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `PacketUnknown`,
 /// `CurrencyMismatch`, `PayerDiffers`, `InsufficientEscrow`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CreditShare {
     /// The share.
     pub share: ShareId,
@@ -431,7 +435,7 @@ pub struct CreditShare {
 ///
 /// Refuses: `AlreadyRefunded`, `AmountNotPositive`, `AmountTooLarge`, `PacketUnknown`,
 /// `CurrencyMismatch`, `PayerDiffers`, `InsufficientEscrow`, `BalanceLimit`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RefundPacket {
     /// The packet.
     pub packet: PacketId,
@@ -449,7 +453,7 @@ pub struct RefundPacket {
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `AccountUnknown`, `AccountClosed`,
 /// `CurrencyMismatch`, `TooManyPendingCredits`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct AddPendingCredit {
     /// The share and its account.
     pub key: PendingCreditKey,
@@ -465,7 +469,7 @@ pub struct AddPendingCredit {
 ///
 /// Refuses: `IdReused`, `GroupInvalid`, `SuspenseItemUnknown`, `CreditUnknown`, `CreditClosed`,
 /// `CurrencyMismatch`, `MaxBalanceExceeded`, `BalanceLimit`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RetrySuspenseItem {
     /// Idempotency key.
     pub id: TransferId,
@@ -483,7 +487,7 @@ pub struct RetrySuspenseItem {
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`,
 /// `DurationInvalid`, `AccountUnknown`, `AccountClosed`, `CurrencyMismatch`, `NotMerchant`.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PlaceOrder {
     /// The caller derives it from the merchant and the merchant's order number.
     pub order: OrderId,
@@ -507,7 +511,7 @@ pub struct PlaceOrder {
 /// `CurrencyMismatch`, `InsufficientFunds`, `MaxBalanceExceeded`, `PaymentLimit`, `DayLimit`,
 /// `BalanceLimit`; for an order in this shard also `OrderUnknown`, `MerchantDiffers`,
 /// `OrderDiffers`, `OrderPaid`, `OrderClosed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PayOrder {
     /// Idempotency key. The caller derives it from the order and the payer.
     pub id: TransferId,
@@ -526,7 +530,7 @@ pub struct PayOrder {
 /// Closes an order, so that it can no longer be paid.
 ///
 /// Refuses: `OrderUnknown`, `MerchantDiffers`, `OrderPaid`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CloseOrder {
     /// The order.
     pub order: OrderId,
@@ -543,7 +547,7 @@ pub struct CloseOrder {
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`, `GroupInvalid`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
 /// `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`, `OrderDiffers`, `RefundTooLarge`.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RefundOrder {
     /// Idempotency key. The caller derives it from the order and the refund number.
     pub id: TransferId,

@@ -17,7 +17,7 @@
 //! exceed the payment.
 
 use bytes::Bytes;
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{AccountKey, CustomerKind};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
@@ -30,9 +30,9 @@ use crate::money::{Fen, Money};
 use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
+use crate::rows;
 use crate::suspense::IncomingCredit;
 use crate::transaction::{Posting, Transaction};
-use crate::{rows, varint};
 
 /// The transfer code of an order's payment. The memo of such an entry is the order id.
 pub const PAYMENT_CODE: u16 = 0xff01;
@@ -42,49 +42,46 @@ pub const REFUND_CODE: u16 = 0xff02;
 const _: () = assert!(MAX_CODE < PAYMENT_CODE && MAX_CODE < REFUND_CODE);
 
 /// The payment of an order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OrderPayment {
     /// The account that paid.
     pub payer: AccountId,
     /// The payer's group.
     pub from: GroupId,
     /// The journal entry that credited the merchant.
-    #[layout(with = varint)]
     pub entry: JournalNumber,
     /// Machine time of that entry.
-    #[layout(with = varint)]
     pub at: TimestampMs,
     /// The sum of all refunds.
     pub refunded: Fen,
 }
 
 /// The stored state of an order. [`Order::state_at`] also considers its deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum OrderState {
     /// It can be paid.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Open,
     /// It was closed at this machine time, without a payment.
-    #[layout(tag = 2)]
-    Closed(#[layout(with = varint)] TimestampMs),
+    #[bilrost(2)]
+    Closed(TimestampMs),
     /// It is paid.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Paid(OrderPayment),
 }
 
+machine::tagged_enum!(OrderState::Open);
+
 /// The row of an order.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Order {
     /// The account to pay.
     pub merchant: AccountId,
     /// The amount.
     pub money: Money,
     /// Machine time at which it was placed.
-    #[layout(with = varint)]
     pub placed: TimestampMs,
     /// Machine time at which it expires.
-    #[layout(with = varint)]
     pub deadline: TimestampMs,
     /// The merchant's order number.
     pub number: Bytes,
@@ -93,6 +90,8 @@ pub struct Order {
     /// The state.
     pub state: OrderState,
 }
+
+impl Tagged for Order {}
 
 impl Order {
     /// The state at `now`. An open order is closed from its deadline on.

@@ -15,20 +15,21 @@
 //! Invariant: a counter refers to a slot if and only if that slot refers to the counter.
 
 use bytes::Bytes;
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::idempotency::Fingerprint;
 use crate::limits::{MAX_PASSWORD_HASH_BYTES, PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
 use crate::operation::{PasswordCheck, SetPasswordHash};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
+use crate::rows;
 use crate::transaction::Transaction;
-use crate::{rows, varint};
 
 /// The hash of a payment password. Its format is defined by the servers.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PasswordHash(pub Bytes);
+
+impl Tagged for PasswordHash {}
 
 impl PasswordHash {
     /// A digest of the hash. [`SetPasswordHash::previous`] uses it to name the hash that is
@@ -40,22 +41,22 @@ impl PasswordHash {
 }
 
 /// The counter of attempts since the last correct password.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct PasswordAttempts {
-    #[layout(with = varint)]
     count: u32,
     /// Machine time of the last attempt.
-    #[layout(with = varint)]
     last: TimestampMs,
     /// The slot that this counter occupies. Only counters of unknown usernames have one.
     slot: Option<u32>,
 }
 
+impl Tagged for PasswordAttempts {}
+
 /// The row of a slot: the attempt that created the counter in this slot.
-#[derive(Layout)]
-#[layout(version = 1)]
+#[derive(bilrost::Message)]
 struct SlotOwner(PasswordCheck);
+
+impl Tagged for SlotOwner {}
 
 impl PasswordAttempts {
     /// Machine time from which the next attempt is allowed.

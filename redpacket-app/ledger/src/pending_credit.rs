@@ -5,7 +5,7 @@
 //! The index moves no money. An entry is removed when its credit is booked, even if the account
 //! cannot take the money and it goes to the suspense account instead.
 
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::idempotency::IdempotencyKey;
 use crate::ids::PendingCreditKey;
@@ -18,14 +18,15 @@ use crate::rows;
 use crate::transaction::Transaction;
 
 /// A credit on its way to an account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PendingCredit {
     /// The amount.
     pub money: Money,
     /// Machine time at which it was added to the index.
     pub since: TimestampMs,
 }
+
+impl Tagged for PendingCredit {}
 
 impl Transaction<'_> {
     /// Adds a credit to the index. If the credit was booked already, nothing is added, and the

@@ -3,69 +3,82 @@
 //! Invariant: a repeat of a successful operation gets the effect of its first application, if the
 //! operation has an idempotency key.
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::ids::JournalNumber;
-use crate::limits::MAX_BATCH_ITEMS;
 use crate::refusal::Refusal;
 use crate::varint;
 
-/// Bytes of a typical result: two tags, and a number below 2^35.
-const RESULT_BYTES: usize = 7;
-/// Upper bound on the size of a reply, not counting its results.
-const HEADER_BYTES: usize = 32;
-
 /// What an operation did. The journal entry with the given number has the details.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Effect {
     /// The money is in the credit account.
-    #[layout(tag = 1)]
-    Booked(#[layout(with = varint)] JournalNumber),
+    #[bilrost(1)]
+    Booked(JournalNumber),
     /// The money was debited and is on its way to another group.
-    #[layout(tag = 2)]
-    Sent(#[layout(with = varint)] JournalNumber),
+    #[bilrost(2)]
+    Sent(JournalNumber),
     /// The account could not be credited. The money waits in the suspense account for an operator.
-    #[layout(tag = 3)]
-    InSuspense(#[layout(with = varint)] JournalNumber),
+    #[bilrost(3)]
+    InSuspense(JournalNumber),
     /// The money is reserved.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Held,
     /// The hold ended without a payment.
-    #[layout(tag = 5)]
+    #[bilrost(tag(5), message)]
     Voided,
     /// The order for a packet is cancelled, so it can no longer be paid.
-    #[layout(tag = 6)]
+    #[bilrost(tag(6), message)]
     Cancelled,
     /// The account is open, or the order is placed.
-    #[layout(tag = 7)]
+    #[bilrost(tag(7), message)]
     Opened,
     /// The account or the order is closed.
-    #[layout(tag = 8)]
+    #[bilrost(tag(8), message)]
     Closed,
     /// The pending credit was added to its account's index, or was already in it.
-    #[layout(tag = 9)]
+    #[bilrost(tag(9), message)]
     PendingCreditAdded,
     /// The pending credit was removed from its account's index, or was not in it.
-    #[layout(tag = 10)]
+    #[bilrost(tag(10), message)]
     PendingCreditRemoved,
     /// The account's limits or password hash are set.
-    #[layout(tag = 11)]
+    #[bilrost(tag(11), message)]
     Updated,
     /// The payment from another group could not be credited and is on its way back.
-    #[layout(tag = 12)]
-    Reversed(#[layout(with = varint)] JournalNumber),
+    #[bilrost(12)]
+    Reversed(JournalNumber),
     /// Stored for a hold that was posted, with the journal entry that `PostHold` booked. Never
     /// returned in a reply: a repeat of the hold gets [`Self::Held`].
-    #[layout(tag = 13)]
-    Posted(#[layout(with = varint)] JournalNumber),
+    #[bilrost(13)]
+    Posted(JournalNumber),
     /// Stored for a refused operation if every repeat of it must be refused too. Never returned in
     /// a reply: a repeat gets the refusal as an error.
-    #[layout(tag = 14)]
+    #[bilrost(14)]
     Refused(Refusal),
     /// The account's count of payment password attempts was incremented or reset.
-    #[layout(tag = 15)]
+    #[bilrost(tag(15), message)]
     Counted,
 }
+
+machine::layout!(enum Effect {
+    1 => Booked(number with varint),
+    2 => Sent(number with varint),
+    3 => InSuspense(number with varint),
+    4 => Held,
+    5 => Voided,
+    6 => Cancelled,
+    7 => Opened,
+    8 => Closed,
+    9 => PendingCreditAdded,
+    10 => PendingCreditRemoved,
+    11 => Updated,
+    12 => Reversed(number with varint),
+    13 => Posted(number with varint),
+    14 => Refused(refusal),
+    15 => Counted,
+});
+machine::tagged_enum!(Effect::Held);
 
 impl Effect {
     /// The journal entry that was booked under the same idempotency key, if there is one.
@@ -87,40 +100,34 @@ impl Effect {
 pub type OperationResult = Result<Effect, Refusal>;
 
 /// The reply to a command.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(size_hint = Self::expected_bytes)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Reply {
     /// Machine time of the command.
-    #[layout(with = varint)]
     pub at: TimestampMs,
     /// The first journal number that this command could use. Lower numbers belong to earlier
     /// commands.
-    #[layout(with = varint)]
     pub first: JournalNumber,
     /// The result.
     pub body: ReplyBody,
 }
 
-impl Reply {
-    fn expected_bytes(&self) -> usize {
-        let results = if let ReplyBody::Batch(results) = &self.body { results.len() } else { 1 };
-        results.saturating_mul(RESULT_BYTES).saturating_add(HEADER_BYTES)
-    }
-}
+impl Tagged for Reply {}
 
 /// The part of a reply that depends on the kind of command.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum ReplyBody {
     /// For a single operation, and for a command that is refused as a whole.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), encoding(machine::Nested))]
     Single(OperationResult),
     /// For a batch: one result for each item, in order.
-    #[layout(tag = 2)]
-    Batch(#[layout(max = MAX_BATCH_ITEMS)] Vec<OperationResult>),
+    #[bilrost(tag(2), encoding(packed<machine::Nested>))]
+    Batch(Vec<OperationResult>),
     /// For [`crate::Command::Tick`]: the number of expired holds that it ended.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Ticked(u32),
     /// For [`crate::Command::Published`]: the last published journal entry.
-    #[layout(tag = 4)]
-    Published(#[layout(with = varint)] JournalNumber),
+    #[bilrost(4)]
+    Published(JournalNumber),
 }
+
+machine::tagged_enum!(ReplyBody::Ticked(number));

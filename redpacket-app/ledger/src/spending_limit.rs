@@ -7,7 +7,7 @@
 //! the order could not be paid, or the packet was never created. Ordinary refunds of packets and
 //! orders do not change the spent amount.
 
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::account::check_limit;
 use crate::ids::AccountId;
@@ -15,8 +15,8 @@ use crate::money::Fen;
 use crate::operation::SetSpendingLimit;
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
+use crate::rows;
 use crate::transaction::Transaction;
-use crate::{rows, varint};
 
 /// A day begins at midnight in China, which is UTC+8.
 const UTC_OFFSET_MS: u64 = 8 * 3_600_000;
@@ -28,19 +28,19 @@ const fn day_of(now: TimestampMs) -> u64 {
 }
 
 /// The limits of an account, and what it paid on the day of its last payment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct SpendingLimit {
     /// The maximum amount of one payment, or 0 for no limit.
     pub max_payment: Fen,
     /// The maximum sum of the payments of a day, or 0 for no limit.
     pub max_day: Fen,
     /// The day of the last payment, in days since 1970 in China's time zone.
-    #[layout(with = varint)]
     pub day: u64,
     /// The sum of the payments of that day.
     pub spent: Fen,
 }
+
+impl Tagged for SpendingLimit {}
 
 impl SpendingLimit {
     /// The sum of the payments on the day of `now`.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Layout, LoadError, RowSource};
+use machine::{LoadError, RowSource, Tagged};
 
 use crate::account::AccountKey;
 use crate::ids::JournalNumber;
@@ -15,20 +15,26 @@ use crate::rows;
 /// Sums of the balances of one currency, in fen. [`AccountKey`] explains the kinds of accounts.
 ///
 /// Invariant: all fields except `held` add up to zero.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct BalanceSums {
     /// The balance of the issue account: the net amount that has entered the ledger through this
     /// shard, negated.
+    #[bilrost(encoding(machine::Wide))]
     pub issue: i128,
     /// The sum of all customers' accounts.
+    #[bilrost(encoding(machine::Wide))]
     pub customers: i128,
     /// The sum of all holds. This money is also included in `customers`.
+    #[bilrost(encoding(machine::Wide))]
     pub held: i128,
     /// The sum of all escrows.
+    #[bilrost(encoding(machine::Wide))]
     pub escrow: i128,
     /// The sum of all clearing accounts: what this shard owes to others, less what they owe to it.
+    #[bilrost(encoding(machine::Wide))]
     pub clearing: i128,
     /// The balance of the suspense account, which holds money that could not be credited.
+    #[bilrost(encoding(machine::Wide))]
     pub suspense: i128,
 }
 
@@ -54,7 +60,7 @@ impl BalanceSums {
 }
 
 /// How many accounts, packets, holds and other records a shard has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct LedgerCounts {
     /// Customers' accounts, including closed ones.
     pub accounts: u64,
@@ -85,8 +91,7 @@ impl LedgerCounts {
 }
 
 /// The in-memory state of a shard. Invariant: it can be rebuilt from the rows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct State {
     /// The last journal entry.
     pub(crate) last: JournalNumber,
@@ -97,6 +102,8 @@ pub(crate) struct State {
     pub(crate) counts: LedgerCounts,
     pub(crate) sums: BTreeMap<Currency, BalanceSums>,
 }
+
+impl Tagged for State {}
 
 impl State {
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {

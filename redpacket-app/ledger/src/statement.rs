@@ -136,6 +136,17 @@ impl StatementTail {
     }
 }
 
+impl Default for StatementTail {
+    fn default() -> Self {
+        Self::EMPTY
+    }
+}
+
+machine::proxied!(StatementTail as Bytes, General, Self::to_bytes, |bytes| Self::from_bytes(
+    &bytes
+)
+.ok());
+
 impl Layout for StatementTail {
     fn encode(&self, out: &mut Writer) {
         varint::encode(&self.lines, out);

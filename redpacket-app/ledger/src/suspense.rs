@@ -5,7 +5,7 @@
 //! ledger's own account for such money. It stays there as a [`SuspenseItem`] until an operator
 //! retries the credit. This is rare, because an account with pending credits cannot be closed.
 
-use machine::{GroupId, Layout, TimestampMs};
+use machine::{GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey, Customer};
 use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
@@ -20,8 +20,7 @@ use crate::rows;
 use crate::transaction::{Posting, Transaction};
 
 /// Money in the suspense account. The key of the row is the journal entry that put it there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SuspenseItem {
     /// The group that sent the payment.
     pub source: GroupId,
@@ -36,6 +35,8 @@ pub struct SuspenseItem {
     /// When the money was put into the suspense account.
     pub since: TimestampMs,
 }
+
+impl Tagged for SuspenseItem {}
 
 /// A payment that is about to be credited to a customer's account in this shard.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@ use crate::ids::JournalNumber;
 /// Maximum length of an encoded integer.
 pub(crate) const MAX_VARINT_BYTES: usize = 10;
 
-/// A type that is stored as a variable-length integer: `#[layout(with = varint)]`.
+/// A type that is stored as a variable-length integer.
 pub(crate) trait Varint: Copy {
     fn to_u64(self) -> u64;
 

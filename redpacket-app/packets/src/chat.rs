@@ -5,7 +5,7 @@
 //! the request is repeated.
 
 use bytes::Bytes;
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::{ChatId, UserId};
@@ -16,8 +16,7 @@ use crate::rows;
 use crate::user::check_name;
 
 /// A chat.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Chat {
     /// The creator and first member.
     pub owner: UserId,
@@ -29,13 +28,16 @@ pub struct Chat {
     pub name: String,
 }
 
+impl Tagged for Chat {}
+
 /// The membership of a user in a chat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ChatMember {
     /// When the user joined.
     pub joined: TimestampMs,
 }
+
+impl Tagged for ChatMember {}
 
 /// Creates a chat with its owner as first member. Refuses: `AlreadyExists` (with another owner or
 /// name), `BadName`, `UserUnknown`.

@@ -15,7 +15,7 @@
 //! and the leader requeues any that have waited too long. `MarkQueued` restarts the wait.
 
 use bytes::Bytes;
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::fen::Fen;
@@ -27,8 +27,7 @@ use crate::retention::put_progress;
 use crate::rows;
 
 /// Records which share a user got from a packet. It never changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Claim {
     /// The number of the share, from 1.
     pub share: u16,
@@ -38,22 +37,22 @@ pub struct Claim {
     pub claimed: TimestampMs,
 }
 
+impl Tagged for Claim {}
+
 /// The state of the credit of a share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum CreditState {
     /// Neither queued nor booked.
-    #[layout(tag = 1)]
-    Waiting,
+    Waiting = 1,
     /// In the queue.
-    #[layout(tag = 2)]
-    Queued,
+    Queued = 2,
     /// Booked by the ledger without the queue.
-    #[layout(tag = 3)]
-    Credited,
+    Credited = 3,
     /// Booked by the ledger after it was in the queue.
-    #[layout(tag = 4)]
-    CreditedFromQueue,
+    CreditedFromQueue = 4,
 }
+
+bilrost::empty_state_via_for_overwrite!(CreditState);
 
 impl CreditState {
     /// Whether the ledger has booked the credit.
@@ -71,8 +70,7 @@ impl CreditState {
 }
 
 /// A claimed share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Share {
     /// The user with this share.
     pub user: UserId,
@@ -86,6 +84,8 @@ pub struct Share {
     pub since: TimestampMs,
 }
 
+impl Tagged for Share {}
+
 impl Share {
     /// Whether the ledger has booked the credit.
     #[must_use]
@@ -95,7 +95,7 @@ impl Share {
 }
 
 /// The credit of a claimed share, with everything that is needed to book it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Credit {
     /// The packet. Its escrow account is debited.
     pub packet: PacketId,
@@ -123,7 +123,7 @@ impl Credit {
 }
 
 /// The refund of a closed packet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Refund {
     /// The packet. Its escrow account is debited.
     pub packet: PacketId,

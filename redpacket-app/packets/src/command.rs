@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, Key, Layout, TimestampMs};
+use machine::{GroupId, Key, Tagged, TimestampMs};
 
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
@@ -20,7 +20,7 @@ use crate::retention::SettledPacket;
 use crate::rows;
 
 /// An attempt to open a packet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OpenPacket {
     /// The packet.
     pub packet: PacketId,
@@ -35,7 +35,7 @@ pub struct OpenPacket {
 }
 
 /// A payment without a packet: the record that would have created the packet was lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OrphanedPayment {
     /// The payment.
     pub order: OrderId,
@@ -58,10 +58,10 @@ impl OrphanedPayment {
 }
 
 /// A command to a Raft group of packets. The "Refuses" lists name variants of [`Refusal`].
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
     /// Registers a user. Refuses: `AlreadyExists`, `BadName`.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     RegisterUser {
         /// The user.
         user: UserId,
@@ -72,7 +72,7 @@ pub enum Command {
     },
     /// Creates a chat with its owner as first member. Refuses: `AlreadyExists`, `BadName`,
     /// `UserUnknown`.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     CreateChat {
         /// The chat.
         chat: ChatId,
@@ -82,7 +82,7 @@ pub enum Command {
         name: String,
     },
     /// Adds a user to a chat. Refuses: `UserUnknown`, `ChatUnknown`, `ChatFull`.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     JoinChat {
         /// The chat.
         chat: ChatId,
@@ -91,7 +91,7 @@ pub enum Command {
     },
     /// Creates a packet after it was paid for. Refuses: `AlreadyExists`, `CreationTooLate`; the
     /// refusals of [`crate::check_terms`]; `UserUnknown`, `ChatUnknown`, `NotMember`.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     CreatePacket {
         /// The packet.
         packet: PacketId,
@@ -104,11 +104,11 @@ pub enum Command {
     /// Claims a share of the packet's money. A user that already has a share gets it again.
     /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassword`, `SoldOut`,
     /// `Expired`.
-    #[layout(tag = 5)]
+    #[bilrost(5)]
     OpenPacket(OpenPacket),
     /// Marks that the credit of a share (its transfer to the user's account) is in the message
     /// queue. Refuses: `ClaimUnknown`.
-    #[layout(tag = 6)]
+    #[bilrost(tag(6), message)]
     MarkQueued {
         /// The packet.
         packet: PacketId,
@@ -116,7 +116,7 @@ pub enum Command {
         share: u16,
     },
     /// Marks that the ledger has booked the credit of a share. Refuses: `ClaimUnknown`.
-    #[layout(tag = 7)]
+    #[bilrost(tag(7), message)]
     MarkCredited {
         /// The packet.
         packet: PacketId,
@@ -124,13 +124,13 @@ pub enum Command {
         share: u16,
     },
     /// Marks that the ledger has booked the refund. Refuses: `PacketUnknown`, `NothingToRefund`.
-    #[layout(tag = 8)]
+    #[bilrost(tag(8), message)]
     MarkRefunded {
         /// The packet.
         packet: PacketId,
     },
     /// Drops the listed packets that are settled. Only the first [`MAX_DROP_PACKETS`] are checked.
-    #[layout(tag = 9)]
+    #[bilrost(tag(9), message)]
     DropPackets {
         /// The packets.
         packets: Vec<SettledPacket>,
@@ -139,7 +139,7 @@ pub enum Command {
     },
     /// Closes the listed packets that have expired. Only the first [`MAX_TICK_PACKETS`] are
     /// checked.
-    #[layout(tag = 10)]
+    #[bilrost(tag(10), message)]
     Tick {
         /// The packets.
         packets: Vec<PacketId>,
@@ -147,11 +147,11 @@ pub enum Command {
     /// Creates a closed packet for a payment that has none, so that the payment is refunded. An
     /// existing packet is not changed. Refuses: `AlreadyExists`, `CreationTooLate`,
     /// `ShareBelowOneFen`, `ShareAboveLimit`, `UserUnknown`.
-    #[layout(tag = 11)]
+    #[bilrost(11)]
     RefundOrphanedPayment(OrphanedPayment),
     /// Writes the next revision of a user's login. Refuses: `BadName`, `UserUnknown`,
     /// `LoginChanged`, `UsernameTaken`.
-    #[layout(tag = 12)]
+    #[bilrost(tag(12), message)]
     PutLogin {
         /// The user.
         user: UserId,
@@ -159,6 +159,9 @@ pub enum Command {
         login: Box<Login>,
     },
 }
+
+machine::tagged_enum!(Command::MarkRefunded { packet });
+impl Tagged for Command {}
 
 impl Command {
     /// Adds the keys of all rows that the command may read.
@@ -234,16 +237,16 @@ fn add_create_packet_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<
 }
 
 /// The reply to a command.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Reply {
     /// Nothing was changed.
-    #[layout(tag = 0)]
+    #[bilrost(0)]
     Refused(Refusal),
     /// The change was made, now or by an earlier command.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Done,
     /// The packet was created, now or by an earlier command.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Created {
         /// When it was created.
         created: TimestampMs,
@@ -251,9 +254,12 @@ pub enum Reply {
         expires: TimestampMs,
     },
     /// The user has this share.
-    #[layout(tag = 3)]
+    #[bilrost(3)]
     Opened(Credit),
     /// The refunds of the closed packets.
-    #[layout(tag = 4)]
+    #[bilrost(4)]
     Closed(Vec<Refund>),
 }
+
+machine::tagged_enum!(Reply::Done);
+impl Tagged for Reply {}

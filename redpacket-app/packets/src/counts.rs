@@ -3,7 +3,7 @@
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
 
-use machine::Layout;
+use machine::Tagged;
 
 use crate::claim::{CreditState, Share};
 use crate::fen::Fen;
@@ -11,7 +11,7 @@ use crate::packet::PacketPhase;
 use crate::read::PacketView;
 
 /// The amounts of all packets of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct PacketAmounts {
     /// The total of all packets ever created.
     pub sent: Fen,
@@ -28,8 +28,7 @@ pub struct PacketAmounts {
 }
 
 /// The counts of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct PacketCounts {
     /// Registered users.
     pub users: u64,
@@ -56,6 +55,8 @@ pub struct PacketCounts {
     /// The longest time from a claim until it was marked as credited.
     pub longest_wait_ms: u64,
 }
+
+impl Tagged for PacketCounts {}
 
 impl PacketCounts {
     /// Counts a new packet.

@@ -9,7 +9,7 @@
 //! because the id is in use. So a payment is never both refunded and paid out as shares.
 
 use bytes::Bytes;
-use machine::Layout;
+use machine::{Layout, Tagged};
 
 use crate::command::{OrphanedPayment, Reply};
 use crate::expiry::close;
@@ -27,9 +27,10 @@ use crate::rows;
 use crate::user::User;
 
 /// The row that maps an order to the packet that it paid for.
-#[derive(Layout)]
-#[layout(version = 1)]
+#[derive(bilrost::Message)]
 pub(crate) struct OrderPacket(pub(crate) PacketId);
+
+impl Tagged for OrderPacket {}
 
 /// Checks the terms of a packet, except whether its users and chat exist.
 ///

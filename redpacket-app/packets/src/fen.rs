@@ -1,10 +1,10 @@
 //! Amounts of money in whole fen (1/100 yuan).
 
-use machine::Layout;
-
 /// An amount in fen.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fen(pub i64);
+
+machine::newtype!(Fen(i64));
 
 impl Fen {
     /// No money.

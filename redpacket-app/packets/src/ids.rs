@@ -16,24 +16,34 @@
 use machine::{DecodeError, GroupId, Layout, Reader, Writer, mix_bits};
 
 /// A user.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UserId(pub u128);
 
+machine::newtype!(UserId(u128));
+
 /// A chat.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChatId(pub u128);
 
+machine::newtype!(ChatId(u128));
+
 /// The payment of a packet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u128);
 
+machine::newtype!(OrderId(u128));
+
 /// An account in the ledger.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u128);
 
+machine::newtype!(AccountId(u128));
+
 /// A transfer in the ledger: the credit of a share or the refund of a packet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u128);
+
+machine::newtype!(TransferId(u128));
 
 /// The lowest byte of an id. It is zero in a packet id. In a transfer id, it is the number of the
 /// share, or 0xff for the refund.
@@ -65,6 +75,10 @@ impl PacketId {
         self.0
     }
 }
+
+machine::proxied!(PacketId as [u8; 16], PlainBytes, |id| id.0.to_be_bytes(), |bytes| {
+    Some(Self::new(u128::from_be_bytes(bytes)))
+});
 
 impl Layout for PacketId {
     fn encode(&self, out: &mut Writer) {

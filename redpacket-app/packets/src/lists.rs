@@ -13,13 +13,15 @@ use crate::packet::{Packet, PacketProgress};
 use crate::rows::{self, ScanDirection};
 
 /// The position of an item in a list. The next page begins after this item.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListCursor {
     /// The time of the item.
     pub at: TimestampMs,
     /// The packet of the item.
     pub packet: PacketId,
 }
+
+machine::layout!(struct ListCursor { at, packet });
 
 /// A page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! packet group, so that one group can check that a username is unique.
 
 use bytes::Bytes;
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::UserId;
@@ -15,8 +15,7 @@ use crate::refusal::Refusal;
 use crate::rows;
 
 /// The credentials and sessions of a user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Login {
     /// The number of writes so far. Each write must increase it by exactly one.
     pub revision: u64,
@@ -27,6 +26,7 @@ pub struct Login {
     /// Hash of the password. Opaque to the state machine.
     pub password_hash: Bytes,
     /// Hash of the recovery code.
+    #[bilrost(encoding(plainbytes))]
     pub recovery_hash: [u8; 32],
     /// The passkeys, oldest first.
     pub passkeys: Vec<Passkey>,
@@ -34,8 +34,10 @@ pub struct Login {
     pub sessions: Vec<LoginSession>,
 }
 
+impl Tagged for Login {}
+
 /// A WebAuthn credential.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Passkey {
     /// The credential id.
     pub id: Bytes,
@@ -53,9 +55,10 @@ pub struct Passkey {
 }
 
 /// A signed-in device.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct LoginSession {
     /// The id in the session's token.
+    #[bilrost(encoding(machine::Wide))]
     pub id: u128,
     /// The name of the device.
     pub device: String,
@@ -66,9 +69,10 @@ pub struct LoginSession {
 }
 
 /// The row of a username.
-#[derive(Layout)]
-#[layout(version = 1)]
+#[derive(bilrost::Message)]
 pub(crate) struct UsernameOwner(pub(crate) UserId);
+
+impl Tagged for UsernameOwner {}
 
 /// Writes the next revision of a login. Refuses: `BadName`, `UserUnknown`, `LoginChanged`,
 /// `UsernameTaken`.

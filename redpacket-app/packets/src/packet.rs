@@ -10,35 +10,35 @@
 
 use std::collections::BTreeSet;
 
-use machine::{Layout, TimestampMs};
+use machine::{Tagged, TimestampMs};
 
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, UserId};
 use crate::refusal::Refusal;
 
 /// The recipients of a packet, and how the total is divided.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum PacketType {
     /// One share for one user.
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Direct {
         /// The user.
         recipient: UserId,
     },
     /// Equal shares for the members of a chat.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     GroupEqual {
         /// The chat.
         chat: ChatId,
     },
     /// Random shares for the members of a chat.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     GroupLucky {
         /// The chat.
         chat: ChatId,
     },
     /// Equal shares for selected members of a chat, one each.
-    #[layout(tag = 4)]
+    #[bilrost(tag(4), message)]
     Exclusive {
         /// The chat. All members see the packet.
         chat: ChatId,
@@ -46,6 +46,8 @@ pub enum PacketType {
         users: BTreeSet<UserId>,
     },
 }
+
+machine::tagged_enum!(PacketType::Direct { recipient });
 
 impl PacketType {
     /// The chat that shows the packet.
@@ -78,12 +80,14 @@ impl PacketType {
 }
 
 /// The SHA-256 digest of a packet's password, calculated by the server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PacketPasswordHash(pub [u8; 32]);
+
+machine::newtype!(PacketPasswordHash([u8; 32]));
 
 /// The terms of a packet: everything that is fixed when it is sent. A repeated `CreatePacket` must
 /// have the same terms.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PacketTerms {
     /// The order that paid for the packet.
     pub order: OrderId,
@@ -107,6 +111,8 @@ pub struct PacketTerms {
     pub lifetime_ms: u64,
 }
 
+impl Tagged for PacketTerms {}
+
 impl PacketTerms {
     /// Whether [`crate::Command::RefundOrphanedPayment`] created the packet. Such a packet has a
     /// lifetime of zero.
@@ -117,8 +123,7 @@ impl PacketTerms {
 }
 
 /// A packet.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Packet {
     /// When it was created.
     pub created: TimestampMs,
@@ -127,6 +132,8 @@ pub struct Packet {
     /// Its position among all packets that the group has created, from 1.
     pub number: u64,
 }
+
+impl Tagged for Packet {}
 
 impl Packet {
     /// The time from which the packet cannot be opened.
@@ -137,24 +144,22 @@ impl Packet {
 }
 
 /// The phase of a packet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum PacketPhase {
     /// The packet has unclaimed shares and is not closed.
-    #[layout(tag = 1)]
-    Live,
+    Live = 1,
     /// All shares are claimed.
-    #[layout(tag = 2)]
-    SoldOut,
+    SoldOut = 2,
     /// The packet was closed with money left, and the ledger has not booked the refund yet.
-    #[layout(tag = 3)]
-    RefundPending,
+    RefundPending = 3,
     /// The packet was closed, and the ledger has booked the refund.
-    #[layout(tag = 4)]
-    Refunded,
+    Refunded = 4,
 }
 
+bilrost::empty_state_via_for_overwrite!(PacketPhase);
+
 /// The largest claimed share. In a tie, the first one wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct LargestShare {
     /// The number of the share.
     pub share: u16,
@@ -165,7 +170,7 @@ pub struct LargestShare {
 }
 
 /// When a packet became settled, see [`PacketProgress::is_settled`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Settled {
     /// Its position among all settled packets of the group, from 1.
     pub number: u64,
@@ -174,8 +179,7 @@ pub struct Settled {
 }
 
 /// The part of a packet that changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PacketProgress {
     /// Number of claimed shares.
     pub taken: u16,
@@ -194,6 +198,8 @@ pub struct PacketProgress {
     /// Set once the last of the packet's money is marked as booked.
     pub settled: Option<Settled>,
 }
+
+impl Tagged for PacketProgress {}
 
 impl PacketProgress {
     /// The progress of a new packet.

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use machine::{GroupId, Key, Layout, LoadError, RowSource, TimestampMs};
+use machine::{GroupId, Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
 
 use crate::claim::Share;
 use crate::command::{Command, Reply};
@@ -27,8 +27,7 @@ use crate::rows::{self, ScanDirection};
 use crate::user::year_of;
 
 /// What remains of all dropped packets of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DroppedPackets {
     /// Their part of the counts of the group.
     pub counts: PacketCounts,
@@ -43,8 +42,10 @@ pub struct DroppedPackets {
     pub audited: BTreeMap<GroupId, u64>,
 }
 
+impl Tagged for DroppedPackets {}
+
 /// A packet to drop, with the parts of the keys of its rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SettledPacket {
     /// The packet.
     pub packet: PacketId,

@@ -18,12 +18,14 @@ use crate::rows::{self, ScanDirection};
 use crate::user::User;
 
 /// A position in the index of uncredited shares, which is ordered by age.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UncreditedCursor {
     since: TimestampMs,
     packet: PacketId,
     share: u16,
 }
+
+machine::layout!(struct UncreditedCursor { since, packet, share });
 
 /// Credits that are not booked and have waited since `older_than` or longer, oldest first. The wait
 /// begins with the claim, and begins again each time the credit is marked as queued.

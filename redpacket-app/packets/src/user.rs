@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::fen::Fen;
@@ -17,7 +17,7 @@ use crate::refusal::Refusal;
 use crate::rows;
 
 /// What a user sent and received in one year.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct YearTotals {
     /// Number of packets sent.
     pub sent: u64,
@@ -43,8 +43,7 @@ impl YearTotals {
 }
 
 /// A user.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct User {
     /// The ledger account that receives the user's shares.
     pub account: AccountId,
@@ -55,6 +54,8 @@ pub struct User {
     /// The totals of the last [`MAX_YEARS`] years in which the user sent or opened a packet.
     pub years: BTreeMap<u16, YearTotals>,
 }
+
+impl Tagged for User {}
 
 impl User {
     pub(crate) fn count_sent(&mut self, fen: Fen, now: TimestampMs) {

@@ -13,7 +13,7 @@ use axum::http::Uri;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use machine::{Layout, TimestampMs};
+use machine::{Layout, Tagged, TimestampMs};
 use packets::{Login, Passkey, UserId};
 use replica::{WallClock, system_wall_clock};
 use serde::Serialize;
@@ -83,12 +83,14 @@ pub(crate) struct PasskeyChallenge {
 }
 
 /// The state that the first request of a ceremony passes to the second one.
-#[derive(Layout)]
+#[derive(bilrost::Message)]
 struct CeremonyState {
     issued: TimestampMs,
     /// The encoded server state of `webauthn_rp`.
     state: Bytes,
 }
+
+impl Tagged for CeremonyState {}
 
 /// Registers and verifies passkeys: the *relying party* of WebAuthn.
 pub(crate) struct Passkeys {

@@ -8,17 +8,18 @@ use std::path::Path;
 
 use bytes::Bytes;
 use ledger::AuditCheckpoint;
-use machine::{GroupId, Layout};
+use machine::{GroupId, Layout, Tagged};
 use sha2::{Digest as _, Sha256};
 
 /// What has passed an audit. The default is the empty checkpoint, from which an audit is full.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Checkpoint {
     pub(crate) ledger: BTreeMap<GroupId, AuditCheckpoint>,
     /// The number of settled packets of each group. `ledger` includes all their journal entries.
     pub(crate) settled: BTreeMap<GroupId, u64>,
 }
+
+impl Tagged for Checkpoint {}
 
 impl Checkpoint {
     /// The last audited journal entry of each shard.

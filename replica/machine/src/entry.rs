@@ -11,7 +11,8 @@
 use bytes::Bytes;
 
 use crate::Layout;
-use crate::ids::{Destination, FeatureLevel, GroupId, LogIndex, OutboxStream, TimestampMs};
+use crate::Tagged;
+use crate::ids::{Destination, FeatureLevel, GroupId, OutboxStream, TimestampMs};
 use crate::layout::{DecodeError, Reader, Writer};
 use crate::limits::{ENTRY_SOFT_LIMIT_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH_RECORDS};
 
@@ -81,10 +82,10 @@ pub enum Command {
 }
 
 /// Commands that every group understands, with any state machine.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SystemCommand {
     /// Opens a session. The reply is its id, a u64.
-    #[layout(tag = 0)]
+    #[bilrost(tag(0), message)]
     OpenSession {
         /// Random bits from the leader, so that other callers cannot guess the id. Not 0.
         id: u64,
@@ -92,7 +93,7 @@ pub enum SystemCommand {
         owner: u64,
     },
     /// Delivers records from the outbox of another group. The reply is a [`crate::DeliveryReply`].
-    #[layout(tag = 1)]
+    #[bilrost(tag(1), message)]
     Deliver {
         /// The group that sends the records.
         source: GroupId,
@@ -105,11 +106,10 @@ pub enum SystemCommand {
         /// Sequence number of the first record.
         first: u64,
         /// Consecutive records.
-        #[layout(max = MAX_OUTBOX_BATCH_RECORDS)]
         records: Vec<Bytes>,
     },
     /// Deletes the outbox records that `target` has applied.
-    #[layout(tag = 2)]
+    #[bilrost(tag(2), message)]
     Acknowledge {
         /// The target of the records.
         target: Destination,
@@ -117,11 +117,18 @@ pub enum SystemCommand {
         upto: u64,
     },
     /// Raises the group's feature level. Sent when all members support it.
-    #[layout(tag = 3)]
+    #[bilrost(tag(3), message)]
     SetFeatureLevel {
         /// The new level.
         level: FeatureLevel,
     },
+}
+
+crate::tagged_enum!(SystemCommand::SetFeatureLevel { level });
+impl Tagged for SystemCommand {
+    fn is_valid(&self) -> bool {
+        !matches!(self, Self::Deliver { records, .. } if records.len() > MAX_OUTBOX_BATCH_RECORDS)
+    }
 }
 
 /// Collects commands for an entry.

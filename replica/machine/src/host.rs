@@ -23,15 +23,18 @@ use crate::split_mix::mix_bits;
 const SEED_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The answer to one command.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The encoded reply of the state machine, or of the host to a system command.
-    #[layout(tag = 0)]
     Reply(Bytes),
     /// The request id cannot be used. The command was not applied.
-    #[layout(tag = 1)]
     Refused(SessionRefusal),
 }
+
+crate::layout!(enum Answer {
+    0 => Reply(bytes),
+    1 => Refused(session_refusal),
+});
 
 /// A committed entry that this replica cannot apply. The group halts before it; other groups of the
 /// process continue.

@@ -18,39 +18,36 @@ pub(crate) const INBOX_STREAM: u8 = 0x05;
 /// The key of a row of the host. The comment of each variant names the value of the row.
 ///
 /// Invariant: the first byte is below 0x10. Higher bytes belong to the state machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(size_hint = max_key_bytes)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HostKey {
     /// A client session. Value: `session::SessionRow`.
-    #[layout(tag = SESSION)]
     Session { id: u64 },
     /// The replies to a session's commands in one entry. Value: a list of `session::CachedReply`.
-    #[layout(tag = REPLIES)]
     Replies { session: u64, index: LogIndex },
     /// A record that its target has not acknowledged. Value: the bytes of the record.
-    #[layout(tag = 0x03)]
     OutboxRecord { target: Destination, sequence: u64 },
     /// A stream to another group. Value: `outbox::SendPosition`.
-    #[layout(tag = OUTBOX_STREAM)]
     OutboxStream { target: Destination },
     /// A stream from another group. Value: `outbox::ReceivePosition`.
-    #[layout(tag = INBOX_STREAM)]
     InboxStream { source: Destination },
     /// The epoch of the outbox. Value: `u64`. Without this row, the epoch is 1.
-    #[layout(tag = 0x06)]
     OutboxEpoch,
     /// The time of the last applied entry. Value: `TimestampMs`.
-    #[layout(tag = 0x07)]
     Time,
     /// Value: the group's `FeatureLevel`. Without this row, the group has the first level.
-    #[layout(tag = 0x08)]
     FeatureLevel,
 }
 
-/// The length of the longest key, that of `Replies`.
-const fn max_key_bytes(_: &HostKey) -> usize {
-    1 + 8 + 8
-}
+crate::layout!(enum HostKey {
+    SESSION => Session { id },
+    REPLIES => Replies { session, index },
+    0x03 => OutboxRecord { target, sequence },
+    OUTBOX_STREAM => OutboxStream { target },
+    INBOX_STREAM => InboxStream { source },
+    0x06 => OutboxEpoch,
+    0x07 => Time,
+    0x08 => FeatureLevel,
+});
 
 impl HostKey {
     /// Reads and decodes this row.

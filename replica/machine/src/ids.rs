@@ -1,11 +1,11 @@
 //! Types for times, log positions, groups and message bodies, so that they cannot be mixed up.
 
-use crate::Layout;
-
 /// A time in milliseconds since the Unix epoch, taken from log entries. Within a group it never
 /// decreases.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimestampMs(pub u64);
+
+crate::newtype!(TimestampMs(u64));
 
 impl TimestampMs {
     /// This time plus `ms`. Saturates.
@@ -32,8 +32,10 @@ impl TimestampMs {
 /// Each group has a level too, which all of its members support. It rises when the last member is
 /// upgraded. A new command or row format is used only after the group has reached the level that
 /// introduced it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(pub u32);
+
+crate::newtype!(FeatureLevel(u32));
 
 impl FeatureLevel {
     /// The level of a new group.
@@ -43,12 +45,16 @@ impl FeatureLevel {
 }
 
 /// The index of an entry in a group's log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogIndex(pub u64);
 
+crate::newtype!(LogIndex(u64));
+
 /// A Raft group of the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u32);
+
+crate::newtype!(GroupId(u32));
 
 impl GroupId {
     /// The directory: the group that maps queue names to the groups that hold the queues.
@@ -62,18 +68,22 @@ impl GroupId {
 ///
 /// Each stream has its own sequence numbers, so a record that the target rejects delays only its
 /// own stream. The sending state machine decides which records share a stream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OutboxStream(pub u16);
+
+crate::newtype!(OutboxStream(u16));
 
 /// A stream and the remote group at its other end. In an outbox, that group is the target of the
 /// records. In an inbox, it is their source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bilrost::Message)]
 pub struct Destination {
     /// The other group.
     pub group: GroupId,
     /// The stream between the two groups.
     pub stream: OutboxStream,
 }
+
+crate::layout!(struct Destination { group, stream });
 
 impl From<GroupId> for Destination {
     /// The default stream to `group`.
@@ -84,5 +94,7 @@ impl From<GroupId> for Destination {
 
 /// Identifies a message body within its group. The state machine chooses the number and never
 /// reuses it for other bytes. Where the bytes are stored is not part of the replicated state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BodyRef(pub u64);
+
+crate::newtype!(BodyRef(u64));

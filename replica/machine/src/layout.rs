@@ -1,14 +1,10 @@
-//! The binary format of commands, replies and rows.
+//! Encoding and decoding, and the fixed format of keys, framing and packed rows. Everything else
+//! has a format that can grow, see [`crate::Tagged`].
 //!
-//! `#[derive(Layout)]` implements it for most types. No serialization library is used, because the
-//! stored bytes must not change with the version of a library. Golden tests check the bytes.
-//! Integers are big-endian, so keys sort like their numbers. Byte strings and lists begin with a
-//! u32 length.
+//! In the fixed format, integers are big-endian, so keys sort like their numbers. Byte strings and
+//! lists begin with a u32 length. Golden tests check the bytes of both formats.
 //!
 //! Invariant: decoding never panics, and its allocations are bounded by the size of the input.
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -27,6 +23,8 @@ pub enum DecodeError {
         /// The unknown tag.
         tag: u8,
     },
+    /// A message has a field or a variant that this build does not know.
+    UnknownField,
     /// The named value is invalid.
     Invalid(&'static str),
     /// The bytes continue after the value.
@@ -47,6 +45,7 @@ impl core::fmt::Display for DecodeError {
         match self {
             Self::Short => f.write_str("the bytes end before the value"),
             Self::Unknown { what, tag } => write!(f, "unknown {what} {tag}"),
+            Self::UnknownField => f.write_str("an unknown field or variant"),
             Self::Invalid(what) => write!(f, "invalid {what}"),
             Self::Trailing => f.write_str("the bytes continue after the value"),
             Self::Newer { what, level, supported } => {
@@ -91,11 +90,77 @@ pub trait Layout: Sized {
     }
 }
 
-/// An enum with a layout that begins with a tag. Implemented by `#[derive(Layout)]`.
-pub trait TaggedLayout: Layout {
-    /// Decodes the bytes after the tag. Fails with [`DecodeError::Unknown`] if no variant has
-    /// `tag`.
-    fn decode_tagged(tag: u8, input: &mut Reader) -> Result<Self, DecodeError>;
+/// Implements the fixed format of a struct or an enum. The fields are encoded in the order in which
+/// they are listed here, and a variant begins with its tag.
+///
+/// `field with module` uses `module::encode` and `module::decode`. `version` adds a first byte, and
+/// `check` validates a decoded value.
+///
+/// ```
+/// enum Shape { Point, Line { from: u32, to: u32 } }
+/// machine::layout!(enum Shape { 1 => Point, 2 => Line { from, to } });
+/// ```
+#[macro_export]
+macro_rules! layout {
+    (
+        struct $name:ident $({ $($field:ident),+ })? $(($element:ident))?
+        $(, version = $version:literal)? $(, check = $check:path)?
+    ) => {
+        impl $crate::Layout for $name {
+            #[inline]
+            fn encode(&self, out: &mut $crate::Writer) {
+                $(out.u8($version);)?
+                let Self $({ $($field),+ })? $(($element))? = self;
+                $($($crate::Layout::encode($field, out);)+)?
+                $($crate::Layout::encode($element, out);)?
+            }
+
+            #[inline]
+            fn decode(input: &mut $crate::Reader) -> Result<Self, $crate::DecodeError> {
+                $(match input.u8()? {
+                    $version => {}
+                    tag => return Err($crate::DecodeError::Unknown { what: "version", tag }),
+                })?
+                $($(let $field = $crate::Layout::decode(input)?;)+)?
+                $(let $element = $crate::Layout::decode(input)?;)?
+                let value = Self $({ $($field),+ })? $(($element))?;
+                $($check(&value)?;)?
+                Ok(value)
+            }
+        }
+    };
+    (enum $name:ident { $(
+        $tag:tt => $variant:ident
+        $({ $($field:ident $(with $field_codec:ident)?),+ })?
+        $(($($element:ident $(with $element_codec:ident)?),+))?
+    ),+ $(,)? }) => {
+        impl $crate::Layout for $name {
+            #[inline]
+            fn encode(&self, out: &mut $crate::Writer) {
+                match self {$(
+                    Self::$variant $({ $($field),+ })? $(($($element),+))? => {
+                        out.u8($tag);
+                        $($($crate::layout!(@encode $($field_codec)?)($field, out);)+)?
+                        $($($crate::layout!(@encode $($element_codec)?)($element, out);)+)?
+                    }
+                )+}
+            }
+
+            #[inline]
+            fn decode(input: &mut $crate::Reader) -> Result<Self, $crate::DecodeError> {
+                match input.u8()? {
+                    $($tag => {
+                        $($(let $field = $crate::layout!(@decode $($field_codec)?)(input)?;)+)?
+                        $($(let $element = $crate::layout!(@decode $($element_codec)?)(input)?;)+)?
+                        Ok(Self::$variant $({ $($field),+ })? $(($($element),+))?)
+                    })+
+                    tag => Err($crate::DecodeError::Unknown { what: stringify!($name), tag }),
+                }
+            }
+        }
+    };
+    (@$method:ident) => { $crate::Layout::$method };
+    (@$method:ident $codec:ident) => { $codec::$method };
 }
 
 /// Integers and `bool` are encoded by the writer method with the same name.
@@ -162,61 +227,9 @@ impl<T: Layout> Layout for Vec<T> {
         out.list(self);
     }
 
-    /// The number of elements is limited only by the size of the input. `#[layout(max = …)]` on a
-    /// field sets an explicit maximum.
+    /// The number of elements is limited only by the size of the input.
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         input.list(usize::MAX)
-    }
-}
-
-impl<K: Layout + Ord, V: Layout> Layout for BTreeMap<K, V> {
-    fn encode(&self, out: &mut Writer) {
-        out.len(self.len());
-        for (key, value) in self {
-            key.encode(out);
-            value.encode(out);
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let count = input.count(usize::MAX)?;
-        (0..count).map(|_| Ok((K::decode(input)?, V::decode(input)?))).collect()
-    }
-}
-
-impl<T: Layout + Ord> Layout for BTreeSet<T> {
-    fn encode(&self, out: &mut Writer) {
-        out.len(self.len());
-        self.iter().for_each(|value| value.encode(out));
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let count = input.count(usize::MAX)?;
-        (0..count).map(|_| T::decode(input)).collect()
-    }
-}
-
-impl<T: Layout> Layout for Box<T> {
-    fn encode(&self, out: &mut Writer) {
-        T::encode(self, out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        T::decode(input).map(Self::new)
-    }
-}
-
-impl<T: Layout, E: Layout> Layout for Result<T, E> {
-    fn encode(&self, out: &mut Writer) {
-        out.bool(self.is_ok());
-        match self {
-            Ok(value) => value.encode(out),
-            Err(error) => error.encode(out),
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        if input.bool()? { T::decode(input).map(Ok) } else { E::decode(input).map(Err) }
     }
 }
 
@@ -225,26 +238,6 @@ impl Layout for () {
 
     fn decode(_: &mut Reader) -> Result<Self, DecodeError> {
         Ok(())
-    }
-}
-
-impl Layout for Arc<str> {
-    fn encode(&self, out: &mut Writer) {
-        out.str(self);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        input.str().map(Self::from)
-    }
-}
-
-impl Layout for i128 {
-    fn encode(&self, out: &mut Writer) {
-        out.u128(self.cast_unsigned());
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        input.u128().map(u128::cast_signed)
     }
 }
 
@@ -363,6 +356,10 @@ impl Writer {
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.0
+    }
+
+    pub(crate) const fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.0
     }
 
     /// Bytes that fit before the buffer must grow.

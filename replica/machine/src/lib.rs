@@ -22,9 +22,6 @@
     clippy::iter_over_hash_type
 )]
 
-// Derived layouts name this crate `machine`, also inside this crate.
-extern crate self as machine;
-
 mod contract;
 mod declared_keys;
 mod entry;
@@ -41,16 +38,17 @@ mod refusals;
 mod rows;
 mod session;
 mod split_mix;
+mod tagged;
 
 pub use contract::{Context, LoadError, Machine};
 pub use entry::{Command, EntryView, EntryWriter, RequestId, SystemCommand};
 pub use host::{Answer, AppliedBatch, HaltReason, Halted, Host};
 pub use ids::{BodyRef, Destination, FeatureLevel, GroupId, LogIndex, OutboxStream, TimestampMs};
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
-pub use layout::{DecodeError, Layout, Reader, TaggedLayout, Writer};
-pub use machine_derive::Layout;
+pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;
 pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;
 pub use split_mix::mix_bits;
+pub use tagged::{Nested, Tagged, Wide, blank};

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::Layout;
+use crate::Tagged;
 use crate::contract::LoadError;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
 use crate::ids::{Destination, GroupId};
@@ -23,7 +24,7 @@ use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
 /// A target's reply to a delivery of records.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DeliveryReply {
     /// The last sequence number that the target has applied. The source can delete the records up
     /// to it.
@@ -31,6 +32,8 @@ pub struct DeliveryReply {
     /// Why the record after `applied` was rejected. It is `None` if no record was rejected.
     pub refused: Option<String>,
 }
+
+impl Tagged for DeliveryReply {}
 
 /// A record in the outbox that its target has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,13 +56,15 @@ pub struct OutboxStatus {
 }
 
 /// The sender's position in a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct SendPosition {
     /// The sequence number for the next posted record.
     next: u64,
     /// The sequence number of the last record that the target has acknowledged.
     acknowledged: u64,
 }
+
+impl Tagged for SendPosition {}
 
 impl SendPosition {
     const fn first_waiting(self) -> u64 {
@@ -72,12 +77,14 @@ impl SendPosition {
 }
 
 /// The receiver's position in a stream from another group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct ReceivePosition {
     epoch: u64,
     /// The sequence number of the last record that was applied in `epoch`.
     last: u64,
 }
+
+impl Tagged for ReceivePosition {}
 
 /// Records for other groups.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,14 +6,16 @@
 macro_rules! refusals {
     (
         $(#[$enum_doc:meta])* pub enum $refusal:ident;
-        $($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)+
+        $($(#[$doc:meta])* $name:ident = $number:tt, $text:literal;)+
     ) => {
         $(#[$enum_doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::bilrost::Enumeration)]
         #[repr(u16)]
         pub enum $refusal {
-            $($(#[$doc])* $name = $number,)+
+            $(#[doc = $text] $(#[$doc])* $name = $number,)+
         }
+
+        ::bilrost::empty_state_via_for_overwrite!($refusal);
 
         impl $refusal {
             /// All refusals in the order of their numbers.

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::Layout;
+use crate::Tagged;
 use crate::contract::LoadError;
 use crate::entry::RequestId;
 use crate::host_rows::{HostKey, REPLIES, SESSION, load_all};
@@ -32,7 +33,7 @@ use crate::limits::{
 use crate::rows::{RowSource, Rows};
 
 /// Why a request was rejected. The numbers never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum SessionRefusal {
     /// The session does not exist, or the request is older than its window. The request may have
@@ -44,6 +45,8 @@ pub enum SessionRefusal {
     /// The id was used for another request. This one was not applied, and never will be.
     RequestIdReused = 3,
 }
+
+crate::layout!(enum SessionRefusal { 1 => RequestTooOld, 2 => TooManySessions, 3 => RequestIdReused });
 
 impl core::fmt::Display for SessionRefusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
@@ -65,13 +68,15 @@ impl core::fmt::Display for SessionRefusal {
 }
 
 /// The stored fields of a session, without its replies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct SessionRow {
     /// Requests below this number are too old.
     window_start: u64,
     last_used: TimestampMs,
     owner: u64,
 }
+
+impl Tagged for SessionRow {}
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SessionState {
@@ -100,12 +105,14 @@ struct CallerSessions {
     reply_bytes: usize,
 }
 
-#[derive(Debug, PartialEq, Eq, Layout)]
+#[derive(Debug, PartialEq, Eq)]
 struct CachedReply {
     sequence: u64,
     digest: u64,
     reply: Bytes,
 }
+
+crate::layout!(struct CachedReply { sequence, digest, reply });
 
 /// The result of the duplicate check of a request.
 #[derive(Debug, PartialEq, Eq)]

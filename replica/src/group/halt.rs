@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::handle::Group;
 use super::peer_queries::hello_members;
+use super::status::GroupControl as _;
 use crate::blocking::run_blocking;
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
 use crate::raft_types::Snapshot;

@@ -13,8 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use machine::{
-    Context, GroupId, HaltReason, Halted, Key, Layout, LoadError, LogIndex, Machine, RowSource,
-    Rows,
+    Context, GroupId, HaltReason, Halted, Key, LoadError, LogIndex, Machine, RowSource, Rows,
 };
 use openraft::StorageError;
 use openraft::impls::leader_id_adv::LeaderId;
@@ -40,8 +39,10 @@ const PAYLOAD: [u8; 300] = [0x5a; 300];
 struct EmptyMachine;
 
 /// The command and the reply of [`EmptyMachine`].
-#[derive(Debug, Layout)]
+#[derive(Debug)]
 struct EmptyCommand(u8);
+
+machine::layout!(struct EmptyCommand(byte));
 
 impl Machine for EmptyMachine {
     type Command = EmptyCommand;
@@ -156,8 +157,7 @@ fn host_cannot_be_read_while_rows_are_committed() {
     let log_id = |index: u64| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
     let entry = Entry { log_id: log_id(1), payload: openraft::EntryPayload::Blank };
     state.apply(vec![entry]).expect("the host is locked while an entry is applied");
-    state.skip(log_id(2)).expect("the host is locked while an entry is skipped");
-    assert_eq!(state.rows.position().expect("a position").applied, Some(log_id(2)));
+    assert_eq!(state.rows.position().expect("a position").applied, Some(log_id(1)));
     let (position, copy) = MemoryRows::default().checkpoint().expect("a checkpoint");
     state.install(&position.meta(), &copy).expect("the host is locked while rows are replaced");
 }

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use machine::{
-    Answer, BodyRef, DecodeError, FeatureLevel, GroupId, Layout, Reader, RequestId, Writer,
+    Answer, BodyRef, DecodeError, FeatureLevel, GroupId, Layout, Reader, RequestId, Tagged, Writer,
 };
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -120,7 +120,7 @@ pub(crate) enum Request {
 }
 
 /// The response to [`Request::Hello`]: the state of the responding node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Hello {
     /// The group has a membership, on this node or on others.
     pub is_initialized: bool,
@@ -140,8 +140,12 @@ pub(crate) struct Hello {
     pub cluster_epoch: ClusterEpoch,
 }
 
+impl Tagged for Hello {
+    const IGNORES_UNKNOWN_FIELDS: bool = true;
+}
+
 /// The response to [`Request::Health`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct PeerHealth {
     pub disk: DiskHealth,
     pub is_drained: bool,
@@ -151,30 +155,36 @@ pub(crate) struct PeerHealth {
     pub leader: Option<u64>,
 }
 
+impl Tagged for PeerHealth {
+    const IGNORES_UNKNOWN_FIELDS: bool = true;
+}
+
 /// The response to [`Request::Propose`].
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProposeResponse {
-    #[layout(tag = 0)]
     Applied {
         answer: Answer,
-        #[layout(with = log_id_layout)]
         log_id: LogId,
         /// How loaded the leader is, in the encoding of its admission controller.
         load_hint: u64,
     },
     /// Not applied: the node is not the leader, or is stopping. The sender tries the next leader.
-    #[layout(tag = 1)]
     NotLeader,
     /// Not applied: the leader refused the command for this reason.
-    #[layout(tag = 2)]
     NotApplied(String),
     /// It may have been applied, or may be later.
-    #[layout(tag = 3)]
     Unknown(String),
     /// Not applied: the leader's admission controller rejected it.
-    #[layout(tag = 4)]
     Overloaded { load_hint: u64 },
 }
+
+machine::layout!(enum ProposeResponse {
+    0 => Applied { answer, log_id with log_id_layout, load_hint },
+    1 => NotLeader,
+    2 => NotApplied(text),
+    3 => Unknown(text),
+    4 => Overloaded { load_hint },
+});
 
 /// `LogId` is a type of openraft, so this crate cannot implement `Layout` for it.
 mod log_id_layout {

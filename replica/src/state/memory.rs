@@ -32,12 +32,13 @@ pub(crate) struct MemoryRows {
 }
 
 /// The whole store in the form in which it is flushed, and sent as a snapshot.
-#[derive(Layout)]
 struct RowsImage {
     position: Position,
     rows: Vec<(Key, Bytes)>,
     bodies: Vec<(BodyRef, Bytes)>,
 }
+
+machine::layout!(struct RowsImage { position, rows, bodies });
 
 impl RowsImage {
     fn load(image: &Bytes) -> Result<StoreAtPosition, StoreFailure> {

@@ -78,7 +78,7 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
             "credits",
             vec![
                 share(packet, 1),
-                stolen_credit.to_bytes(),
+                bilrost::Message::encode_to_bytes(&stolen_credit),
                 share(packet, 70_000),
                 share(unknown_packet, 1),
                 id(5),

@@ -220,7 +220,7 @@ pub(crate) async fn acknowledge(
     queue: QueueId,
     leases: &[(MessageId, DeliveryNumber)],
 ) {
-    let receipts = leases.iter().map(|(_, receipt)| *receipt).collect();
+    let receipts = leases.iter().map(|(_, receipt)| *receipt);
     let response =
         client.call(run, &Command::settle_each(queue, receipts, SettleAction::Ack)).await;
     record_settlements(

@@ -13,8 +13,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tls", &[]),
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
-    ("machine-derive", &[]),
-    ("machine", &["machine-derive"]),
+    ("machine", &[]),
     ("replica", &["machine", "tls"]),
     ("telemetry", &["machine", "proto", "replica", "tls"]),
     ("queue-core", &["machine"]),

@@ -8,7 +8,7 @@ use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};
 
 const PURE_CRATES: [&str; 4] = ["machine", "queue-core", "ledger", "packets"];
-const PURE_DEPENDENCIES: [&str; 4] = ["bytes", "machine", "machine-derive", "sha2"];
+const PURE_DEPENDENCIES: [&str; 4] = ["bytes", "machine", "bilrost", "sha2"];
 const FORBIDDEN_WORDS: [&str; 9] =
     ["async", "await", "SystemTime", "Instant", "HashMap", "HashSet", "RandomState", "f32", "f64"];
 const FORBIDDEN_STD_MODULES: [&str; 8] =

@@ -1,6 +1,8 @@
 //! Transfers between replication groups. Every message arrives once, even if outbox records are
 //! repeated or their acknowledgements are lost. A rejected message waits, and the reason is shown.
 
+use bilrost::OwnedMessage as _;
+use bilrost::encoding::opaque::{OpaqueMessage, OpaqueValue};
 use bytes::Bytes;
 use machine::{
     DeliveryReply, GroupId, Layout as _, Machine as _, OutboxStatus, OutboxStream, SystemCommand,
@@ -489,7 +491,7 @@ fn invalid_outbox_record_is_rejected() {
     let delivery = DeliveryReply::from_bytes(&reply).expect("reply is valid");
     assert_eq!(
         (delivery.applied, delivery.refused),
-        (0, Some("unknown migration message 99".to_owned()))
+        (0, Some("an unknown field or variant".to_owned()))
     );
 }
 
@@ -502,44 +504,7 @@ fn format_of_transfers_is_stable() {
         .host
         .outbox_records(waiting_streams(&local, REMOTE)[0].target, 1 << 20, &local.store)
         .expect("rows in memory can be read");
-    let golden = concat!(
-        "01",
-        "00000007",
-        "00000001",
-        "0000100000000001",
-        "0101",
-        "00000000",
-        "00000004",
-        "64656164",
-        "01",
-        "0700001000000001",
-        "0000018bcfe56800",
-        "0000018bcfe56800",
-        "00000002",
-        "00000000",
-        "00000000",
-        "01",
-        "00000007",
-        "00000001",
-        "00000006",
-        "6f7264657273",
-        "0000018bcfe56800",
-        "00000001",
-        "00000001",
-        "0000018bcfe56800",
-        "01",
-        "01",
-        "00000000",
-        "00",
-        "00",
-        "04",
-        "00000000",
-        "00000000",
-        "00000000",
-        "0000000000000000",
-        "00000002",
-        "6869",
-    );
+    let golden = "055e0510040704010481fffefefefe020502040109046465616405400481fffefefe80fffe050480cf94febb300480cf94febb3004020d220407040105066f72646572730480cf94febb30050b040104010480cf94febb300401080405026869";
     assert_eq!(hex(&records[0].bytes), golden);
 }
 
@@ -743,18 +708,21 @@ fn unreported_acceptances(from: &TestGroup, to: &TestGroup) -> u64 {
         key.extend(from.group.0.to_be_bytes());
         key.extend(stream.0.to_be_bytes());
         let row = to.store.rows().find(|(row, _)| row[..] == key[..]);
-        row.map_or(0, |(_, value)| u64::from_be_bytes(value[8..16].try_into().expect("8 bytes")))
+        match row.and_then(|(_, position)| field(position, 2)) {
+            Some(OpaqueValue::Varint(last)) => last,
+            _ => 0,
+        }
     };
     let count = |OutboxStatus { target, .. }: OutboxStatus| {
         let records = from.host.outbox_records(target, 1 << 20, &from.store);
         let records = records.expect("rows in memory can be read").into_iter();
         let pending = records.filter(|record| record.sequence > last_applied(target.stream));
-        // Tag 10, then group, queue, delivery and cause of each message. The cause of a dead letter
-        // has two bytes.
+        // `Accepted` has the tag 10, and is a list of messages.
         let count_transfers = |bytes: &[u8]| {
-            let (mut at, mut count) = (1, 0);
-            while bytes[0] == 10 && at < bytes.len() {
-                at += if bytes[at + 16] == 1 { 18 } else { 17 };
+            let Some(OpaqueValue::LengthDelimited(list)) = field(bytes, 10) else { return 0 };
+            let (mut rest, mut count) = (&list[..], 0);
+            while !rest.is_empty() {
+                <()>::decode_length_delimited(&mut rest).expect("it is a message");
                 count += 1;
             }
             count
@@ -797,4 +765,10 @@ proptest! {
             assert_eq!(job.state, RedriveState::Done);
         }
     }
+}
+
+/// The field with this tag in an encoded message.
+fn field(message: &[u8], tag: u32) -> Option<OpaqueValue<'static>> {
+    let mut fields = OpaqueMessage::decode(message).expect("it is a message").into_iter();
+    fields.find(|(found, _)| *found == tag).map(|(_, value)| value.into_owned())
 }

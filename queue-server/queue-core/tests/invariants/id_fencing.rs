@@ -96,7 +96,7 @@ fn ids_of_published_messages_are_not_reused_and_skipped_ones_are_not_counted() {
     restore(&mut test, copy);
     let row =
         test.store.rows().find(|(key, _)| key.first() == Some(&0x2b)).map(|(_, row)| hex(row));
-    let golden = ["01", "0000000100000002", "0000000000000002", "00000000ffffffff"].concat();
+    let golden = ["0482fffefe0e040204fffefefe0e"].concat();
     assert_eq!(row, Some(golden), "the format is stable");
     let ids = publish_two(&mut test, topic);
     assert!(ids[0] > lost[1], "{ids:?} after {lost:?}");
@@ -132,16 +132,6 @@ fn receipts_are_not_reused_after_a_restore_during_a_migration() {
     assert!(receipts[0] > lost[2], "{receipts:x?} after {lost:x?}");
 }
 
-/// Overwrites the number after the version byte in each row of a kind.
-fn set_counter(test: &mut TestGroup, kind: u8, change: impl Fn(&mut [u8])) {
-    let rows = test.store.rows().filter(|(key, _)| key.first() == Some(&kind));
-    let mut rows: Vec<_> = rows.map(|(key, row)| (key.to_vec(), row.to_vec())).collect();
-    for (_, row) in &mut rows {
-        change(&mut row[1..]);
-    }
-    test.insert_rows(rows);
-}
-
 #[test]
 fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
     let mut test = TestGroup::new();
@@ -153,9 +143,7 @@ fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
     test.tick();
     test.run(&Command::DeleteQueue { name: "first".to_owned() });
     test.tick();
-    set_counter(&mut test, 0x10, |row| {
-        row[..4].copy_from_slice(&MAX_ASSIGNED_QUEUE_ID.to_be_bytes());
-    });
+    test.change_number(&[0x10], &[1], |_| MAX_ASSIGNED_QUEUE_ID.into());
 
     let second = test.create("second", Attributes::default());
     assert_eq!(second, first, "the id of the dead-letter queue is in use");
@@ -174,13 +162,9 @@ fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
     let mut ids = std::collections::BTreeSet::new();
     // The end of the own range, and then the end of a block.
     for bits in [MESSAGE_BITS, ID_BLOCK_BITS] {
-        for kind in [0x12, 0x2b] {
-            set_counter(&mut test, kind, |row| {
-                let count = u64::from_be_bytes(row[..8].try_into().expect("8 bytes"));
-                let third_last = (count | ((1 << bits) - 1)) - 2;
-                row[..8].copy_from_slice(&third_last.to_be_bytes());
-            });
-        }
+        let third_last = |count: u64| (count | ((1 << bits) - 1)) - 2;
+        test.change_number(&[0x12], &[1, 1], third_last);
+        test.change_number(&[0x2b], &[1], third_last);
         for _ in 0..3 {
             ids.extend(send_and_receive(&mut test, queue).0);
             ids.extend(publish_two(&mut test, topic));
@@ -196,9 +180,7 @@ fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
 #[test]
 fn a_freed_id_is_not_the_next_one_to_be_assigned() {
     let (mut test, old) = TestGroup::with_queue(Attributes::default());
-    set_counter(&mut test, 0x10, |row| {
-        row[..4].copy_from_slice(&MAX_ASSIGNED_QUEUE_ID.to_be_bytes());
-    });
+    test.change_number(&[0x10], &[1], |_| MAX_ASSIGNED_QUEUE_ID.into());
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     assert_ne!(test.create("other", Attributes::default()), old);
 }

@@ -238,7 +238,7 @@ fn dead_letter_waits_for_a_free_lane() {
     let fail = |test: &mut TestGroup| {
         let reply = test.run_without_reload(&Command::Receive { queue, count: 9, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
-        let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
+        let receipts = deliveries.iter().map(|delivery| delivery.receipt);
         test.run_without_reload(&Command::settle_each(
             queue,
             receipts,

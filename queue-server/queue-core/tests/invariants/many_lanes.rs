@@ -52,7 +52,7 @@ fn receive_all(test: &mut TestGroup, queue: QueueId) -> Vec<LeasedMessage> {
 
 fn ack_all(test: &mut TestGroup, queue: QueueId, deliveries: &[LeasedMessage]) {
     for deliveries in deliveries.chunks(MAX_BATCH) {
-        let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
+        let receipts = deliveries.iter().map(|delivery| delivery.receipt);
         test.run_without_reload(&Command::settle_each(queue, receipts, SettleAction::Ack));
     }
     test.check_reload();

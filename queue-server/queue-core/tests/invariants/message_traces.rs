@@ -218,18 +218,13 @@ fn excess_events_are_erased_in_steps() {
     for _ in 0..2 * MAX_ERASED_EVENTS / 128 {
         test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 128] });
     }
-    // Raise the floor in the row of the event log, so that all events but the last are dropped. The
-    // row is: version u8, then next, floor, erased and oldest as u64.
-    let key = [vec![0x23], queue.0.to_be_bytes().to_vec()].concat();
-    let row = test
-        .store
-        .rows()
-        .find(|(row_key, _)| row_key[..] == key[..])
-        .map(|(_, value)| value.to_vec());
-    let mut row = row.expect("a traced queue has a row");
-    let next = u64::from_be_bytes(row[1..9].try_into().expect("eight bytes"));
-    row[9..17].copy_from_slice(&(next - 1).to_be_bytes());
-    test.insert_rows([(key, row)]);
+    // Raise the floor, the second field of the event log, so that all events but the last are dropped.
+    let next = std::cell::Cell::new(0);
+    test.change_number(&[0x23], &[1], |number| {
+        next.set(number);
+        number
+    });
+    test.change_number(&[0x23], &[2], |_| next.get() - 1);
     assert_eq!(kinds(&test, id), [], "dropped events are not shown");
     assert_eq!(test.machine().next_due(), Some(TimestampMs(0)));
     assert_eq!((test.tick(), rows_of_events(&test)), (2, 2));

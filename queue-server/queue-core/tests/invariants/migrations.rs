@@ -685,52 +685,27 @@ fn format_of_migration_records_and_rows_is_stable() {
         let found = test.store.rows().find(|(key, _)| key.first() == Some(&kind));
         found.map(|(key, value)| format!("{} {}", hex(key), hex(value)))
     };
-    let now = "0000018bcfe56800";
-    let outgoing = format!(
-        "2c6f7264657273 01000000 0100000006 6f7264657273 00000009 01 {now} {now} 0000000000000000 00000000
-         0000000000000004 0000000000000000 0000000000000000 0000000000000000 {now} 00"
-    );
     assert_eq!(
-        row(&local, 0x2c).map(|row| without_whitespace(&row)),
-        Some(without_whitespace(&outgoing))
+        row(&local, 0x2c).as_deref(),
+        Some(
+            "2c6f7264657273 040105066f72646572730409050205000480cf94febb300480cf94febb300c040c80cf94febb30"
+        )
     );
     let is_acknowledged = false;
     deliver_outbox_with(&mut local, &mut remote, 1 << 20, is_acknowledged);
-    let incoming = format!("2d00000002 01 00000007 00 0000000000000000 {now} 00");
-    assert_eq!(
-        row(&remote, 0x2d).map(|row| without_whitespace(&row)),
-        Some(without_whitespace(&incoming))
-    );
-    let row = |count| {
-        format!(
-            "01 070000100000000{count} {now} {now} 00000001 00000000 00000000 00 00 04 00000000 00000000 00000000 0000000000000000"
-        )
-    };
-    let totals = format!(
-        "0000000000000002 {z} 0000000000000001 {z}{z}{z}{z}{z} 0000000000000002 {z}{z}{z}{z}{z}{z}{z}{z}",
-        z = "0".repeat(16)
-    );
+    assert_eq!(row(&remote, 0x2d).as_deref(), Some("2d00000002 04070c80cf94febb30"));
     let golden = [
-        format!(
-            "02 0000000000000004 00000006 6f7264657273 0000000005f5e100 00000000 0000001e 00010000 00054600 00000000
-             0000003c 000000 00000000 00 00 00000000 {now} {now} 0000000000000000 0000000000000001"
-        ),
-        "03 0000000000000004 00000006 6f7264657273 00000002".to_owned(),
-        "06 00000002 00000001 0000018bcfe65260 0000000000000000 01 01 00000000 00000001 64 01 0700001000000001 0000000000000000".to_owned(),
-        format!("07 00000002 03 0000100000000001 0000018bcfe65260 00000001 00000000 {now} 0000ea60 00 {} 00000001 78", row(1)),
-        format!("08 00000002 0000100000100000 0000000000000001 {totals} 0000000000000001 0000018bcfe65260 0000000000000001 0000000000000000"),
-        "01 00000006 6f7264657273 00000009 0000018bcfe56801".to_owned(),
-        format!("07 00000002 01 00000000 00000000 0000000000000000 {} 00000001 79", row(2)),
-        "09 00000002".to_owned(),
+        "051305066f7264657273050904090481cf94febb30",
+        "090425020402",
+        "090e0d0c040405066f72646572730402",
+        "0923212104020480ffbefffefe0204010506040208011802050b040104e0a398febb300401",
+        "0926192404020520050700e0a398febb30051505050503090164050c050a0481fffefefe80fffe05",
+        "09291d27040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb3004011404050179",
+        "092f092d040405066f726465727305110880c1d62e081e0480ff0204808b14083c0480cf94febb300480cf94febb300801",
+        "09471d45040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb3004011404050178",
     ];
     let mut records = migration_records(&mut local, &mut remote);
-    let mut golden: Vec<String> = golden.iter().map(|record| without_whitespace(record)).collect();
     // Records that two groups send at the same time have no order.
     records.sort();
-    golden.sort();
     assert_eq!(records, golden);
-}
-
-fn without_whitespace(text: &str) -> String {
-    text.replace([' ', '\n'], "")
 }

@@ -284,17 +284,17 @@ fn dead_letters_find_a_queue_that_was_created_again_in_another_group() {
         cluster.wait_a_minute();
         assert_eq!(cluster.leftovers(), [""; 0]);
         if (old, new) == (1, 2) {
-            let (dead, token) = ("00000004 64656164", "0000018bcfe56800");
+            // Deleted, Check, Unused, Locate, Located and Freed.
             for golden in [
-                format!("02 01 {dead}"),
-                format!("0c 01 01 {dead} {token}"),
-                format!("03 01 {dead} {token}"),
-                format!("04 {dead}"),
-                format!("0c 03 {dead} 00000002"),
-                format!("0c 02 {dead} 0000018bcfe65260 0000018bcfe65260"),
+                "0906090464656164",
+                "310f050d0904646561640480cf94febb30",
+                "0d0d0904646561640480cf94febb30",
+                "1106050464656164",
+                "310a0d080504646561640402",
+                "3116091405046465616404e0a398febb3004e0a398febb30",
             ] {
                 let records = &cluster.name_records;
-                assert!(records.contains(&golden.replace(' ', "")), "{golden} in {records:?}");
+                assert!(records.contains(&golden.to_owned()), "{golden} in {records:?}");
             }
         }
     }

@@ -13,7 +13,7 @@ use queue_core::{
     TransactionPolicy,
 };
 
-use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
+use crate::test_group::{START, TestGroup, message, with_dead_letter_queue, with_number};
 
 const MISSING_QUEUE: QueueId = QueueId(99);
 
@@ -215,8 +215,7 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     let span = |count: u64| {
         let key =
             [vec![0x19], queue.0.to_be_bytes().to_vec(), u64::MAX.to_be_bytes().to_vec()].concat();
-        let count = u32::try_from(count).expect("the limit fits the row");
-        [(key, [vec![1], 0_u32.to_be_bytes().to_vec(), count.to_be_bytes().to_vec()].concat())]
+        [(key, with_number(&[], &[2], &|_| count))]
     };
     // Delayed messages have no limit but that of all messages.
     test.insert_rows(span(attributes.max_messages - 1));
@@ -228,29 +227,12 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     test.send(queue, &[("x", 1)]);
 
     let (mut test, queue) = TestGroup::with_queue(attributes);
-    test.insert_rows([counters(&test, queue, |row| {
-        row[1..9].copy_from_slice(&((1_u64 << MESSAGE_BITS) - 1).to_be_bytes());
-    })]);
+    test.change_number(&[0x12], &[1, 1], |_| (1 << MESSAGE_BITS) - 1);
     assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 0); 2] },
         Refusal::NumbersExhausted,
     );
-}
-
-/// The counters row of a queue with changed bytes: version u8, then the numbers of the next message
-/// and the next delivery, u64 each.
-fn counters(
-    test: &TestGroup,
-    queue: QueueId,
-    change: impl FnOnce(&mut [u8]),
-) -> (Vec<u8>, Vec<u8>) {
-    let wanted = [vec![0x12], queue.0.to_be_bytes().to_vec()].concat();
-    let (key, value) =
-        test.store.rows().find(|(key, _)| key[..] == wanted[..]).expect("a queue has counters");
-    let mut value = value.to_vec();
-    change(&mut value);
-    (key.to_vec(), value)
 }
 
 /// Returns a function that creates a row with the attempts of a message that does not exist. Each
@@ -260,7 +242,7 @@ fn attempts_row(queue: QueueId) -> impl Fn(u64) -> (Vec<u8>, Vec<u8>) {
         let key =
             [vec![0x16], queue.0.to_be_bytes().to_vec(), (1_000 + number).to_be_bytes().to_vec()]
                 .concat();
-        (key, [vec![1], vec![0; 16]].concat())
+        (key, Vec::new())
     }
 }
 
@@ -271,9 +253,7 @@ fn receive_refusals_are_checked_in_order() {
     let receive =
         |queue, count, lease_ms| Command::Receive { queue, count, lease_ms: Some(lease_ms) };
     test.insert_rows((0..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-    test.insert_rows([counters(&test, queue, |row| {
-        row[9..17].copy_from_slice(&(1_u64 << 44).to_be_bytes());
-    })]);
+    test.change_number(&[0x12], &[1, 2], |_| 1 << 44);
     let table = [
         (receive(MISSING_QUEUE, 0, 0), Refusal::CountOutOfRange),
         (receive(MISSING_QUEUE, 129, 0), Refusal::CountOutOfRange),
@@ -286,9 +266,7 @@ fn receive_refusals_are_checked_in_order() {
     }
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.send(queue, &[("x", 0)]);
-    test.insert_rows([counters(&test, queue, |row| {
-        row[9..17].copy_from_slice(&(1_u64 << 44).to_be_bytes());
-    })]);
+    test.change_number(&[0x12], &[1, 2], |_| 1 << 44);
     assert_refused(&mut test, &receive(queue, 1, 1), Refusal::NumbersExhausted);
 }
 
@@ -441,7 +419,7 @@ fn half_message_refusals_are_checked_in_order() {
         let key =
             [vec![0x21], transactional_queue.0.to_be_bytes().to_vec(), seq.to_be_bytes().to_vec()]
                 .concat();
-        (key, [vec![1], vec![0xff; 16], vec![0; 9]].concat())
+        (key, with_number(&with_number(&[], &[1], &|_| u64::MAX), &[2], &|_| u64::MAX))
     };
     test.insert_rows((0..MAX_HALF_MESSAGES_PER_QUEUE).map(check_row));
     let send = |queue, messages| Command::Send { queue, messages };

@@ -107,12 +107,22 @@ impl TestGroup {
         self.host = self.store.host(self.group).expect("rows are valid");
     }
 
-    /// Lowers the limit on the lanes of all queues, with which the row of the state machine ends.
+    /// Changes a number in all rows with keys that begin with `prefix`. `path` has the tags of the
+    /// nested fields that lead to it.
+    pub(crate) fn change_number(
+        &mut self,
+        prefix: &[u8],
+        path: &[u32],
+        change: impl Fn(u64) -> u64,
+    ) {
+        let rows = self.store.rows().filter(|(key, _)| key.starts_with(prefix));
+        let rows = rows.map(|(key, row)| (key.to_vec(), with_number(row, path, &change)));
+        self.insert_rows(rows.collect::<Vec<_>>());
+    }
+
+    /// Lowers the limit on the lanes of all queues.
     pub(crate) fn set_lane_limit(&mut self, lanes: u64) {
-        let found = self.store.rows().find(|(key, _)| key[..] == [0x10]);
-        let (key, value) = found.expect("a queue was created");
-        let row = (key.to_vec(), [&value[..value.len() - 8], &lanes.to_be_bytes()].concat());
-        self.insert_rows([row]);
+        self.change_number(&[0x10], &[6, 1], |_| lanes);
     }
 
     pub(crate) fn advance_ms(&mut self, ms: u64) {
@@ -296,4 +306,24 @@ pub(crate) fn with_dead_letter_queue(
 ) -> Attributes {
     let dead_letter = Some(DeadLetterPolicy { group: None, queue: queue.to_owned(), count, limit });
     Attributes { dead_letter, ..Attributes::default() }
+}
+
+/// The encoded `message` with a changed number. A missing field counts as 0.
+pub(crate) fn with_number(message: &[u8], path: &[u32], change: &dyn Fn(u64) -> u64) -> Vec<u8> {
+    use bilrost::encoding::opaque::{OpaqueMessage, OpaqueValue};
+    use bilrost::{Message as _, OwnedMessage as _};
+    let fields = OpaqueMessage::decode(message).expect("the row is a message");
+    let (found, mut fields): (Vec<_>, Vec<_>) =
+        fields.into_iter().partition(|(tag, _)| *tag == path[0]);
+    let value = match (found.first(), &path[1..]) {
+        (Some((_, OpaqueValue::Varint(number))), []) => OpaqueValue::u64(change(*number)),
+        (_, []) => OpaqueValue::u64(change(0)),
+        (Some((_, OpaqueValue::LengthDelimited(inner))), rest) => {
+            OpaqueValue::bytes(with_number(inner, rest, change))
+        }
+        (_, rest) => OpaqueValue::bytes(with_number(&[], rest, change)),
+    };
+    let is_empty = [OpaqueValue::u64(0), OpaqueValue::bytes([])].contains(&value);
+    fields.extend((!is_empty).then_some((path[0], value)));
+    fields.into_iter().collect::<OpaqueMessage<'_>>().encode_to_vec()
 }

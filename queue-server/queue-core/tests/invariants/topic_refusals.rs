@@ -262,9 +262,7 @@ fn publish_refusals_are_checked_in_order() {
         command(topic, vec![good.clone(), publication("x", &["u"])]),
         Refusal::NothingMatches,
     );
-    let row = [vec![0x2b], topic.0.to_be_bytes().to_vec()].concat();
-    let counters = |next: u64| [vec![1], next.to_be_bytes().to_vec(), vec![0; 16]].concat();
-    test.insert_rows([(row, counters(1 << MESSAGE_BITS))]);
+    test.change_number(&[0x2b], &[1], |_| 1 << MESSAGE_BITS);
     assert_refused(
         &mut test,
         command(topic, vec![publication("x", &[&"t".repeat(17)])]),

@@ -90,17 +90,15 @@ fn slots_bound_the_number_of_counters() {
 fn commands_and_rows_have_golden_bytes() {
     let mut shard = Shard::with_accounts(HERE);
     let account_and_scope = format!("{:032x}{:032x}", ANN, 5);
+    let fields = format!("0510{ANN:032x}0510{:032x}", 5);
     let in_slot = PasswordCheck { slot: Some(7), ..check(ANN, 5) };
     let checks =
         [Operation::BeginPasswordCheck(in_slot), Operation::ClearPasswordChecks(check(ANN, 5))];
-    assert_eq!(
-        checks.each_ref().map(hex),
-        [format!("18{account_and_scope}0100000007"), format!("19{account_and_scope}00")]
-    );
+    assert_eq!(checks.each_ref().map(hex), [format!("6126{fields}0407"), format!("6524{fields}")]);
     shard.apply(Operation::BeginPasswordCheck(in_slot)).expect("counted");
     for (tag, key, value) in [
-        (0x1c, format!("1c{account_and_scope}"), "0101e8070100000007".to_owned()),
-        (0x1e, "1e00000007".to_owned(), format!("01{account_and_scope}0100000007")),
+        (0x1c, format!("1c{account_and_scope}"), "040104e8060407".to_owned()),
+        (0x1e, "1e00000007".to_owned(), format!("0126{fields}0407")),
     ] {
         let row = shard.store.rows().find(|(key, _)| key.first() == Some(&tag));
         let row = row.map(|(key, value)| (crate::shard::hex_of(key), crate::shard::hex_of(value)));

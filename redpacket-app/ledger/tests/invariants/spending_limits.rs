@@ -148,10 +148,10 @@ fn the_command_and_the_row_have_golden_bytes() {
         panic!("wrong operation type")
     };
     let command = Command::Single(Operation::SetSpendingLimit(body));
-    assert_eq!(hex(&command), format!("12{}010a010c00", "0".repeat(31) + "1"));
+    assert_eq!(hex(&command), format!("8d011849160510{ANN:032x}040a040c"));
     assert_eq!(Command::from_bytes(&command.to_bytes()), Ok(command));
     let row = SpendingLimit { max_payment: Fen(5), max_day: Fen(6), day: 7, spent: Fen(8) };
-    assert_eq!(hex(&row), "010a0c0710");
+    assert_eq!(hex(&row), "040a040c04070410");
     assert_eq!(SpendingLimit::from_bytes(&row.to_bytes()), Ok(row));
 }
 

@@ -174,7 +174,7 @@ fn account_rows_and_memory_do_not_grow_with_transfers_or_accounts() {
         shard.apply(transfer(id, ANN, id, 1)).expect("the balance is sufficient");
     }
     assert!(largest_row(&shard, tags::ACCOUNT) <= max_account_bytes);
-    assert_eq!(largest_row(&shard, tags::STATE), state_bytes);
+    assert!(largest_row(&shard, tags::STATE) <= state_bytes + 4, "only its numbers get longer");
     // This also checks that the state row is all that the shard has in memory.
     shard.check();
 }

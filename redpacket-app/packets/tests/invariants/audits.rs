@@ -1,5 +1,7 @@
 //! The audit finds every lost, additional or changed row.
 
+use bilrost::encoding::opaque::{OpaqueMessage, OpaqueValue};
+use bilrost::{Message as _, OwnedMessage as _};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -77,12 +79,15 @@ fn an_additional_row_is_found() {
 #[test]
 fn a_changed_amount_is_found() {
     let rows = rows(&group());
-    // Each pair is the tag of a row and the position of the lowest byte of an amount in it. The
-    // amounts are `PacketProgress::left`, `Claim::fen`, `Share::fen` and `PacketAmounts::sent`.
-    for (tag, offset) in [(0x21, 10), (0x22, 10), (0x23, 24), (0x50, 64)] {
+    // Each pair is the tag of a row and that of an amount in it: `PacketProgress::left`,
+    // `Claim::fen`, `Share::fen` and `PacketCounts::claims`.
+    for (tag, field) in [(0x21, 2), (0x22, 2), (0x23, 2), (0x50, 5)] {
         for (key, value) in rows.iter().filter(|(key, _)| key.first() == Some(&tag)) {
-            let mut changed = value.to_vec();
-            *changed.get_mut(offset).expect("the offset is within the row") ^= 1;
+            let fields = OpaqueMessage::decode(&value[..]).expect("the row is a message");
+            let others = fields.into_iter().filter(|(tag, _)| *tag != field);
+            let changed: OpaqueMessage<'_> =
+                others.chain([(field, OpaqueValue::i64(777))]).collect();
+            let changed = changed.encode_to_vec();
             let mut broken = rows.clone();
             broken.insert(key.clone(), changed.into());
             assert!(!is_clean(&broken), "with another amount in row {key:02x?}");

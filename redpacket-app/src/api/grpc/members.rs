@@ -10,11 +10,10 @@ use proto::admin::v1::{
 };
 use proto::outcome::{Hint, not_applied, refused, unknown};
 use replica::{MemberChange, MemberError, RaftNode};
-use tls::PeerInfo;
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
-use super::convert::{Reply, log_audit};
+use super::convert::Reply;
 use super::service::ApiService;
 use crate::failure::RequestError;
 

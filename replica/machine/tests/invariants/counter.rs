@@ -15,18 +15,21 @@ const SUM: &[u8] = &[0x10];
 /// The row with the sum of all received records.
 const RECEIVED: &[u8] = &[0x11];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CounterCommand {
     /// Adds to the sum and returns it.
-    #[layout(tag = 1)]
     Add(u64),
     /// Sends a record to another group.
-    #[layout(tag = 2)]
     Post(Destination, u64),
     /// A command of feature level 2.
-    #[layout(tag = 3)]
     Level2,
 }
+
+machine::layout!(enum CounterCommand {
+    1 => Add(number),
+    2 => Post(destination, number),
+    3 => Level2,
+});
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Counter {
@@ -34,12 +37,14 @@ pub(crate) struct Counter {
 }
 
 /// A reply: the sum, and the time and seed that the state machine got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CounterReply {
     pub sum: u64,
     pub now: TimestampMs,
     pub seed: u64,
 }
+
+machine::layout!(struct CounterReply { sum, now, seed });
 
 fn read_number(row: Option<&Bytes>) -> u64 {
     row.map_or(0, |value| Reader::new(value.clone()).u64().expect("a row is a number"))

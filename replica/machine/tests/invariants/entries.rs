@@ -42,33 +42,18 @@ fn entries_have_golden_bytes() {
                 RequestId::NONE,
                 Command::System(SystemCommand::OpenSession { id: 3, owner: 4 }),
             )],
-            "0001".to_owned()
-                + no_request_id
-                + "00"
-                + "00000011"
-                + "00"
-                + "00000000000000030000000000000004",
+            "0001".to_owned() + no_request_id + "00" + "00000006" + "010404030404",
         ),
         (
             vec![(RequestId::NONE, Command::System(deliver))],
-            "0001".to_owned()
-                + no_request_id
-                + "00"
-                + "00000020"
-                + "0100000004020300000000000000010000000000000009"
-                + "00000001"
-                + "0000000172",
+            "0001".to_owned() + no_request_id + "00" + "0000000e" + "050c040404830304010409050172",
         ),
         (
             vec![(
                 RequestId::NONE,
                 Command::System(SystemCommand::Acknowledge { target: GroupId(5).into(), upto: 6 }),
             )],
-            "0001".to_owned()
-                + no_request_id
-                + "00"
-                + "0000000f"
-                + "020000000500000000000000000006",
+            "0001".to_owned() + no_request_id + "00" + "00000008" + "0906050204050406",
         ),
     ];
     for (commands, tail) in table {
@@ -88,7 +73,7 @@ fn group_halts_before_an_entry_that_does_not_decode() {
     let unknown_command = Command::Machine(Bytes::from_static(&[9]));
     let unknown = |what, tag| DecodeError::Unknown { what, tag };
     let table = [
-        (entry(1, &[(RequestId::NONE, unknown_command)]), unknown("counter command", 9)),
+        (entry(1, &[(RequestId::NONE, unknown_command)]), unknown("CounterCommand", 9)),
         (unknown_version, unknown("entry version", 2)),
     ];
     for (unreadable, error) in table {
@@ -107,7 +92,7 @@ fn group_halts_before_an_entry_that_does_not_decode() {
 #[test]
 fn feature_level_rises_and_is_stored() {
     let set = |level| SystemCommand::SetFeatureLevel { level: FeatureLevel(level) };
-    assert_eq!(hex(&set(2).to_bytes()), "0300000002");
+    assert_eq!(hex(&set(2).to_bytes()), "0d020402");
     let mut host = TestHost::supporting(FeatureLevel(1));
     let result = host.apply_batch(&[entry(1, &[(RequestId::NONE, Command::System(set(2)))])]);
     let halted = result.halted.expect("an older build halts");

@@ -4,6 +4,7 @@
 //!  counter    the state machine of these tests      entries   golden bytes, batching, halting
 //!  sessions   repeated requests                     outbox    records between groups
 //!  rows       changes of a batch                    copies    groups restored from copies
+//!  added_fields   formats that grow
 //! ```
 #![expect(
     clippy::arithmetic_side_effects,
@@ -11,6 +12,7 @@
     reason = "tests use small numbers and known positions"
 )]
 
+mod added_fields;
 mod copies;
 mod counter;
 mod entries;

@@ -49,7 +49,7 @@ impl Layout for GroupMetadata {
 }
 
 /// The content of a segment for one group.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GroupFooter {
     pub group: GroupId,
     /// The lowest index from which the log was truncated while this segment was written. Entries
@@ -62,6 +62,8 @@ pub(super) struct GroupFooter {
     /// The metadata after the last record of the segment.
     pub metadata: GroupMetadata,
 }
+
+machine::layout!(struct GroupFooter { group, truncated_from, first_index, offsets, metadata });
 
 /// Encodes a footer that is to be written at `offset` of the segment with `header`.
 pub(super) fn encode(groups: &[GroupFooter], header: SegmentHeader, offset: u32) -> Bytes {

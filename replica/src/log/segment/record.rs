@@ -37,7 +37,7 @@ pub(super) const RECORD_PREFIX_BYTES: usize = RECORD_HEADER_BYTES + CHECKSUM_BYT
 pub(super) const ALIGNMENT: usize = 8;
 
 /// Identifies a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     /// Segments are numbered consecutively.
     pub number: u64,
@@ -45,6 +45,8 @@ pub(super) struct SegmentHeader {
     /// file.
     pub salt: u64,
 }
+
+machine::layout!(struct SegmentHeader { number, salt });
 
 impl SegmentHeader {
     /// Encodes the header as it is stored in the file, with magic bytes, version and checksum.

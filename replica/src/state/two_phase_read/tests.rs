@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use machine::{Context, FeatureLevel, GroupId, Layout, LoadError, RequestId, Rows};
+use machine::{Context, FeatureLevel, GroupId, LoadError, RequestId, Rows};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
@@ -17,12 +17,13 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const BODY_BYTES: usize = 512 * 1024;
 
 /// Stores numbered rows, and a body with the first of them. An empty body deletes them.
-#[derive(Layout)]
 struct Put {
     first: u32,
     count: u32,
     body: Bytes,
 }
+
+machine::layout!(struct Put { first, count, body });
 
 struct Store;
 
