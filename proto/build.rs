@@ -9,21 +9,16 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const CONTRACTS: [&str; 14] = [
+const CONTRACTS: [&str; 9] = [
     "tercet/queue/v1/queue.proto",
     "tercet/queue/v1/topic.proto",
     "tercet/queue/v1/history.proto",
     "tercet/queue/v1/migration.proto",
     "tercet/queue/v1/partitions.proto",
-    "tercet/ledger/v1/ledger.proto",
-    "tercet/packet/v1/packet.proto",
-    "tercet/pay/v1/pay.proto",
     "tercet/admin/v1/admin.proto",
     "tercet/admin/v1/backup.proto",
-    "tercet/admin/v1/degradation.proto",
     "tercet/admin/v1/keys.proto",
     "tercet/admin/v1/members.proto",
-    "tercet/admin/v1/recovery.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -115,7 +115,7 @@ spec:
               # The secret tercet-app-1-tls has the names 1.app.node.tercet,
               # tercet-app-1-0.tercet-app-nodes and tercet-app. Probes and the phones' proxy
               # have no certificate, so HTTP requires none.
-              exec redpacket-app --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 1 --data /var/lib/tercet \
+              exec redpacket-app server --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 1 --data /var/lib/tercet \
                 --grpc "$IP:7401" --http "$IP:7501" --origin "$ORIGIN" \
                 --member "1=$(app 1)" --member "2=$(app 2)" --member "3=$(app 3)" \
                 --queue "$(queue 1)" --queue "$(queue 2)" --queue "$(queue 3)"
@@ -221,7 +221,7 @@ spec:
               # The secret tercet-app-2-tls has the names 2.app.node.tercet,
               # tercet-app-2-0.tercet-app-nodes and tercet-app. Probes and the phones' proxy
               # have no certificate, so HTTP requires none.
-              exec redpacket-app --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 2 --data /var/lib/tercet \
+              exec redpacket-app server --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 2 --data /var/lib/tercet \
                 --grpc "$IP:7401" --http "$IP:7501" --origin "$ORIGIN" \
                 --member "1=$(app 1)" --member "2=$(app 2)" --member "3=$(app 3)" \
                 --queue "$(queue 1)" --queue "$(queue 2)" --queue "$(queue 3)"
@@ -327,7 +327,7 @@ spec:
               # The secret tercet-app-3-tls has the names 3.app.node.tercet,
               # tercet-app-3-0.tercet-app-nodes and tercet-app. Probes and the phones' proxy
               # have no certificate, so HTTP requires none.
-              exec redpacket-app --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 3 --data /var/lib/tercet \
+              exec redpacket-app server --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 3 --data /var/lib/tercet \
                 --grpc "$IP:7401" --http "$IP:7501" --origin "$ORIGIN" \
                 --member "1=$(app 1)" --member "2=$(app 2)" --member "3=$(app 3)" \
                 --queue "$(queue 1)" --queue "$(queue 2)" --queue "$(queue 3)"

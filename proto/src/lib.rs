@@ -1,16 +1,13 @@
-//! The public gRPC contracts, their generated code, and the logic that servers and clients share.
+//! The gRPC contracts of the queue, and their generated code. The modules define what protobuf cannot
+//! express: limits, credentials, outcomes, trace headers, and the choice of a partition.
 //!
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 
-pub mod backup;
 pub mod codec;
 pub mod credentials;
-pub mod health;
 pub mod limits;
 pub mod outcome;
 pub mod partitions;
-pub mod placement;
-pub mod replica_check;
 pub mod traces;
 
 /// The trait that encodes and decodes protobuf messages.
@@ -22,33 +19,6 @@ pub mod queue {
     #[expect(clippy::allow_attributes, clippy::too_many_lines, reason = "generated code")]
     pub mod v1 {
         tonic::include_proto!("tercet.queue.v1");
-    }
-}
-
-/// Accounts and transfers.
-pub mod ledger {
-    /// Version 1.
-    #[expect(clippy::allow_attributes, clippy::too_many_lines, reason = "generated code")]
-    pub mod v1 {
-        tonic::include_proto!("tercet.ledger.v1");
-    }
-}
-
-/// Red packets.
-pub mod packet {
-    /// Version 1.
-    #[expect(clippy::allow_attributes, clippy::too_many_lines, reason = "generated code")]
-    pub mod v1 {
-        tonic::include_proto!("tercet.packet.v1");
-    }
-}
-
-/// Orders and payments.
-pub mod pay {
-    /// Version 1.
-    #[expect(clippy::allow_attributes, clippy::too_many_lines, reason = "generated code")]
-    pub mod v1 {
-        tonic::include_proto!("tercet.pay.v1");
     }
 }
 

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use proto::outcome::{self, Hint, Outcome};
-use proto::queue::v1::{Failure, FailureOutcome};
+use tercet_proto::outcome::{self, Hint, Outcome};
+use tercet_proto::queue::v1::{Failure, FailureOutcome};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, ConnectError, Status};
 

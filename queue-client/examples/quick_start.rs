@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use queue_client::{
+use tercet_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, Error, NewMessage, QueueAttributes,
 };
 use tokio::sync::watch;
@@ -39,7 +39,7 @@ async fn main() -> Result<(), Error> {
     // to the queue as failed.
     let (stop, stopped) = watch::channel(false);
     let (processed, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(stop));
-    let handler = move |delivery: queue_client::Delivery| {
+    let handler = move |delivery: tercet_client::Delivery| {
         let (processed, stop) = (Arc::clone(&processed), Arc::clone(&stop));
         async move {
             eprintln!("got {}", String::from_utf8_lossy(&delivery.message.body));

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::limits::MAX_WAIT_MS;
-use proto::outcome::PERMISSION_DENIED;
-use proto::queue::v1::{
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::outcome::PERMISSION_DENIED;
+use tercet_proto::queue::v1::{
     AckRequest, ExtendRequest, ListQueuesRequest, Message, MessageState, NewMessage, PeekReply,
     PeekRequest, ReceiptResult, ReceiveRequest, ReleaseRequest, RequestId, SendReply, SendRequest,
 };
-use proto::traces;
+use tercet_proto::traces;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -125,8 +125,11 @@ impl Client {
         queue: &str,
         mut messages: Vec<NewMessage>,
     ) -> Result<SendReply, Error> {
-        let span =
-            proto::child_span!("send", otel.kind = "producer", messaging.destination.name = queue);
+        let span = tercet_proto::child_span!(
+            "send",
+            otel.kind = "producer",
+            messaging.destination.name = queue
+        );
         let sending = async {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
             let partitions = self.partition_count(queue).await?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tls::CertReloader;
+use tercet_tls::CertReloader;
 
 use crate::credentials::Credentials;
 

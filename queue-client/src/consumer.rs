@@ -15,9 +15,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::outcome::TOO_MANY_LEASED;
-use proto::queue::v1::{Message, ReceiptResult};
-use proto::traces;
+use tercet_proto::outcome::TOO_MANY_LEASED;
+use tercet_proto::queue::v1::{Message, ReceiptResult};
+use tercet_proto::traces;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -260,7 +260,7 @@ impl Consumer {
 
     /// A span in the trace of the message's sender.
     fn span(&self, message: &Message) -> Span {
-        proto::remote_span!(
+        tercet_proto::remote_span!(
             message.headers.get(traces::TRACEPARENT).map(String::as_str),
             "process",
             otel.kind = "consumer",

@@ -1,7 +1,7 @@
 //! The credentials of a client.
 
-pub use proto::credentials::Credentials;
-use proto::credentials::KeyFileError;
+pub use tercet_proto::credentials::Credentials;
+use tercet_proto::credentials::KeyFileError;
 
 use crate::error::Error;
 

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::outcome::{self, Hint, Outcome, QUEUE_MIGRATED, outcome_of};
-use proto::queue::v1::{ConsumeReply, ConsumeRequest, Message};
+use tercet_proto::outcome::{self, Hint, Outcome, QUEUE_MIGRATED, outcome_of};
+use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, Message};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,7 +1,7 @@
 //! The error type of the client. Each variant shows whether the call may have been applied.
 
-use proto::outcome::{NAME_UNKNOWN, PERMISSION_DENIED, SESSION_REFUSALS};
-use proto::queue::v1::RequestId;
+use tercet_proto::outcome::{NAME_UNKNOWN, PERMISSION_DENIED, SESSION_REFUSALS};
+use tercet_proto::queue::v1::RequestId;
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

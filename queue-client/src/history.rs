@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use proto::limits::MAX_WAIT_MS;
-use proto::queue::v1::{
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::queue::v1::{
     ConfirmHalfRequest, ExplainReply, ExplainRequest, GetRedriveReply, GetRedriveRequest,
     HalfResult, ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, Message,
     RewindRequest, SearchReply, SearchRequest, StartRedriveRequest, StopRedriveRequest,

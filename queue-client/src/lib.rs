@@ -40,10 +40,10 @@ pub use credentials::Credentials;
 pub use deliveries::Deliveries;
 pub use error::Error;
 pub use producer::{Producer, ProducerConfig, SendResult, Sent};
-pub use tls::{CertReloader, TlsError};
+pub use tercet_tls::{CertReloader, TlsError};
 pub use topics::SubscriptionChange;
 
-pub use proto::queue::v1::{
+pub use tercet_proto::queue::v1::{
     ContentFormat, DeadLetterCount, DeadLetterPolicy, Durability, ExplainReply, FilterKind,
     GetMigrationReply, GetQueueReply, GetRedriveReply, GetSubscriptionReply, GetTopicReply,
     HalfResult, ListEventsReply, ListEventsRequest, ListQueuesReply, ListSubscriptionsReply,

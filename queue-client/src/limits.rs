@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::limits as wire;
+use tercet_proto::limits as wire;
 
 /// The server remembers the replies of this many sequence numbers of a session. While request N has
 /// no reply, the client does not send request `N + SESSION_WINDOW` or a later one.

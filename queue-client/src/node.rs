@@ -4,17 +4,17 @@
 
 use std::sync::Arc;
 
-use proto::credentials::{Authorized, CallCredentials};
-use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
-use proto::outcome::{self, Hint};
-use proto::queue::v1::exchange_reply::Outcome as Reply;
-use proto::queue::v1::exchange_request::Call;
-use proto::queue::v1::history_client::HistoryClient;
-use proto::queue::v1::migrations_client::MigrationsClient;
-use proto::queue::v1::partitions_client::PartitionsClient;
-use proto::queue::v1::queue_client::QueueClient;
-use proto::queue::v1::topics_client::TopicsClient;
-use tls::Connector;
+use tercet_proto::credentials::{Authorized, CallCredentials};
+use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
+use tercet_proto::outcome::{self, Hint};
+use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
+use tercet_proto::queue::v1::exchange_request::Call;
+use tercet_proto::queue::v1::history_client::HistoryClient;
+use tercet_proto::queue::v1::migrations_client::MigrationsClient;
+use tercet_proto::queue::v1::partitions_client::PartitionsClient;
+use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_proto::queue::v1::topics_client::TopicsClient;
+use tercet_tls::Connector;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tonic::service::interceptor::InterceptedService;

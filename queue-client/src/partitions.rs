@@ -12,8 +12,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::partitions::{messages_by_partition, partition_address, receipts_by_partition};
-use proto::queue::v1::{
+use tercet_proto::partitions::{messages_by_partition, partition_address, receipts_by_partition};
+use tercet_proto::queue::v1::{
     FindReadyRequest, Message, NewMessage, ReceiptResult, RequestId, ScaleQueueRequest, SendReply,
     SendRequest,
 };
@@ -47,9 +47,9 @@ impl Client {
     ) -> Result<SendReply, Error> {
         let by_partition =
             messages_by_partition(&messages, partitions, self.state().next_round_robin());
-        let is_round_robin = messages
-            .iter()
-            .all(|message| proto::partitions::partition_of_message(message, partitions).is_none());
+        let is_round_robin = messages.iter().all(|message| {
+            tercet_proto::partitions::partition_of_message(message, partitions).is_none()
+        });
         if let Some(request) =
             self.repeated_id().filter(|_| is_round_robin || by_partition.len() > 1)
         {

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use proto::partitions::partition_of_message;
-use proto::queue::v1::{Durability, NewMessage, RequestId, SendReply};
-use proto::traces;
+use tercet_proto::partitions::partition_of_message;
+use tercet_proto::queue::v1::{Durability, NewMessage, RequestId, SendReply};
+use tercet_proto::traces;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -97,8 +97,11 @@ impl Producer {
     /// Sends a message and waits until it is stored. Errors: as for [`Client::send`].
     pub async fn send(&self, message: NewMessage) -> Result<Sent, Error> {
         let queue = &*self.queue;
-        let span =
-            proto::child_span!("send", otel.kind = "producer", messaging.destination.name = queue);
+        let span = tercet_proto::child_span!(
+            "send",
+            otel.kind = "producer",
+            messaging.destination.name = queue
+        );
         traces::run(span, async { self.submit(message).await?.sent().await }).await
     }
 

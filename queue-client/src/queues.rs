@@ -1,7 +1,7 @@
 //! The client's calls that create, list, change, migrate and delete queues. Each queue is stored in
 //! one Raft group, and a migration moves it to another group while it is in use.
 
-use proto::queue::v1::{
+use tercet_proto::queue::v1::{
     CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest,
     GetMigrationReply, GetMigrationRequest, GetQueueReply, GetQueueRequest, ListQueuesReply,
     ListQueuesRequest, MigrateQueueRequest, PurgeQueueRequest, QueueAttributes,

@@ -14,10 +14,10 @@
 
 use std::time::Duration;
 
-use proto::outcome::{self, Hint};
-use proto::queue::v1::exchange_reply::Outcome as Reply;
-use proto::queue::v1::exchange_request::Call;
-use proto::queue::v1::*;
+use tercet_proto::outcome::{self, Hint};
+use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
+use tercet_proto::queue::v1::exchange_request::Call;
+use tercet_proto::queue::v1::*;
 use tokio::time::Instant;
 use tonic::Status;
 

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use proto::outcome::{
+use tercet_proto::outcome::{
     API_REFUSALS, Hint, Outcome, QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
 };
-use proto::queue::v1::{LocateRequest, OpenSessionRequest, RequestId};
+use tercet_proto::queue::v1::{LocateRequest, OpenSessionRequest, RequestId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use proto::queue::v1::RequestId;
+use tercet_proto::queue::v1::RequestId;
 use tokio::sync::Notify;
 
 use crate::limits::MAX_IDLE_POLL_SESSIONS;

@@ -1,7 +1,7 @@
 //! The client's calls for topics and subscriptions. A message that is published to a topic is
 //! delivered to the queue or HTTP address of each subscription that matches it.
 
-use proto::queue::v1::{
+use tercet_proto::queue::v1::{
     CreateTopicReply, CreateTopicRequest, DeleteTopicRequest, FilterKind, GetSubscriptionReply,
     GetSubscriptionRequest, GetTopicReply, GetTopicRequest, ListSubscriptionsReply,
     ListSubscriptionsRequest, ListTopicsReply, ListTopicsRequest, NewPublication, PublishReply,

@@ -5,21 +5,23 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Parser;
-use machine::{FeatureLevel, GroupId};
-use proto::placement::{REPLICAS, initial_members};
-use replica::RowStoreMemory;
-use telemetry::TelemetryArgs;
-use tls::{ListenerFlags, check_listeners};
+use tercet_admin::placement::{REPLICAS, initial_members};
+use tercet_config::parse_member;
+use tercet_machine::{FeatureLevel, GroupId};
+use tercet_net::{ListenerFlags, check_listeners};
+use tercet_replica::RowStoreMemory;
+use tercet_telemetry::TelemetryArgs;
 
-/// One node of the queue. Every message is stored on three nodes, and acknowledged when a majority
+/// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a majority
 /// has fsynced it.
-///
-/// Example:
-///   queue-server --node 1 --data /var/lib/tercet --grpc 127.0.0.1:7101 --http 127.0.0.1:7201
-///     --tcp 127.0.0.1:7301 --member 1=127.0.0.1:7101 --member 2=127.0.0.1:7102
-///     --member 3=127.0.0.1:7103
 #[derive(Clone, Debug, Parser)]
-#[command(version, verbatim_doc_comment)]
+#[command(
+    name = "server",
+    version,
+    after_help = "Examples:
+  tercet server --node 1 --data /var/lib/tercet --member 1=127.0.0.1:7101 --keyless --local-key
+  tercet server --config /etc/tercet/queue.toml"
+)]
 pub struct Config {
     /// Id of this node, from 1. Never use it again after the node's data is lost.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
@@ -28,15 +30,17 @@ pub struct Config {
     #[arg(long)]
     pub data: PathBuf,
     /// Address for gRPC: clients, operators and the other nodes.
+    /// Default: this node's address among the members.
     #[arg(long)]
     pub grpc: SocketAddr,
     /// Address for HTTP: the APIs of SQS and CMQ, health, readiness, metrics and the console.
     /// Metrics need the bearer token in TERCET_METRICS_TOKEN.
+    /// Default: the gRPC address, with a port that is 100 higher.
     #[arg(long)]
     pub http: SocketAddr,
-    /// Address for CMQ's TCP protocol.
+    /// Address for CMQ's TCP protocol. Default: none.
     #[arg(long)]
-    pub tcp: SocketAddr,
+    pub tcp: Option<SocketAddr>,
     /// Address of CMQ's TCP protocol that is advertised to clients. Once per node.
     /// Default: this node's own.
     #[arg(long = "tcp-route")]
@@ -73,41 +77,38 @@ pub struct Config {
     #[arg(long)]
     pub operator_key: Option<PathBuf>,
     /// Calls per second that one key pair may make at this node; 0 = unlimited.
-    #[arg(long, env = "TERCET_KEY_RATE", default_value_t = 0, value_name = "CALLS")]
+    #[arg(long, default_value_t = 0, value_name = "CALLS")]
     pub key_rate: u32,
     /// Initial member of the cluster, this node included: ID=GRPC_ADDRESS. Once per member.
     #[arg(long = "member", value_parser = parse_member, required = true)]
     pub members: Vec<(u64, String)>,
     /// Refuse new messages when the disk has fewer free bytes. Receives and acknowledgements
     /// continue. Default: a quarter of the disk, and at most 1 GiB.
-    #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES")]
+    #[arg(long)]
     pub min_disk_free_bytes: Option<u64>,
     /// Memory for the cache and the write buffers of the stored rows of all groups.
-    #[arg(long, env = "TERCET_ROW_STORE_MIB", default_value = "40", value_name = "MIB")]
+    #[arg(long, default_value = "40", value_name = "MIB")]
     pub row_store_mib: RowStoreMemory,
     /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
     /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.
-    #[arg(long, env = "TERCET_RESTORE")]
+    #[arg(long)]
     pub restore: Option<PathBuf>,
     /// Milliseconds for which the node keeps serving after SIGTERM, while /readyz already fails. It
     /// must be longer than a load balancer needs to notice that.
-    #[arg(long, env = "TERCET_SHUTDOWN_DELAY_MS", default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
+    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
     pub shutdown_delay_ms: u64,
     /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
     /// tests an upgrade.
-    #[arg(long, env = "TERCET_MAX_FEATURE_LEVEL", hide = true)]
+    #[arg(long, hide = true)]
     pub max_feature_level: Option<u32>,
-    /// gRPC address of a node of the payment app, for the audit in the console. Once per node.
-    #[arg(long = "app")]
-    pub apps: Vec<String>,
     /// Milliseconds that a command waits for more commands to batch into its log entry. 0 gives the
     /// lowest latency.
-    #[arg(long, env = "TERCET_LINGER_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
     /// Multiplies Raft's timeouts, and the times after which a disk counts as slow or hanging. For
     /// slow disks and distant zones; a failover takes longer by the same factor.
-    #[arg(long, env = "TERCET_TIMER_SCALE", default_value_t = 1, value_name = "FACTOR", value_parser = clap::value_parser!(u64).range(1..=replica::limits::MAX_TIMER_SCALE))]
+    #[arg(long, default_value_t = 1, value_name = "FACTOR", value_parser = clap::value_parser!(u64).range(1..=tercet_replica::limits::MAX_TIMER_SCALE))]
     pub timer_scale: u64,
     /// The log and traces.
     #[command(flatten)]
@@ -117,11 +118,11 @@ pub struct Config {
     pub groups: u32,
     /// Replace a node that is down for this many seconds, preferably by a standby node; 0 =
     /// never. The same on every node.
-    #[arg(long, env = "TERCET_REPLACE_AFTER_S", default_value_t = 600, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
     pub replace_after_s: u64,
     /// Replicas of each queue group in a new cluster: 3 or 5. The same on every node; `tercet
     /// group rebalance --replicas` changes it later.
-    #[arg(long, env = "TERCET_REPLICAS", default_value_t = REPLICAS, value_parser = parse_replicas)]
+    #[arg(long, default_value_t = REPLICAS, value_parser = parse_replicas)]
     pub replicas: usize,
     /// The node is the test server `tercet dev`, which may listen anywhere without TLS and keys.
     #[arg(skip)]
@@ -162,12 +163,11 @@ impl Config {
         if members.len() < self.members.len() {
             return Some("two --member flags have the same id; give each node its own".to_owned());
         }
-        let listener = |flag, address, allows_plain| tls::Listener { flag, address, allows_plain };
-        let listeners = [
-            listener("--grpc", self.grpc, false),
-            listener("--http", self.http, true),
-            listener("--tcp", self.tcp, true),
-        ];
+        let listener =
+            |flag, address, allows_plain| tercet_net::Listener { flag, address, allows_plain };
+        let mut listeners =
+            vec![listener("--grpc", self.grpc, false), listener("--http", self.http, true)];
+        listeners.extend(self.tcp.map(|tcp| listener("--tcp", tcp, true)));
         let flags = ListenerFlags {
             has_tls: self.tls.is_some(),
             is_plain: self.plain,
@@ -192,11 +192,12 @@ impl Config {
         self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
-    /// All configured addresses of queue nodes and app nodes.
+    /// All configured addresses of the nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<String> {
-        let own = [self.grpc, self.http, self.tcp].map(|address| address.to_string());
-        own.into_iter().chain(self.members().into_values()).chain(self.apps.clone()).collect()
+        let own =
+            [self.grpc, self.http].into_iter().chain(self.tcp).map(|address| address.to_string());
+        own.chain(self.members().into_values()).collect()
     }
 
     /// The members by id.
@@ -221,7 +222,7 @@ impl Config {
     #[must_use]
     pub fn tcp_routes(&self) -> Vec<String> {
         if self.tcp_routes.is_empty() {
-            vec![self.tcp.to_string()]
+            self.tcp.iter().map(SocketAddr::to_string).collect()
         } else {
             self.tcp_routes.clone()
         }
@@ -239,29 +240,6 @@ fn parse_replicas(text: &str) -> Result<usize, String> {
         .ok()
         .filter(|replicas| [3, 5].contains(replicas))
         .ok_or_else(|| "expected 3 or 5".to_owned())
-}
-
-fn parse_member(text: &str) -> Result<(u64, String), String> {
-    let (id, address) =
-        text.split_once('=').ok_or("expected ID=ADDRESS, such as 1=127.0.0.1:7101")?;
-    let id = id
-        .parse::<u64>()
-        .ok()
-        .filter(|id| *id > 0)
-        .ok_or_else(|| format!("{id:?} is not a node id"))?;
-    // Host names are resolved for each connection, so the IP address of a member may change.
-    let is_host_name = |host: &str| {
-        !host.is_empty() && host.bytes().all(|c| c.is_ascii_alphanumeric() || b".-".contains(&c))
-    };
-    let has_host_name = address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| is_host_name(host) && port.parse::<u16>().is_ok());
-    if !has_host_name && address.parse::<SocketAddr>().is_err() {
-        return Err(format!(
-            "{address:?} is not an address such as 127.0.0.1:7101 or queue-1.example:7101"
-        ));
-    }
-    Ok((id, address.to_owned()))
 }
 
 #[cfg(test)]
@@ -310,7 +288,7 @@ mod tests {
                     let listener_address = match listener {
                         "--grpc" => &mut config.grpc,
                         "--http" => &mut config.http,
-                        _ => &mut config.tcp,
+                        _ => config.tcp.as_mut().expect("it is given"),
                     };
                     *listener_address = address.parse().expect("an address");
                     let problem = config.validation_error();
@@ -346,26 +324,6 @@ mod tests {
             let members = members.iter().flat_map(|member| ["--member", *member]);
             let args: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
             assert_eq!(config(&args).validation_error().is_none(), is_valid, "{args:?}");
-        }
-    }
-
-    #[test]
-    fn a_member_is_an_id_and_an_address() {
-        assert_eq!(parse_member("2=127.0.0.1:7"), Ok((2, "127.0.0.1:7".to_owned())));
-        assert_eq!(parse_member("2=queue-2.nodes:7"), Ok((2, "queue-2.nodes:7".to_owned())));
-        assert!(parse_member("2=[::1]:7").is_ok());
-        for bad in [
-            "",
-            "2",
-            "0=127.0.0.1:7",
-            "x=127.0.0.1:7",
-            "2=host",
-            "2=127.0.0.1",
-            "2=:7",
-            "2=a b:7",
-            "2=host:99999",
-        ] {
-            assert!(parse_member(bad).is_err(), "{bad:?}");
         }
     }
 }

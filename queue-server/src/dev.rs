@@ -1,15 +1,13 @@
-//! `queue-server dev`: a cluster of one node for tests. Users run `tercet dev`, which defines the
-//! defaults and the help text, and then executes this command.
+//! `tercet dev`: a cluster of one node for tests.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
 use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -30,41 +28,56 @@ const TEMPORARY_PREFIX: &str = "tercet-dev-";
 const ADDRESS_FILE: &str = "grpc-address";
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The test server. Start it with `tercet dev`, which explains these options.
-#[derive(Clone, Debug, Parser)]
-#[command(name = "queue-server dev", version)]
+/// ElasticMQ serves SQS on the same port.
+const DEV_HTTP_PORT: u16 = 9324;
+const DEV_GRPC_PORT: u16 = 7101;
+const DEV_TCP_PORT: u16 = 7301;
+
+// A doc comment would replace the description of `tercet dev`.
+#[expect(missing_docs, reason = "see above")]
+#[derive(Clone, Debug, clap::Args)]
 pub struct DevOptions {
-    #[arg(long)]
-    host: IpAddr,
-    #[arg(long)]
-    advertise: String,
-    #[arg(long)]
-    port: u16,
-    #[arg(long)]
-    grpc_port: u16,
-    #[arg(long)]
-    tcp_port: u16,
-    #[arg(long)]
-    data: Option<PathBuf>,
-    #[arg(long = "queue")]
+    /// Create this queue at the start. A name that ends in .fifo makes a FIFO queue. Repeatable.
+    #[arg(long = "queue", env = "TERCET_DEV_QUEUES", value_name = "NAME", value_delimiter = ',')]
     queues: Vec<String>,
+    /// Keep the data in this directory. By default it is held in memory and deleted at the end.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Check keys and signatures. The key pair AKIDlocal / local has all permissions, and `tercet
+    /// key create` makes others. By default any key and signature is accepted.
     #[arg(long)]
     keys: bool,
-    #[arg(long)]
-    json: bool,
+    /// Address to listen on. With 0.0.0.0 every machine that can reach this one has full access.
+    #[arg(long, env = "TERCET_DEV_HOST", value_name = "IP", default_value = "127.0.0.1")]
+    host: IpAddr,
+    /// Port for HTTP: SQS, SNS, CMQ, the console and metrics. 0 chooses free ports for all
+    /// protocols.
+    #[arg(long, default_value_t = DEV_HTTP_PORT)]
+    port: u16,
+    /// Port for gRPC, which `tercet` itself uses [default: 7101].
+    #[arg(long, value_name = "PORT")]
+    grpc_port: Option<u16>,
+    /// Port for CMQ's TCP protocol [default: 7301].
+    #[arg(long, value_name = "PORT")]
+    tcp_port: Option<u16>,
+    /// Host name by which clients of gRPC and of CMQ's TCP protocol reach the server. SQS clients
+    /// can use any name [default: the address of --host, or 127.0.0.1].
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// Whether the addresses are printed as JSON.
+    #[arg(skip)]
+    pub json: bool,
 }
 
 impl DevOptions {
-    /// Parses the command line if its subcommand is `dev`.
-    #[must_use]
-    pub fn from_args() -> Option<Self> {
-        let is_dev = std::env::args_os().nth(1).is_some_and(|word| word == "dev");
-        is_dev.then(|| Self::parse_from(std::env::args_os().skip(1)))
+    /// With `--port 0`, the other ports are chosen freely too, unless they are given.
+    fn other_port(&self, given: Option<u16>, default: u16) -> u16 {
+        given.unwrap_or(if self.port == 0 { 0 } else { default })
     }
 
     fn listen(&self, flag: &str, port: u16) -> Result<(TcpListener, u16), RunError> {
         let address = SocketAddr::new(self.host, port);
-        let bound = tls::listen(address);
+        let bound = tercet_net::listen(address);
         let bound = bound.and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
         match bound {
             Ok((port, listener)) => Ok((listener, port)),
@@ -78,29 +91,30 @@ impl DevOptions {
 
     /// The address of a port for clients.
     fn advertised(&self, port: u16) -> String {
-        match self.advertise.parse() {
-            Ok(ip) => SocketAddr::new(ip, port).to_string(),
-            Err(_) => format!("{}:{port}", self.advertise),
+        let default =
+            if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
+        match self.advertise.as_deref().map(|host| host.parse().map_err(|_| host)) {
+            None => SocketAddr::new(default, port).to_string(),
+            Some(Ok(ip)) => SocketAddr::new(ip, port).to_string(),
+            Some(Err(name)) => format!("{name}:{port}"),
         }
     }
 }
 
-/// Runs the test server until SIGINT or SIGTERM. Boxed for the same reason as [`crate::run`].
-pub fn run_dev(options: DevOptions) -> LocalBoxFuture<'static, Result<(), RunError>> {
-    run(options).boxed_local()
-}
-
-async fn run(options: DevOptions) -> Result<(), RunError> {
+/// Runs the test server until SIGINT or SIGTERM.
+pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
     // Registered before the temporary directory exists, so that an early signal removes it too.
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("signal handler"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(io("signal handler"))?;
     // With `--grpc-port 0`, a restart on the same data listens on its earlier port again.
     let stored = options.data.as_ref().and_then(|data| stored_address(data));
     let stored_port = stored.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-    let grpc_port = stored_port.filter(|_| options.grpc_port == 0).unwrap_or(options.grpc_port);
+    let grpc_port = options.other_port(options.grpc_port, DEV_GRPC_PORT);
+    let grpc_port = stored_port.filter(|_| grpc_port == 0).unwrap_or(grpc_port);
     let (http, http_port) = options.listen("--port", options.port)?;
     let (grpc, grpc_port) = options.listen("--grpc-port", grpc_port)?;
-    let (tcp, tcp_port) = options.listen("--tcp-port", options.tcp_port)?;
+    let (tcp, tcp_port) =
+        options.listen("--tcp-port", options.other_port(options.tcp_port, DEV_TCP_PORT))?;
     let addresses = Addresses {
         http: format!("http://{}", options.advertised(http_port)),
         grpc: options.advertised(grpc_port),
@@ -116,7 +130,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
     };
     let listen_address = |port| SocketAddr::new(options.host, port);
     let flags = [
-        "queue-server".to_owned(),
+        "server".to_owned(),
         "--node=1".to_owned(),
         format!("--data={}", data.display()),
         format!("--member=1={}", addresses.grpc),
@@ -151,7 +165,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
         .boxed_local()
     };
     let config = Config { is_dev: true, shutdown_delay_ms: 0, ..config };
-    serve(config, Listeners { grpc, http, tcp }, Box::new(until_signal)).await
+    serve(config, Listeners { grpc, http, tcp: Some(tcp) }, Box::new(until_signal)).await
 }
 
 /// The addresses for clients.

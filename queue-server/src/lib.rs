@@ -1,7 +1,7 @@
 //! The queue server: replicated queues, and the protocols by which clients use them.
 //!
 //! ```text
-//!  main ─> config, serve
+//!  program ─> config, serve
 //!  api/grpc ─────┐              ┌─> directory (name -> group, key pairs) ─┐
 //!  api/sqs ──────┼─> service ───┼─> groups of queues (QueueMachine) ──────┼─> replica
 //!  api/cmq_* ────┤              └─> other nodes, by forwarded calls ──────┘
@@ -12,10 +12,11 @@
 //! A group is a Raft group. The state machine in `queue-core` makes all decisions about messages.
 
 mod api;
-pub mod config;
+mod config;
 mod dev;
 mod node;
 mod node_replacement;
+mod program;
 mod push;
 mod recover;
 mod restore;
@@ -23,6 +24,6 @@ mod serve;
 mod service;
 mod tls_listeners;
 
-pub use dev::{DevOptions, run_dev};
-pub use recover::{Recover, recover};
-pub use serve::{RunError, run};
+pub use config::Config;
+pub use dev::DevOptions;
+pub use program::{run_dev, run_server};

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use machine::GroupId;
 use parking_lot::RwLock;
-use queue_core::{DirectoryMachine, QueueMachine};
-use replica::{Group, GroupStatus, RaftNode, Role, StartError};
-use tls::Shutdown;
+use tercet_machine::GroupId;
+use tercet_net::Shutdown;
+use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_replica::{Group, GroupStatus, RaftNode, Role, StartError};
 use tokio::time::sleep;
 
 use crate::config::Config;

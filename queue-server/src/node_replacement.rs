@@ -16,9 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use machine::GroupId;
-use proto::placement::{GroupMembers, MembershipChange, Placement, ReplicaMove};
-use replica::{Leader, MemberChange};
+use tercet_admin::placement::{GroupMembers, MembershipChange, Placement, ReplicaMove};
+use tercet_machine::GroupId;
+use tercet_replica::{Leader, MemberChange};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::service::{LedGroup, QueueService};

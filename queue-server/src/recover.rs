@@ -1,38 +1,29 @@
-//! `queue-server recover`: checks the data of a stopped node, and turns it into a cluster of its
+//! `tercet server recover`: checks the data of a stopped node, and turns it into a cluster of its
 //! own.
 
 use std::path::PathBuf;
 
 use clap::Parser;
 use futures::future::LocalBoxFuture;
-use machine::GroupId;
-use queue_core::{DirectoryMachine, QueueMachine};
-use replica::{RecoverCommand, Recovery, StartError};
+use tercet_machine::GroupId;
+use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_replica::{RecoverCommand, Recovery, StartError};
 
 /// Turn one surviving node into a cluster of its own, after a majority was lost for good. Without
 /// --yes it only checks the data.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "queue-server recover", version)]
-pub struct Recover {
+#[command(name = "tercet server recover", version)]
+pub(crate) struct Recover {
     /// Folder of the node's data. The node must be stopped.
     #[arg(long)]
-    pub data: PathBuf,
+    pub(crate) data: PathBuf,
     /// Recover. Writes that only the lost nodes had are lost.
     #[arg(long)]
-    pub yes: bool,
-}
-
-impl Recover {
-    /// Parses the command line if its first argument is `recover`.
-    #[must_use]
-    pub fn from_args() -> Option<Self> {
-        let is_recover = std::env::args_os().nth(1).is_some_and(|word| word == "recover");
-        is_recover.then(|| Self::parse_from(std::env::args_os().skip(1)))
-    }
+    pub(crate) yes: bool,
 }
 
 /// Runs the subcommand, and returns the exit code of [`RecoverCommand::run`].
-pub fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
+pub(crate) fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
     let command = RecoverCommand { has_directory_group: true, recover_group, next_step: None };
     command.run(&options.data, options.yes)
 }

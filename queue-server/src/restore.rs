@@ -5,10 +5,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use machine::GroupId;
-use proto::backup::{Backup, BackupError, NodeKind, from_hex};
-use queue_core::{DirectoryMachine, QueueMachine};
-use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
+use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
+use tercet_machine::GroupId;
+use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
 use crate::config::Config;
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use machine::GroupId;
-use replica::{
+use tercet_machine::GroupId;
+use tercet_net::ConnectionLimiter;
+use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
-use telemetry::MetricsAccess;
-use tls::ConnectionLimiter;
+use tercet_telemetry::MetricsAccess;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ const DEV_TIMERS: RaftTimers = RaftTimers {
 
 /// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub(crate) enum RunError {
     /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
@@ -69,7 +69,7 @@ impl RunError {
     /// The exit code: 70 for a failed replica, so that operators check the node before they start
     /// it again.
     #[must_use]
-    pub const fn exit_code(&self) -> u8 {
+    pub(crate) const fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 70,
             Self::Config(_) | Self::Start(_) | Self::Io { .. } | Self::Server(_) => 1,
@@ -84,17 +84,15 @@ pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunE
 }
 
 /// Runs a node until SIGTERM or SIGINT.
-///
-/// The future is boxed, because otherwise the whole server is compiled again in the crate that
-/// awaits it.
-pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
+pub(crate) fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
         if let Some(problem) = config.validation_error() {
             return Err(RunError::Config(problem));
         }
-        let bind = |address| tls::listen(address).map_err(io(format!("listening on {address}")));
+        let bind =
+            |address| tercet_net::listen(address).map_err(io(format!("listening on {address}")));
         let (grpc, http) = (bind(config.grpc)?, bind(config.http)?);
-        let listeners = Listeners { grpc, http, tcp: bind(config.tcp)? };
+        let listeners = Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()? };
         let until_signal =
             |_| async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local();
         serve(config, listeners, Box::new(until_signal)).await
@@ -105,7 +103,7 @@ pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
 pub(crate) struct Listeners {
     pub(crate) grpc: TcpListener,
     pub(crate) http: TcpListener,
-    pub(crate) tcp: TcpListener,
+    pub(crate) tcp: Option<TcpListener>,
 }
 
 /// Called when the groups are open. The node stops when the returned future ends.
@@ -128,7 +126,7 @@ pub(crate) async fn serve(
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     // The directory is a group too.
-    let reserved = replica::limits::reserved_descriptors(config.groups as usize + 1);
+    let reserved = tercet_replica::limits::reserved_descriptors(config.groups as usize + 1);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let Listeners { grpc, http, tcp } = listeners;
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
@@ -137,7 +135,7 @@ pub(crate) async fn serve(
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
     }
-    if telemetry::is_tracing() {
+    if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
     let node = Arc::new(Node::new(&config, Arc::clone(&replica), Arc::clone(&tls_listeners)));
@@ -156,7 +154,9 @@ pub(crate) async fn serve(
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
-    tokio::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
+    if let Some(tcp) = tcp {
+        tokio::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
+    }
     let http_routes = http_router(service.clone(), metrics_access);
     let mut http_routes = sqs.in_front_of(http_routes.merge(cmq_http).merge(console));
     // A loopback listener refuses requests for foreign host names. With --plain it must accept
@@ -188,7 +188,7 @@ pub(crate) async fn serve(
             stopped,
         ));
         let Config { grpc, http, tcp, .. } = &config;
-        tracing::info!(node = config.node, %grpc, %http, %tcp, "serving");
+        tracing::info!(node = config.node, %grpc, %http, tcp = tcp.map(tracing::field::display), "serving");
         run_until(service).await?;
         finish_calls(&node, Duration::from_millis(config.shutdown_delay_ms)).await;
         Ok::<(), RunError>(())

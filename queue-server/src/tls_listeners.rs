@@ -1,6 +1,6 @@
 //! The TLS settings of a node: its certificate, and an acceptor for each of its three listeners.
 
-use tls::{Acceptor, Protocol, TlsError, TlsIdentity};
+use tercet_net::{Acceptor, Protocol, TlsError, TlsIdentity};
 
 use crate::config::{Config, OpenListener};
 

@@ -1,4 +1,4 @@
-// The audit: whether the replicas of every group are equal, and whether the money adds up.
+// The audit: whether the replicas of every group are equal.
 
 import { html, useState } from "../../vendor/preact.js";
 import { get } from "./api.js";
@@ -9,9 +9,8 @@ import {
   GroupDot,
   HealthCard,
   PageHeader,
-  Properties,
 } from "./components.js";
-import { formatCount, formatDuration, formatTime, formatYuan } from "./format.js";
+import { formatCount, formatTime } from "./format.js";
 
 const TIMEOUT_MS = 70_000;
 const RESULTS = {
@@ -39,34 +38,6 @@ function GroupResult({ group, result, replicas }) {
   `;
 }
 
-function MoneyResult({ money }) {
-  if (!money)
-    return html`<p class="muted">
-      No payment server is configured; name one with <code>--app</code>.
-    </p>`;
-  if (money.error) return html`<${ErrorNote} error="The audit failed: ${money.error}" />`;
-  const pairs = [
-    ["Packets", formatCount(money.packets)],
-    ["Paid in", formatYuan(money.fen_in)],
-    ["Paid out", formatYuan(money.fen_out)],
-    ["Direct credits", formatCount(money.credits_now)],
-    ["Queued credits", formatCount(money.credits_queued)],
-    ["Longest wait", formatDuration(money.longest_wait_ms)],
-  ];
-  const item = ({ name, is_ok: isOk, detail }) =>
-    html`<li class=${isOk ? "good" : "bad"}>${isOk ? name : `Violated: ${name}: ${detail}`}</li>`;
-  return html`
-    <p class="note ${money.is_ok ? "good" : "bad"}">
-      ${money.is_ok ? `All ${money.items.length} invariants hold.` : "The money does not add up."}
-    </p>
-    <${Properties} pairs=${pairs} />
-    <h2>Invariants</h2>
-    <ul class="reasons">
-      ${money.items.map(item)}
-    </ul>
-  `;
-}
-
 export function AuditPage({ cluster }) {
   /** @typedef {{isRunning?: boolean, audit?: any, error?: string}} AuditState */
   const [{ isRunning, audit, error }, setState] = useState(/** @type {AuditState} */ ({}));
@@ -89,19 +60,16 @@ export function AuditPage({ cluster }) {
       </button>
     <//>
     <p class="note">
-      The audit reads every row of every replica and of the ledger. It adds disk load, and pauses
+      The audit reads every row of every replica. It adds disk load, and pauses
       each group for a moment.
     </p>
     <${ErrorNote} error=${error} />
     ${cluster && html`<${HealthCard} cluster=${cluster} />`}
     ${
       audit &&
-      html`<div class="columns">
-        <${Card} title="Money"><${MoneyResult} money=${audit.money} /><//>
-        <${Card} title="Replicas"
-          >${audit.groups.map((group) => html`<${GroupResult} ...${group} />`)}<//
-        >
-      </div>`
+      html`<${Card} title="Replicas"
+        >${audit.groups.map((group) => html`<${GroupResult} ...${group} />`)}<//
+      >`
     }
   `;
 }

@@ -54,10 +54,6 @@ export const plural = (count, noun) => `${formatCount(count)} ${noun}${count ===
 export const formatTotal = (shown, total, noun) =>
   (shown < total ? `${shown} of ` : "") + plural(total, noun);
 
-/** @param {number} fen */
-export const formatYuan = (fen) =>
-  `¥${(fen / 100).toLocaleString("en", { minimumFractionDigits: 2 })}`;
-
 /** A message's body; binary ones are in hex. */
 export const formatBody = (body) =>
   (body.text ?? `0x${body.hex}`) + (body.is_truncated ? " …" : "");

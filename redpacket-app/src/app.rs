@@ -3,13 +3,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use ledger::{AccountId, OrderId};
-use machine::{GroupId, TimestampMs};
-use packets::{PacketTerms, ResultCache, UserId};
 use parking_lot::Mutex;
-use queue_client::Error;
-use replica::RaftNode;
-use tls::SharedBudget;
+use redpacket_ledger::{AccountId, OrderId};
+use redpacket_packets::{PacketTerms, ResultCache, UserId};
+use tercet_client::Error;
+use tercet_machine::{GroupId, TimestampMs};
+use tercet_net::SharedBudget;
+use tercet_replica::RaftNode;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -275,7 +275,7 @@ impl App {
         Ok(time)
     }
 
-    /// The readiness check; see [`replica::GroupStatus::not_ready_reason`].
+    /// The readiness check; see [`tercet_replica::GroupStatus::not_ready_reason`].
     pub(crate) fn is_ready(&self) -> bool {
         self.replica.status().iter().all(|group| group.not_ready_reason().is_none())
     }

@@ -4,8 +4,8 @@ mod request_error;
 
 pub(crate) use request_error::RequestError;
 
-use machine::LoadError;
-use replica::{ProposeError, ReadError};
+use tercet_machine::LoadError;
+use tercet_replica::{ProposeError, ReadError};
 
 use crate::limits::BUSY_RETRY_AFTER_MS;
 
@@ -13,9 +13,9 @@ use crate::limits::BUSY_RETRY_AFTER_MS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// A packet group has refused the command.
-    Packets(packets::Refusal),
+    Packets(redpacket_packets::Refusal),
     /// The ledger has refused the operation.
-    Ledger(ledger::Refusal),
+    Ledger(redpacket_ledger::Refusal),
     /// The API has refused the request, before anything was proposed.
     Request(RequestError),
 }
@@ -50,14 +50,14 @@ pub(crate) enum Failure {
     Unknown(String),
 }
 
-impl From<packets::Refusal> for Failure {
-    fn from(refusal: packets::Refusal) -> Self {
+impl From<redpacket_packets::Refusal> for Failure {
+    fn from(refusal: redpacket_packets::Refusal) -> Self {
         Self::Refused(Refusal::Packets(refusal))
     }
 }
 
-impl From<ledger::Refusal> for Failure {
-    fn from(refusal: ledger::Refusal) -> Self {
+impl From<redpacket_ledger::Refusal> for Failure {
+    fn from(refusal: redpacket_ledger::Refusal) -> Self {
         Self::Refused(Refusal::Ledger(refusal))
     }
 }

@@ -3,8 +3,8 @@
 //! Such an id is a plain hash, so anybody can compute it from its inputs. Ids that must be secret
 //! are derived from a key, see `access::keys`.
 
-use ledger::AccountId;
-use packets::UserId;
+use redpacket_ledger::AccountId;
+use redpacket_packets::UserId;
 use sha2::{Digest, Sha256};
 
 /// The first 16 bytes of the SHA-256 of the concatenated parts. Only the last part may have a

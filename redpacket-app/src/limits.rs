@@ -9,7 +9,7 @@ use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use tls::ConnectionTimeouts;
+use tercet_net::ConnectionTimeouts;
 
 // Commands and reads of a group.
 
@@ -316,16 +316,16 @@ const _: () = assert!(MAX_STREAMS + 256 <= MAX_GRPC_STREAMS as usize);
 const _: () = assert!(MAX_SUBSCRIBERS + MAX_REQUESTS_IN_FLIGHT < MAX_CONNECTIONS);
 const _: () = assert!(GRPC_CALL_TIMEOUT.as_millis() > 2 * COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(MAX_PASSWORDS_WAITING * 4 < MAX_REQUESTS_IN_FLIGHT);
-const _: () = assert!(STATE_ITEMS <= packets::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(STATE_ITEMS <= redpacket_packets::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(IMMEDIATE_CREDIT_TIMEOUT.as_millis() < QUEUE_SEND_TIMEOUT.as_millis());
 const _: () = assert!(SETTLEMENT_TIMEOUT.as_millis() < COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(MAX_RISK_FAIL_OPEN_FEN < MAX_RISK_PAYMENT_FEN);
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(WORKER_CREDIT_TIMEOUT.as_millis() < WORKER_LEASE.as_millis());
-const _: () = assert!(MAX_SEND_MESSAGES <= queue_client::limits::MAX_SEND_MESSAGES);
-const _: () = assert!(SWEEP_BATCH <= packets::limits::MAX_SWEEP_ITEMS);
-const _: () = assert!(MAX_BATCH_BYTES < machine::limits::MAX_COMMAND_BYTES);
-const _: () = assert!(MAX_WATCH_LINES <= ledger::limits::MAX_PAGE_ITEMS);
-const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= ledger::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(MAX_SEND_MESSAGES <= tercet_client::limits::MAX_SEND_MESSAGES);
+const _: () = assert!(SWEEP_BATCH <= redpacket_packets::limits::MAX_SWEEP_ITEMS);
+const _: () = assert!(MAX_BATCH_BYTES < tercet_machine::limits::MAX_COMMAND_BYTES);
+const _: () = assert!(MAX_WATCH_LINES <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(MAX_JOURNAL_MESSAGES <= MAX_SEND_MESSAGES);
 const _: () = assert!(MAX_GROUPS <= PACKET_GROUPS_BASE);

@@ -1,26 +1,37 @@
-//! The entry point of `redpacket-app`. It runs a node until SIGTERM or Ctrl-C, or runs the
-//! subcommand `recover`.
+//! `redpacket-app`: the payment server, and the operator's commands for it.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser as _;
 use redpacket_app::{Config, Recover};
 use rustix::fs::Mode;
-use telemetry::LogFormat;
+use tercet_telemetry::LogFormat;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|word| word == "server") {
+        return run_server(std::env::args_os().skip(2).collect());
+    }
+    let server = tercet_config::command::<Config>().display_order(0);
+    let matches = redpacket_cli::command_line().subcommand(server).get_matches();
+    redpacket_cli::run(&matches).unwrap_or_else(|error| error.exit())
+}
+
+/// Runs a node until SIGTERM or Ctrl-C.
 #[tokio::main]
-async fn main() -> ExitCode {
+async fn run_server(arguments: Vec<OsString>) -> ExitCode {
     // New files contain secrets and accounts: only their owner may read them.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    if let Some(command) = Recover::from_args() {
-        telemetry::start_log(LogFormat::Text);
-        return redpacket_app::recover(&command).await.into();
+    if arguments.first().is_some_and(|word| word == "recover") {
+        tercet_telemetry::start_log(LogFormat::Text);
+        return redpacket_app::recover(&Recover::parse_from(arguments)).await.into();
     }
-    let config = Config::parse();
+    let config = tercet_config::parse::<Config>("redpacket-app server", arguments);
+    let config = config.unwrap_or_else(|error| error.exit());
     if let Err(error) = config.telemetry.start("redpacket-app", config.node) {
         tracing::error!(%error, "the node cannot start");
         return ExitCode::FAILURE;

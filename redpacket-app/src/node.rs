@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use replica::{
+use tercet_net::{ConnectionLimiter, Shutdown};
+use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
-use tls::{ConnectionLimiter, Shutdown};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -53,7 +53,7 @@ pub enum NodeError {
     RaftNode(#[from] StartError),
     /// An address or key of the queue is invalid.
     #[error("invalid queue configuration: {0}")]
-    Queue(#[from] queue_client::Error),
+    Queue(#[from] tercet_client::Error),
     /// The gRPC or HTTP server stopped unexpectedly.
     #[error("a server has stopped: {0}")]
     Server(String),
@@ -94,12 +94,12 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     }
     let env_secret = std::env::var(keys::SECRET_VARIABLE).ok();
     let secrets = config.secrets(env_secret).map_err(NodeError::Config)?;
-    let metrics_access =
-        telemetry::MetricsAccess::from_env(config.open_registration).map_err(NodeError::Config)?;
+    let metrics_access = tercet_telemetry::MetricsAccess::from_env(config.open_registration)
+        .map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
     tokio::spawn(tls.identity.clone().watch());
     let groups = config.ledger_group_ids().chain(config.packet_group_ids()).count();
-    let reserved = replica::limits::reserved_descriptors(groups);
+    let reserved = tercet_replica::limits::reserved_descriptors(groups);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let shutdown = Shutdown::default();
     let replica = Arc::new(open_replica(&config, &tls)?);
@@ -107,7 +107,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         let groups = config.ledger_group_ids().chain(config.packet_group_ids());
         restore(&replica, backup, &groups.collect::<Vec<_>>()).await?;
     }
-    if telemetry::is_tracing() {
+    if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
     api::health::serve_status(&replica, tls.identity.clone());
@@ -199,7 +199,8 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
-    tls::listen(address).map_err(|error| NodeError::Listen { address: address.to_string(), error })
+    tercet_net::listen(address)
+        .map_err(|error| NodeError::Listen { address: address.to_string(), error })
 }
 
 /// Opens this node's replica of each group, from the highest id down. [`Config::group_mismatch`]

@@ -2,10 +2,10 @@
 //!
 //! | name | message |
 //! |---|---|
-//! | `credits` | an opened share that is not in its wallet yet: `ledger::ShareId` |
-//! | `packet-paid` | a packet that is paid and must be created: `ledger::LedgerRecord::PacketPaid` |
+//! | `credits` | an opened share that is not in its wallet yet: `redpacket_ledger::ShareId` |
+//! | `packet-paid` | a packet that is paid and must be created: `redpacket_ledger::LedgerRecord::PacketPaid` |
 //! | `webhooks-X` | topics with the webhooks for merchants with ids that end in X |
-//! | `--journal-topic` | the journals of the ledger: `tercet.ledger.v1.JournalReply` |
+//! | `--journal-topic` | the journals of the ledger: `redpacket.ledger.v1.JournalReply` |
 //!
 //! A message only names what to process. Users, accounts, amounts and terms are read from the
 //! ledger and the packet groups, so permission to send to these queues does not allow moving money.
@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use machine::Layout as _;
-use packets::Credit;
-use queue_client::{
+use redpacket_packets::Credit;
+use tercet_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Endpoint, Error,
     FilterKind, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
     RetryStrategy, Subscription, SubscriptionChange, TopicAttributes,
 };
-use tls::CertReloader;
+use tercet_machine::Layout as _;
+use tercet_net::CertReloader;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

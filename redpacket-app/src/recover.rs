@@ -1,4 +1,4 @@
-//! `redpacket-app recover`: inspects the data of a stopped node, and makes it a cluster of its own.
+//! `redpacket-app server recover`: inspects the data of a stopped node, and makes it a cluster of its own.
 //!
 //! This is the last resort after a majority of the nodes has lost its data. The node may lack the
 //! latest writes, so its groups stay read-only until an audit has passed.
@@ -7,17 +7,17 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use futures::future::LocalBoxFuture;
-use ledger::LedgerMachine;
-use machine::GroupId;
-use packets::PacketsMachine;
-use replica::{RecoverCommand, Recovery, StartError};
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::PacketsMachine;
+use tercet_machine::GroupId;
+use tercet_replica::{RecoverCommand, Recovery, StartError};
 
 use crate::limits::PACKET_GROUPS_BASE;
 
 /// Make one surviving node a cluster of its own, after a majority was lost for good. Without --yes
 /// this only prints what it would do.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "redpacket-app recover", version)]
+#[command(name = "redpacket-app server recover", version)]
 pub struct Recover {
     /// Data directory of the node. The node must be stopped.
     #[arg(long)]
@@ -27,20 +27,11 @@ pub struct Recover {
     pub yes: bool,
 }
 
-impl Recover {
-    /// Parses the command line. Returns `None` if the first argument is not `recover`.
-    #[must_use]
-    pub fn from_args() -> Option<Self> {
-        let is_recover = std::env::args_os().nth(1).is_some_and(|argument| argument == "recover");
-        is_recover.then(|| Self::parse_from(std::env::args_os().skip(1)))
-    }
-}
-
 /// Runs the subcommand, and returns the exit code of [`RecoverCommand::run`].
 pub fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
     let next_step = Some(
         "all groups are read-only until an audit passes: start the node, then run \
-         `tercet recover unlock`",
+         `redpacket-app unlock`",
     );
     let command = RecoverCommand { has_directory_group: false, recover_group, next_step };
     command.run(&options.data, options.yes)

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ledger::LedgerMachine;
-use machine::GroupId;
-use packets::PacketsMachine;
-use proto::backup::{Backup, BackupError, NodeKind, from_hex};
-use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::PacketsMachine;
+use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
+use tercet_machine::GroupId;
+use tercet_replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
 use crate::limits::PACKET_GROUPS_BASE;
 

@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ledger::LedgerMachine;
-use machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
-use packets::PacketsMachine;
-use replica::{Applied, Fsyncs, Group, ProposeError, View};
-use telemetry::Proposal;
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::PacketsMachine;
+use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
+use tercet_replica::{Applied, Fsyncs, Group, ProposeError, View};
+use tercet_telemetry::Proposal;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -44,14 +44,14 @@ pub(crate) trait TimeCommand: Machine {
 }
 
 impl TimeCommand for LedgerMachine {
-    fn time_command() -> ledger::Command {
-        ledger::Command::Tick(Vec::new())
+    fn time_command() -> redpacket_ledger::Command {
+        redpacket_ledger::Command::Tick(Vec::new())
     }
 }
 
 impl TimeCommand for PacketsMachine {
-    fn time_command() -> packets::Command {
-        packets::Command::Tick { packets: Vec::new() }
+    fn time_command() -> redpacket_packets::Command {
+        redpacket_packets::Command::Tick { packets: Vec::new() }
     }
 }
 

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ledger::LedgerMachine;
-use machine::{GroupId, TimestampMs};
-use packets::PacketsMachine;
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::PacketsMachine;
+use tercet_machine::{GroupId, TimestampMs};
 
 use crate::failure::Failure;
 use crate::shard::Shard;
@@ -43,12 +43,12 @@ impl ShardMap {
     }
 
     /// The id of the shard that holds an account.
-    pub(crate) fn ledger_group(&self, account: ledger::AccountId) -> GroupId {
-        ledger::shard_for(account, &self.ledger_groups)
+    pub(crate) fn ledger_group(&self, account: redpacket_ledger::AccountId) -> GroupId {
+        redpacket_ledger::shard_for(account, &self.ledger_groups)
     }
 
     /// The shard that holds an account.
-    pub(crate) fn ledger_for(&self, account: ledger::AccountId) -> &Arc<LedgerShard> {
+    pub(crate) fn ledger_for(&self, account: redpacket_ledger::AccountId) -> &Arc<LedgerShard> {
         &self.ledger[&self.ledger_group(account)]
     }
 
@@ -57,8 +57,8 @@ impl ShardMap {
     }
 
     /// The shard that holds a packet.
-    pub(crate) fn packet_for(&self, packet: packets::PacketId) -> &Arc<PacketShard> {
-        &self.packets[&packets::group_for(packet, &self.packet_groups)]
+    pub(crate) fn packet_for(&self, packet: redpacket_packets::PacketId) -> &Arc<PacketShard> {
+        &self.packets[&redpacket_packets::group_for(packet, &self.packet_groups)]
     }
 
     /// The first packet group. It is authoritative for users, logins, chats and members.

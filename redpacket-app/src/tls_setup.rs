@@ -1,6 +1,6 @@
 //! The node's certificates, and how its two listeners use them.
 
-use tls::{Acceptor, Protocol, TlsError, TlsIdentity};
+use tercet_net::{Acceptor, Protocol, TlsError, TlsIdentity};
 
 use crate::config::{Config, TlsListener};
 

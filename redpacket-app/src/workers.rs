@@ -13,9 +13,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::ORDER_EVENTS;
-use machine::OutboxStream;
-use queue_client::Delivery;
+use redpacket_ledger::ORDER_EVENTS;
+use tercet_client::Delivery;
+use tercet_machine::OutboxStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -256,10 +256,10 @@ export async function catchUpAfterOffline({ ann, ben, chat }) {
 }
 
 /** The wallet cannot accept the credit, so it waits until an operator books it. */
-export async function waitForSuspendedCredit({ ben, chen, chat, tercet }) {
+export async function waitForSuspendedCredit({ ben, chen, chat, app }) {
   const { user } = JSON.parse((await ben.storage()).session);
   const balance = await ben.balance();
-  await tercet("account", "set-limit", user, "1.00");
+  await app("account", "set-limit", user, "1.00");
   await sendByApi(chen, chat, { total_fen: 1688, greeting: "Peace and health" });
   await ben.go(`chat/${chat}`);
   await ben.card("Peace and health").click();
@@ -269,13 +269,13 @@ export async function waitForSuspendedCredit({ ben, chen, chat, tercet }) {
   await ben.sees("1 of 1 opened");
   await ben.inspect("waiting");
 
-  await tercet("account", "set-limit", user, "99999");
+  await app("account", "set-limit", user, "99999");
   // The exit code is 1 while there are any.
-  const { stdout } = await tercet("ledger", "suspense", "list", "-o", "json").catch(
+  const { stdout } = await app("ledger", "suspense", "list", "-o", "json").catch(
     (error) => error,
   );
   const [{ group, number }] = JSON.parse(stdout);
-  await tercet("ledger", "suspense", "retry", String(group), String(number));
+  await app("ledger", "suspense", "retry", String(group), String(number));
   assert.equal(await ben.arrivedShare(), 1688);
   await ben.hasBalance(balance + 1688);
 }
@@ -290,9 +290,9 @@ async function ledgerLeader(tercet) {
 }
 
 /** The leader hangs while packets are opened. A credit can be faster than the page, so it repeats. */
-export async function waitWhileTheLedgerLeaderIsDown({ ann, ben, chen, chat, home, tercet }) {
+export async function waitWhileTheLedgerLeaderIsDown({ ann, ben, chen, chat, home, tercet, app }) {
   const phones = [ann, ben, chen];
-  await tercet("degrade", "set", "credits=queued");
+  await app("degrade", "set", "credits=queued");
   for (let round = 1, hasWaited = false; !hasWaited; round++) {
     assert.ok(round <= 6, "no credit has been shown as waiting");
     const greeting = `Round ${round}`;
@@ -325,5 +325,5 @@ export async function waitWhileTheLedgerLeaderIsDown({ ann, ben, chen, chat, hom
     assert.equal(shares[0] + shares[1] + shares[2], 2800);
     await tercet("dev", "start", leader);
   }
-  await tercet("degrade", "set", "credits=direct");
+  await app("degrade", "set", "credits=direct");
 }

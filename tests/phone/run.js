@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
@@ -18,6 +18,7 @@ import * as payments from "./payments.js";
 import { Phone, SCREEN, TIMEOUT_MS } from "./phone.js";
 
 const [binary, folder] = process.argv.slice(2);
+const appBinary = join(dirname(binary), "redpacket-app");
 const pictures = process.env.TERCET_PICTURES;
 // The second node leads the first ledger group. The phones use the first, which is never stopped.
 const [home] = JSON.parse(readFileSync(join(folder, "cluster.json"), "utf8")).app;
@@ -72,6 +73,7 @@ const world = {
   home: home.node,
   url: `http://${home.http.replace("127.0.0.1", "localhost")}`,
   tercet: (...args) => promisify(execFile)(binary, [...args, "--dir", folder]),
+  app: (...args) => promisify(execFile)(appBinary, [...args, "--dir", folder]),
 };
 try {
   for (const step of STEPS) {

@@ -1,6 +1,6 @@
 //! A cluster of real processes for one test, controlled with `tercet dev`.
 //!
-//! The queue nodes (`queue-server`) are named 1, 2 and 3. The app nodes (`redpacket-app`, the
+//! The queue nodes (`tercet server`) are named 1, 2 and 3. The app nodes (`redpacket-app`, the
 //! payment server) are named a1, a2 and a3. Dropping the cluster stops its processes and removes
 //! its directory.
 
@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use queue_client::{Client, ClientConfig};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+use tercet_client::{Client, ClientConfig};
 
 /// The timeout of each wait. It is generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,10 +51,10 @@ impl LocalCluster {
         command.output().unwrap_or_else(|error| panic!("cannot run {program}: {error}"))
     }
 
-    /// Runs `tercet` on this cluster.
+    /// Runs a command of `tercet` or of `redpacket-app` on this cluster.
     #[must_use]
     pub fn run(&self, args: &[&str]) -> Output {
-        self.run_program("tercet", args, &[])
+        self.run_program(program_of(args), args, &[])
     }
 
     /// Runs `tercet` and returns its standard output. Panics if it fails.
@@ -67,7 +67,7 @@ impl LocalCluster {
     /// them.
     #[track_caller]
     pub fn run_ok_with_env(&self, args: &[&str], env: &[(&str, &str)]) -> String {
-        let output = self.run_program("tercet", args, env);
+        let output = self.run_program(program_of(args), args, env);
         assert!(output.status.success(), "tercet {args:?} failed: {}", output_text(&output));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -176,6 +176,22 @@ impl Drop for LocalCluster {
             eprintln!("the cluster did not stop: {}", output_text(&output));
         }
     }
+}
+
+/// The program that has this command.
+fn program_of(args: &[&str]) -> &'static str {
+    match args.first() {
+        Some(&("account" | "ledger" | "audit" | "degrade" | "unlock")) => "redpacket-app",
+        _ => "tercet",
+    }
+}
+
+/// The command that starts a node of `tercet` or of `redpacket-app`.
+#[must_use]
+pub fn server(program: &str) -> Command {
+    let mut command = Command::new(binary(program));
+    command.arg("server");
+    command
 }
 
 /// A temporary directory on a real disk. `/tmp` may be in memory, where fsync does nothing.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use proto::outcome::{Outcome, outcome_of};
-use queue_client::Credentials;
-use tls::Connector;
+use tercet_client::Credentials;
+use tercet_net::Connector;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};

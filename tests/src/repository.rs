@@ -24,3 +24,11 @@ pub fn python_program(page: &str, text: &str) -> String {
         content.split("```python\n").skip(1).filter_map(|rest| rest.split("```").next());
     programs.find(|program| program.contains(text)).expect("a matching code block").to_owned()
 }
+
+/// The descriptors of the contracts of both servers.
+#[must_use]
+pub fn contracts() -> Vec<prost_types::FileDescriptorProto> {
+    let both = [tercet_proto::FILE_DESCRIPTOR_SET, redpacket_proto::FILE_DESCRIPTOR_SET].concat();
+    let files = <prost_types::FileDescriptorSet as prost::Message>::decode(&both[..]);
+    files.expect("the descriptor sets decode").file
+}

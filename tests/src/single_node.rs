@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use queue_client::{Client, ClientConfig};
 use serde_json::json;
 use tempfile::TempDir;
+use tercet_client::{Client, ClientConfig};
 
 use crate::local::{binary, temp_dir};
 
@@ -37,7 +37,7 @@ enum Keys {
     Operator,
 }
 
-/// A running `queue-server` that is the only member of its cluster.
+/// A running queue node that is the only member of its cluster.
 pub struct SingleNode {
     dir: TempDir,
     child: Child,
@@ -89,11 +89,11 @@ impl SingleNode {
             command
         };
         mounted(Path::new("true")).output().ok().filter(|output| output.status.success())?;
-        Some(Self::spawn(mounted(&binary("queue-server")), dir, Keys::NotRequired, None, &[]))
+        Some(Self::spawn(mounted(&binary("tercet")), dir, Keys::NotRequired, None, &[]))
     }
 
     fn start(keys: Keys, grpc_address: Option<&str>, extra_args: &[&str]) -> Self {
-        let command = Command::new(binary("queue-server"));
+        let command = Command::new(binary("tercet"));
         Self::spawn(command, temp_dir(), keys, grpc_address, extra_args)
     }
 
@@ -107,6 +107,7 @@ impl SingleNode {
         let [grpc, http, tcp] = free_ports().map(|port| format!("127.0.0.1:{port}"));
         let grpc = grpc_address.map_or(grpc, str::to_owned);
         command.args([
+            "server",
             "--node",
             "1",
             "--local-key",

@@ -21,16 +21,16 @@ use deploy::support::{
     variables,
 };
 use serde_json::Value;
-use tests::local::binary;
-use tests::repository::{read, root};
+use tercet_tests::local::binary;
+use tercet_tests::repository::{read, root};
 
 #[test]
 fn every_flag_is_documented_with_its_default() {
     let page = read("docs/operations.md");
-    for name in ["queue-server", "redpacket-app"] {
+    for name in ["tercet", "redpacket-app"] {
         for (flag, default) in flags_of(&binary(name)) {
             // A flag that works alike in both servers is only in the table of the first.
-            let (_, section) = page.split_once(&format!("### `{name}`")).expect("a section");
+            let (_, section) = page.split_once(&format!("### `{name} server`")).expect("a section");
             let row =
                 (section.lines().take_while(|line| !line.starts_with('#')).chain(page.lines()))
                     .find(|line| line.contains(&format!("`{flag}`")) && line.starts_with('|'));
@@ -49,7 +49,7 @@ fn every_flag_is_documented_with_its_default() {
 #[test]
 fn default_log_filter_is_documented() {
     let page = read("docs/operations.md");
-    let source = read("telemetry/src/subscriber.rs");
+    let source = read("crates/telemetry/src/subscriber.rs");
     let filter = source.split("DEFAULT_FILTER: &str = \"").nth(1);
     let filter = filter.and_then(|rest| rest.split('"').next()).expect("the default filter");
     assert!(page.contains(&format!("by default `{filter}`")), "{filter}");
@@ -58,7 +58,7 @@ fn default_log_filter_is_documented() {
 #[test]
 fn systemd_units_use_existing_flags_and_have_the_required_keys() {
     for (unit, environment, name) in [
-        ("deploy/systemd/tercet-queue.service", "deploy/systemd/queue.env", "queue-server"),
+        ("deploy/systemd/tercet-queue.service", "deploy/systemd/queue.env", "tercet"),
         ("deploy/systemd/tercet-app.service", "deploy/systemd/app.env", "redpacket-app"),
     ] {
         let known_flags: BTreeSet<String> =
@@ -87,13 +87,13 @@ fn systemd_units_use_existing_flags_and_have_the_required_keys() {
     // The app's unit needs the session key from the package, so the package test checks it.
     let variables = variables(&read("deploy/systemd/queue.env"));
     let flags = variables["TERCET_QUEUE_FLAGS"].split_whitespace().chain(SECOND_MEMBER);
-    assert_accepts_flags(Command::new(binary("queue-server")).args(flags).envs(&variables));
+    assert_accepts_flags(tercet_tests::local::server("tercet").args(flags).envs(&variables));
 }
 
 #[test]
 fn systemd_analyze_accepts_the_units() {
     if !is_installed("systemd-analyze") {
-        tests::skipped::report_skip("systemd-analyze is not installed");
+        tercet_tests::skipped::report_skip("systemd-analyze is not installed");
         return;
     }
     let folder = tempfile::tempdir().expect("create a temporary directory");

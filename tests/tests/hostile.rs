@@ -13,22 +13,22 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use ledger::LedgerMachine;
-use machine::{
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::PacketsMachine;
+use tercet_machine::{
     Command, Destination, EntryView, EntryWriter, FeatureLevel, GroupId, Host, Layout as _,
     LogIndex, Machine, MemoryStore, OutboxStream, RequestId, SystemCommand, TimestampMs,
 };
-use packets::PacketsMachine;
-use queue_core::{DirectoryMachine, QueueMachine};
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use tercet_queue_core::{DirectoryMachine, QueueMachine};
 
 const QUEUE_GOLDEN_SOURCES: [&str; 2] = [
-    include_str!("../../queue-server/queue-core/tests/invariants/golden.rs"),
-    include_str!("../../queue-server/queue-core/tests/invariants/golden_topics.rs"),
+    include_str!("../../queue-server/core/tests/invariants/golden.rs"),
+    include_str!("../../queue-server/core/tests/invariants/golden_topics.rs"),
 ];
 const DIRECTORY_GOLDEN_SOURCES: [&str; 1] =
-    [include_str!("../../queue-server/queue-core/src/directory.rs")];
+    [include_str!("../../queue-server/core/src/directory.rs")];
 const LEDGER_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../redpacket-app/ledger/tests/invariants/golden.rs"),
     include_str!("../../redpacket-app/ledger/tests/invariants/golden_bytes.rs"),

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use serde_json::json;
-use tercet::cluster_dir::{ClusterDir, DirOption, NodeKind};
-use tercet::error::Error;
-use tercet::interrupt::interrupts;
-use tercet::output::{self, Output, Progress};
 use tercet_bench::load::LoadShape;
 use tercet_bench::messages::MessageSummary;
 use tercet_bench::queue::{QueueLoad, QueueLoadShape};
 use tercet_bench::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
+use tercet_cli::cluster_dir::{ClusterDir, DirOption, NodeKind};
+use tercet_cli::error::Error;
+use tercet_cli::interrupt::interrupts;
+use tercet_cli::output::{self, Output, Progress};
 use tokio::signal::unix::Signal;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};

@@ -13,11 +13,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tercet::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeEntry};
-use tercet::error::Error;
-use tercet::interrupt::interruption;
-use tercet::local::{self, LocalClusterOptions};
-use tercet::output;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeEntry};
+use tercet_cli::error::Error;
+use tercet_cli::interrupt::interruption;
+use tercet_cli::local::{self, LocalClusterOptions};
+use tercet_cli::output;
 use tokio::time::{Instant, sleep_until};
 
 use crate::faults::{FaultResult, LocalFault, inject};
@@ -218,7 +218,7 @@ impl DemoReport {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::v1::{AuditItem, AuditReply};
+    use redpacket_proto::admin::v1::{AuditItem, AuditReply};
 
     use super::*;
     use crate::reference_model::{PaymentTotals, StatementDifferences};

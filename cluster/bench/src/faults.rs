@@ -7,18 +7,18 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use proto::admin::v1::backups_client::BackupsClient;
-use proto::admin::v1::{PauseWritesRequest, ResumeWritesRequest};
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
-use queue_client::{Client, NewMessage, QueueAttributes};
+use redpacket_cli::app::{Endpoints, app_endpoints};
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use rustix::process::Signal;
-use tercet::admin;
-use tercet::app::{Endpoints, app_endpoints};
-use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
-use tercet::connection;
-use tercet::error::Error;
-use tercet::local::{self, NodeSelector};
+use tercet_cli::admin;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
+use tercet_cli::connection;
+use tercet_cli::error::Error;
+use tercet_cli::local::{self, NodeSelector};
+use tercet_client::{Client, NewMessage, QueueAttributes};
+use tercet_proto::admin::v1::backups_client::BackupsClient;
+use tercet_proto::admin::v1::{PauseWritesRequest, ResumeWritesRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL};

@@ -4,22 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use app_client::{
-    BatchingClient, FIRST_ATTEMPT_TIMEOUT, Id, IdGenerator, Transfer, book, book_batch,
-};
 use futures::{StreamExt as _, TryStreamExt as _};
-use proto::admin::v1::OutboxStatusRequest;
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
-use tercet::admin;
-use tercet::app::{CallError, Endpoints, app_endpoints};
-use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
-use tercet::error::Error;
-use tercet::output;
+use redpacket_cli::app::{CallError, Endpoints, app_endpoints};
+use redpacket_client::{
+    BatchingClient, FIRST_ATTEMPT_TIMEOUT, Id, IdGenerator, Transfer, book, book_batch,
+};
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use tercet_bench::process::CostMeasurement;
 use tercet_bench::recorder::{PhaseResult, Recorder};
+use tercet_cli::admin;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
+use tercet_cli::error::Error;
+use tercet_cli::output;
+use tercet_proto::admin::v1::OutboxStatusRequest;
 use tokio::time::sleep;
 
 use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, POLL_INTERVAL};

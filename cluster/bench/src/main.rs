@@ -31,8 +31,8 @@ mod volume;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tercet::connection::CredentialFiles;
-use tercet::error::Error;
+use tercet_cli::connection::CredentialFiles;
+use tercet_cli::error::Error;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -79,7 +79,7 @@ enum BenchCommand {
 
 fn main() -> ExitCode {
     let Args { credentials, command } = Args::parse();
-    tercet::run_command(credentials, command.run())
+    tercet_cli::run_command(credentials, command.run())
 }
 
 impl BenchCommand {

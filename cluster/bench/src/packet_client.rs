@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use app_client::Id;
 use parking_lot::Mutex;
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{
+use redpacket_cli::app::{CallError, Endpoints, app_endpoints, reconnect};
+pub(crate) use redpacket_client::Id;
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
     Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest, JoinChatRequest,
     ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
     StatementLine, StatementRequest,
 };
-use tercet::app::{CallError, Endpoints, app_endpoints, reconnect};
-use tercet::error::Error;
+use tercet_cli::error::Error;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use proto::admin::v1::AuditReply;
+use redpacket_cli::audit;
+use redpacket_proto::admin::v1::AuditReply;
 use serde_json::{Value, json};
-use tercet::audit;
 
 use crate::limits::ERRORS_SHOWN;
 use crate::reference_model::{PaymentTotals, StatementDifferences};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use proto::limits::MAX_MESSAGES_PER_CALL;
-use queue_client::{Client, QueueAttributes};
-use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
-use tercet::connection;
-use tercet::error::Error;
-use tercet::interrupt::interruption;
 use tercet_bench::queue::{QueueLoad, QueueLoadShape};
 use tercet_bench::tercet_queue::TercetQueue;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
+use tercet_cli::connection;
+use tercet_cli::error::Error;
+use tercet_cli::interrupt::interruption;
+use tercet_client::{Client, QueueAttributes};
+use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tokio::time::sleep;
 
 use crate::settings::LoadSettings;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::packet::v1::{Claim, CreditState, StatementLine, StatementLineKind};
+use redpacket_proto::packet::v1::{Claim, CreditState, StatementLine, StatementLineKind};
 
 use crate::packet_client::{Id, PacketOffer, hex};
 
@@ -246,7 +246,7 @@ fn describe(user: Id, (kind, id): PostingKey, fen: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::packet::v1::PacketKind;
+    use redpacket_proto::packet::v1::PacketKind;
 
     use super::*;
 

@@ -15,16 +15,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt as _};
-use proto::packet::v1::{GetPacketReply, PacketKind};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use redpacket_proto::packet::v1::{GetPacketReply, PacketKind};
 use serde_json::json;
-use tercet::cluster_dir::{ClusterDir, ClusterFile, DirOption};
-use tercet::error::Error;
-use tercet::interrupt::interruption;
-use tercet::output::{self, Output};
 use tercet_bench::load::open_loop;
 use tercet_bench::recorder::{PhaseResult, Recorder};
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, DirOption};
+use tercet_cli::error::Error;
+use tercet_cli::interrupt::interruption;
+use tercet_cli::output::{self, Output};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -383,7 +383,7 @@ impl PopularPacket {
 
 #[cfg(test)]
 mod tests {
-    use proto::packet::v1::{Claim, Packet};
+    use redpacket_proto::packet::v1::{Claim, Packet};
 
     use super::*;
 

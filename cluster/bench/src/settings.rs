@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tercet::cluster_dir::DirOption;
-use tercet::output::{self, Output};
 use tercet_bench::load::LoadShape;
 use tercet_bench::recorder::PhaseResult;
+use tercet_cli::cluster_dir::DirOption;
+use tercet_cli::output::{self, Output};
 
 /// How much load, and for how long.
 #[derive(Clone, Debug, clap::Args)]

@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tercet::error::Error;
-use tercet::output;
+use tercet_cli::error::Error;
+use tercet_cli::output;
 
 /// The names of the tests that simulate the queue and the app. `TERCET_SEEDS` sets how many seeds
 /// they run.

@@ -8,13 +8,13 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use futures::FutureExt as _;
-use tercet::cluster_dir::ClusterDir;
-use tercet::error::Error;
-use tercet::interrupt::interruption;
-use tercet::limits::DEFAULT_NODES;
-use tercet::local::{self, LocalClusterOptions};
-use tercet::output;
 use tercet_bench::process::ProcessUsage;
+use tercet_cli::cluster_dir::ClusterDir;
+use tercet_cli::error::Error;
+use tercet_cli::interrupt::interruption;
+use tercet_cli::limits::DEFAULT_NODES;
+use tercet_cli::local::{self, LocalClusterOptions};
+use tercet_cli::output;
 
 use crate::demo::clean_up;
 use crate::volume::{FILLER, NodeVolume};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use queue_client::{
+use tercet_client::{
     Client, ClientConfig, Deliveries, Message, NewMessage, Producer, ProducerConfig,
 };
 use tokio::task::JoinSet;
@@ -35,7 +35,7 @@ pub struct TercetQueue {
 
 impl TercetQueue {
     /// Connects when first used. Fails if an address is invalid.
-    pub fn new(config: ClientConfig, queue: &str) -> Result<Self, queue_client::Error> {
+    pub fn new(config: ClientConfig, queue: &str) -> Result<Self, tercet_client::Error> {
         let client = Client::new(config)?;
         let producer = Producer::new(&client, queue, ProducerConfig::default());
         let lease = Duration::from_secs(DEFAULT_LEASE_S);
@@ -66,7 +66,7 @@ impl TercetQueue {
         mut stream: Deliveries,
         deliveries: &DeliveryRecorder,
         acks: &mut JoinSet<()>,
-    ) -> Result<(), queue_client::Error> {
+    ) -> Result<(), tercet_client::Error> {
         while !deliveries.is_stopped() {
             let Ok(messages) = timeout(STOP_CHECK_INTERVAL, stream.next()).await else { continue };
             let Some(messages) = messages? else { return Ok(()) };

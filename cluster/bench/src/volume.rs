@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use tercet::cluster_dir::ClusterDir;
-use tercet::error::Error;
+use tercet_cli::cluster_dir::ClusterDir;
+use tercet_cli::error::Error;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Child;
 

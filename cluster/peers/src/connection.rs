@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet::error::Error;
+use tercet_cli::error::Error;
 use tercet_bench::queue::{DeliveryRecorder, QueueClient};
 use tokio::sync::Mutex;
 use tokio::time::timeout;

@@ -26,8 +26,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 use serde_json::json;
-use tercet::error::Error;
-use tercet::interrupt::interruption;
+use tercet_cli::error::Error;
+use tercet_cli::interrupt::interruption;
 use tercet_bench::recorder::PhaseResult;
 
 use crate::points::Point;

@@ -15,7 +15,7 @@ use async_nats::{Client, HeaderMap, Request};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use serde_json::Value;
-use tercet::error::Error;
+use tercet_cli::error::Error;
 use tercet_bench::queue::DeliveryRecorder;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tercet::error::Error;
+use tercet_cli::error::Error;
 use tercet_bench::load::LoadShape;
 use tercet_bench::process::CostMeasurement;
 use tercet_bench::queue::{QueueClient, QueueLoad, QueueLoadShape};

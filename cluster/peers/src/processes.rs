@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
-use tercet::error::Error;
+use tercet_cli::error::Error;
 use tokio::time::sleep;
 
 /// Servers are ready within this time.

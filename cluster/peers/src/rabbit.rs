@@ -14,7 +14,7 @@ use lapin::message::Delivery;
 use lapin::options::{BasicAckOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer};
-use tercet::error::Error;
+use tercet_cli::error::Error;
 use tercet_bench::queue::DeliveryRecorder;
 use tokio::time::{sleep, timeout};
 

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
-use tercet::admin;
-use tercet::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeKind};
-use tercet::connection;
-use tercet::error::Error;
-use tercet::local::{self, LocalClusterOptions};
+use tercet_cli::admin;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeKind};
+use tercet_cli::connection;
+use tercet_cli::error::Error;
+use tercet_cli::local::{self, LocalClusterOptions};
 use tercet_bench::tercet_queue::TercetQueue;
 use tokio::time::sleep;
 
@@ -191,9 +191,9 @@ impl Servers {
         Err(Error::NoLeader { group: "the queue" })
     }
 
-    fn tercet_client(&self) -> Result<queue_client::Client, Error> {
+    fn tercet_client(&self) -> Result<tercet_client::Client, Error> {
         let config = connection::client_config(self.addresses.iter().cloned());
-        queue_client::Client::new(config).map_err(Error::call("queue"))
+        tercet_client::Client::new(config).map_err(Error::call("queue"))
     }
 
     async fn tercet_leader(&self) -> Result<Option<usize>, Error> {

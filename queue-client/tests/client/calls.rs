@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
-use queue_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_WINDOW};
-use queue_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
+use tercet_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_WINDOW};
+use tercet_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
+use tercet_proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

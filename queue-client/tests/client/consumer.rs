@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::outcome;
-use queue_client::{Client, ClientConfig, Consumer, ConsumerConfig, Delivery, Error};
+use tercet_client::{Client, ClientConfig, Consumer, ConsumerConfig, Delivery, Error};
+use tercet_proto::outcome;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

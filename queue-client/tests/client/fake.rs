@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::limits::MAX_WIRE_BYTES;
-use proto::queue::v1::partitions_server::PartitionsServer;
-use proto::queue::v1::queue_server::QueueServer;
-use proto::queue::v1::{Message, NewMessage, RequestId};
-use queue_client::{Client, ClientConfig, Error};
+use tercet_client::{Client, ClientConfig, Error};
+use tercet_proto::limits::MAX_WIRE_BYTES;
+use tercet_proto::queue::v1::partitions_server::PartitionsServer;
+use tercet_proto::queue::v1::queue_server::QueueServer;
+use tercet_proto::queue::v1::{Message, NewMessage, RequestId};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, watch};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::outcome::{self, Hint};
-use queue_client::{Client, Error, NewMessage, Producer, ProducerConfig, Receive, RequestId};
+use tercet_client::{Client, Error, NewMessage, Producer, ProducerConfig, Receive, RequestId};
+use tercet_proto::outcome::{self, Hint};
 use tokio::sync::Notify;
 
 use crate::fake::{Node, Scripted, client, expect_unknown, message, with_test_timeout};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use proto::limits::MAX_MESSAGES_PER_CALL;
-use proto::outcome::{self, Hint};
-use queue_client::limits::{MAX_PRODUCER_BYTES, SOFT_MAX_BATCH_BYTES};
-use queue_client::{Error, NewMessage, Producer, ProducerConfig, SendResult};
+use tercet_client::limits::{MAX_PRODUCER_BYTES, SOFT_MAX_BATCH_BYTES};
+use tercet_client::{Error, NewMessage, Producer, ProducerConfig, SendResult};
+use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
+use tercet_proto::outcome::{self, Hint};
 use tokio::sync::Notify;
 
 use crate::fake::{Node, Scripted, client, expect_unknown, message, with_test_timeout};

@@ -8,8 +8,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use proto::outcome::{Hint, not_applied};
-use tls::{BodyError, Budget, BudgetPermit, SharedBudget};
+use tercet_net::{BodyError, Budget, BudgetPermit, SharedBudget};
+use tercet_proto::outcome::{Hint, not_applied};
 use tonic::Status;
 
 use super::limits::{
@@ -95,7 +95,7 @@ pub(super) fn reserve_response(responses: &Budget, bytes: usize) -> Result<Budge
 
 #[cfg(test)]
 mod tests {
-    use proto::outcome::{Outcome, outcome_of};
+    use tercet_proto::outcome::{Outcome, outcome_of};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tls::ConnectionTimeouts;
+use tercet_net::ConnectionTimeouts;
 
 /// Connections of the three listeners (gRPC, HTTP, TCP) together. A low limit of open files reduces
 /// it.
@@ -66,9 +66,11 @@ pub(crate) const MAX_GRPC_PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
 pub(crate) const MAX_GRPC_PENDING_RESETS: usize = MAX_GRPC_STREAMS as usize;
 
 const _: () = assert!(MAX_GRPC_LONG_CALLS + 256 <= MAX_GRPC_STREAMS);
-const _: () = assert!(replica::limits::MAX_CALLS_PER_CONNECTION <= MAX_GRPC_STREAMS as usize);
-const _: () = assert!(GRPC_CALL_TIMEOUT.as_millis() > proto::limits::MAX_WAIT_MS as u128 + 3_000);
-const _: () = assert!(KEY_SHARE_BYTES > 4 * proto::limits::MAX_WIRE_BYTES);
+const _: () =
+    assert!(tercet_replica::limits::MAX_CALLS_PER_CONNECTION <= MAX_GRPC_STREAMS as usize);
+const _: () =
+    assert!(GRPC_CALL_TIMEOUT.as_millis() > tercet_proto::limits::MAX_WAIT_MS as u128 + 3_000);
+const _: () = assert!(KEY_SHARE_BYTES > 4 * tercet_proto::limits::MAX_WIRE_BYTES);
 const _: () = assert!(2 * KEY_SHARE_BYTES <= RESPONSE_BUDGET_BYTES);
 const _: () = assert!(2 * KEY_SHARE_BYTES <= REQUEST_BUDGET_BYTES);
 const _: () = assert!(GRPC_BODY_TIMEOUT.as_millis() < GRPC_CALL_TIMEOUT.as_millis());

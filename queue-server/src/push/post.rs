@@ -12,7 +12,7 @@ use http::{Request, Uri};
 use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use queue_core::Secret;
+use tercet_queue_core::Secret;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 
@@ -110,7 +110,7 @@ fn build_request(
     // Unlike `as_str`, `to_string` adds the slash that a URL such as `http://host?query` lacks.
     let path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     let (id, content) = (notification.message_id.to_string(), notification.content());
-    let sent_s = replica::system_wall_nanos() / 1_000_000_000;
+    let sent_s = tercet_replica::system_wall_nanos() / 1_000_000_000;
     let mut request = Request::post(path)
         .header(HOST, host)
         .header(CONTENT_TYPE, "text/plain")
@@ -166,7 +166,7 @@ mod tests {
         let request = build_request(&uri, (&notification, &secrets[..])).expect("the URL is valid");
         let header = |name: &str| request.headers()[name].to_str().expect("the value is text");
         let sent_s: u64 = header("webhook-timestamp").parse().expect("the time is a number");
-        assert!(sent_s.abs_diff(replica::system_wall_nanos() / 1_000_000_000) < 60);
+        assert!(sent_s.abs_diff(tercet_replica::system_wall_nanos() / 1_000_000_000) < 60);
         assert_eq!(header("webhook-id"), "7");
         let expected = signatures(&secrets, "7", sent_s, &notification.content());
         assert_eq!(header("webhook-signature"), expected);

@@ -12,8 +12,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac as _};
-use queue_core::Secret;
 use sha2::Sha256;
+use tercet_queue_core::Secret;
 
 /// By the specification, a secret is this prefix followed by the key in Base64.
 const PREFIX: &str = "whsec_";

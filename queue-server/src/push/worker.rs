@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use machine::{RequestId, StoreFailure};
 use parking_lot::Mutex;
-use queue_core::{
+use tercet_machine::{RequestId, StoreFailure};
+use tercet_queue_core::{
     Command, LeasedMessage, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy, Secret,
     SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId, next_retry,
 };
-use replica::{Group, View};
+use tercet_replica::{Group, View};
 use tokio::net::lookup_host;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -58,7 +58,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 type NodeAddresses = BTreeMap<String, Vec<SocketAddr>>;
 
 /// Pushes for every group this node leads, until `stopped` is true. `configured_nodes` has the
-/// addresses of queue nodes and app nodes from the command line.
+/// addresses of the nodes from the command line.
 pub(crate) async fn run(
     node: Arc<Node>,
     filter: AddressFilter,

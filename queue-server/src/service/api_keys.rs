@@ -5,12 +5,12 @@
 //!
 //! A secret is returned only once, in the reply to the call that generated it.
 
-use proto::admin::v1::*;
-use queue_core::{
-    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, Secret,
-};
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
+use tercet_proto::admin::v1::*;
+use tercet_queue_core::{
+    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, Secret,
+};
 
 use super::QueueService;
 use super::error::{ServiceError, ServiceResult};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use machine::GroupId;
-use proto::admin::v1::*;
-use replica::ExportPart;
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::*;
+use tercet_replica::ExportPart;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::QueueService;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use machine::key_hash;
-use proto::credentials::Credentials;
+use tercet_machine::key_hash;
+use tercet_proto::credentials::Credentials;
 
 use super::error::ServiceResult;
 use super::key_ring::KeyRing;
@@ -86,7 +86,7 @@ impl Caller {
 
 #[cfg(test)]
 mod tests {
-    use queue_core::{Grant, Permission};
+    use tercet_queue_core::{Grant, Permission};
 
     use super::*;
     use crate::service::error::{ServiceError, ServiceRefusal};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use machine::GroupId;
-use proto::admin::v1::*;
-use proto::health::UNREACHABLE;
-use proto::outcome::Hint;
-use queue_core::{DirectoryMachine, QueueMachine};
-use replica::{Group, Leader, MemberChange, MemberError};
+use tercet_admin::health::UNREACHABLE;
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::*;
+use tercet_proto::outcome::Hint;
+use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_replica::{Group, Leader, MemberChange, MemberError};
 use tokio::time::timeout;
 
 use super::QueueService;
@@ -44,7 +44,7 @@ impl QueueService {
             node_replacement: node.replacement_status(),
             blocked: overview::blocked(node),
             directory_full: is_full == Some(Ok(true)),
-            ..telemetry::node_status(node.replica(), identity, |node| node.to_string(), kind)
+            ..tercet_telemetry::node_status(node.replica(), identity, |node| node.to_string(), kind)
         }
     }
 
@@ -100,11 +100,6 @@ impl QueueService {
         let status = replica.status().into_iter().find(|status| status.group == group);
         let leader = status.and_then(|status| status.leader);
         Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
-    }
-
-    /// The admin API is shared with the payment app, and only the app's nodes have a ledger.
-    pub(super) async fn audit_money(&self, _: AuditRequest) -> ServiceResult<AuditReply> {
-        Err(ServiceRefusal::NoLedger.into())
     }
 
     pub(super) async fn state_hash(&self, call: StateHashRequest) -> ServiceResult<StateHashReply> {

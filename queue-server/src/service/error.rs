@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use machine::{SessionRefusal, StoreFailure};
-use proto::outcome::{
+use tercet_machine::{SessionRefusal, StoreFailure};
+use tercet_proto::outcome::{
     self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
     QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
-use queue_core::limits::MAX_PARTITIONS;
-use queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
-use replica::{Leader, ProposeError, ReadError};
+use tercet_queue_core::limits::MAX_PARTITIONS;
+use tercet_queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
+use tercet_replica::{Leader, ProposeError, ReadError};
 use tonic::{Code, Status};
 
 /// A new leader is usually elected within tens of milliseconds.
@@ -59,8 +59,6 @@ pub(crate) enum ServiceRefusal {
     ValueMissing = 4,
     #[error("the page size is too large or the cursor is invalid")]
     BadPage = 5,
-    #[error("queue nodes have no ledger; call a node of the app")]
-    NoLedger = 6,
     #[error("there is no such group of queues")]
     GroupNotFound = 8,
     #[error("the cluster has too many queues and topics; delete unused ones")]
@@ -358,7 +356,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
 
 #[cfg(test)]
 mod tests {
-    use proto::outcome::outcome_of;
+    use tercet_proto::outcome::outcome_of;
 
     use super::*;
 

@@ -22,14 +22,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use machine::{GroupId, RequestId};
-use proto::Message;
-use proto::admin::v1::*;
-use proto::outcome::{Outcome, failure_of, outcome_of, status_of};
-use proto::queue::v1::{self as wire, *};
-use proto::traces;
-use queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
-use replica::{Applied, ForwardedCallHandler, Group, Leader, TransportError};
+use tercet_machine::{GroupId, RequestId};
+use tercet_proto::Message;
+use tercet_proto::admin::v1::*;
+use tercet_proto::outcome::{Outcome, failure_of, outcome_of, status_of};
+use tercet_proto::queue::v1::{self as wire, *};
+use tercet_proto::traces;
+use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
+use tercet_replica::{Applied, ForwardedCallHandler, Group, Leader, TransportError};
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
@@ -170,7 +170,7 @@ leader_calls! {
         idempotent |call| !call.idempotency_key.is_empty();
     ReceiveRequest -> ReceiveReply: receive_in on Queue queue, id request, wait |call| {
         // The queue's default wait has the same upper limit.
-        Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::MAX_WAIT_MS).into())
+        Duration::from_millis(call.wait_ms.unwrap_or(tercet_proto::limits::MAX_WAIT_MS).into())
     }, shorten |call, waited_ms| {
         // Only the leader knows the default wait. A poll that has used much of it waits no more.
         let has_waited = Duration::from_millis(waited_ms.into()) > LEADER_TIMEOUT;
@@ -688,7 +688,7 @@ impl ForwardedCalls {
         let _in_flight = service.node().shutdown().track();
         let call = ForwardedCall::decode(call).map_err(ServiceError::not_applied)?;
         let traceparent = Some(call.traceparent.as_str());
-        let span = proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
+        let span = tercet_proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
         run_forwarded(&service, &call).instrument(span).await
     }
 }
@@ -703,7 +703,7 @@ impl ForwardedCallHandler for ForwardedCalls {
 
 #[cfg(test)]
 mod tests {
-    use proto::outcome::Hint;
+    use tercet_proto::outcome::Hint;
 
     use super::*;
 

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use machine::{RequestId, StoreFailure};
-use proto::limits::MAX_WAIT_MS;
-use proto::queue::v1::*;
-use queue_core::{
+use tercet_machine::{RequestId, StoreFailure};
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
     Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck, partition_address,
 };
-use replica::{Group, View};
+use tercet_replica::{Group, View};
 use tokio::time::{Instant, sleep_until};
 
 use super::QueueService;

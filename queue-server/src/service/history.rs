@@ -8,13 +8,13 @@
 //! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`).
 
 use bytes::Bytes;
-use machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
-use proto::queue::v1::*;
-use queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
-use queue_core::{
+use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
+use tercet_queue_core::{
     Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
 };
-use replica::{Group, View};
+use tercet_replica::{Group, View};
 use tokio::time::{Instant, timeout_at};
 
 use super::QueueService;

@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use machine::TimestampMs;
-use proto::credentials::Credentials;
-use queue_core::{Grant, KeyPair, Secret};
 use subtle::ConstantTimeEq as _;
+use tercet_machine::TimestampMs;
+use tercet_proto::credentials::Credentials;
+use tercet_queue_core::{Grant, KeyPair, Secret};
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::permissions::RequiredPermission;
@@ -75,7 +75,10 @@ impl KeyRing {
         inspect: impl FnOnce(&KeyPair, TimestampMs) -> T,
     ) -> Option<T> {
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
-            return Some(inspect(pair, TimestampMs(replica::system_wall_nanos() / 1_000_000)));
+            return Some(inspect(
+                pair,
+                TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000),
+            ));
         }
         let directory = self.node.as_ref()?.directory()?;
         let now = directory.current_time().ok()?;
@@ -243,7 +246,7 @@ mod tests {
             assert!(
                 read.is_err()
                     || read.is_ok_and(|pair| pair.id == "AKIDop"
-                        && pair.allows(queue_core::Permission::Manage, ""))
+                        && pair.allows(tercet_queue_core::Permission::Manage, ""))
             );
         }
         assert!(read_operator_key(&folder.path().join("none")).is_err());

@@ -5,10 +5,10 @@
 //! skip no other name. Each group's leader returns one page, and these are merged.
 
 use futures::future::try_join_all;
-use machine::GroupId;
-use proto::queue::v1::*;
-use queue_core::{NameKind, QueueId, QueueMachine, matches_search, split_partition_name};
-use replica::Group;
+use tercet_machine::GroupId;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, QueueId, QueueMachine, matches_search, split_partition_name};
+use tercet_replica::Group;
 
 use super::QueueService;
 use super::convert::topic_summary;

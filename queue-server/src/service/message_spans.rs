@@ -10,14 +10,14 @@
 
 use std::time::Instant;
 
-use machine::GroupId;
-use proto::queue::v1::Message;
-use proto::traces::{self, TRACEPARENT};
-use proto::{remote_span, request_span};
-use queue_core::limits::MAX_HEADERS;
-use queue_core::{Header, NewMessage};
-use replica::{RaftNode, Receipt};
-use telemetry::{Proposal, is_tracing};
+use tercet_machine::GroupId;
+use tercet_proto::queue::v1::Message;
+use tercet_proto::traces::{self, TRACEPARENT};
+use tercet_proto::{remote_span, request_span};
+use tercet_queue_core::limits::MAX_HEADERS;
+use tercet_queue_core::{Header, NewMessage};
+use tercet_replica::{RaftNode, Receipt};
+use tercet_telemetry::{Proposal, is_tracing};
 use tracing::Span;
 
 /// Only the first messages of a call get spans.

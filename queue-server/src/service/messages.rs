@@ -5,11 +5,11 @@
 //! a separate action for each message. A method with the suffix `_in` runs on the leader of one
 //! Raft group (see `forwarding.rs`).
 
-use machine::RequestId;
-use proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
-use proto::queue::v1::*;
-use queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
-use replica::{Group, Receipt};
+use tercet_machine::RequestId;
+use tercet_proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
+use tercet_replica::{Group, Receipt};
 
 use super::QueueService;
 use super::convert::{new_message, receipt_result, settlement};
@@ -205,7 +205,7 @@ impl QueueService {
         let command = Command::settle_each(
             queue,
             delivery_numbers(&call.receipts),
-            queue_core::SettleAction::Ack,
+            tercet_queue_core::SettleAction::Ack,
         );
         Ok(AckReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
@@ -228,7 +228,7 @@ impl QueueService {
         let command = Command::settle_each(
             queue,
             delivery_numbers(&call.receipts),
-            queue_core::SettleAction::Extend(lease_ms),
+            tercet_queue_core::SettleAction::Extend(lease_ms),
         );
         Ok(ExtendReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
@@ -243,7 +243,7 @@ impl QueueService {
         let command = Command::settle_each(
             queue,
             delivery_numbers(&call.receipts),
-            queue_core::SettleAction::Release { delay_ms, failed },
+            tercet_queue_core::SettleAction::Release { delay_ms, failed },
         );
         Ok(ReleaseReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }

@@ -2,10 +2,10 @@
 //! state machines of the two groups transfer the messages themselves. A method with the suffix
 //! `_in` runs on the leader of one group (see `forwarding.rs`).
 
-use machine::GroupId;
-use proto::queue::v1::*;
-use queue_core::{Command, OutgoingMigration, QueueMachine, stored_name};
-use replica::Group;
+use tercet_machine::GroupId;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Command, OutgoingMigration, QueueMachine, stored_name};
+use tercet_replica::Group;
 
 use super::QueueService;
 use super::error::ServiceResult;
@@ -73,15 +73,15 @@ fn progress_reply(
     messages_left: u64,
 ) -> GetMigrationReply {
     let (phase, declined) = match migration.phase {
-        queue_core::MigrationPhase::Requested => (MigrationPhase::Requested, String::new()),
-        queue_core::MigrationPhase::DedupIds => (MigrationPhase::Windows, String::new()),
-        queue_core::MigrationPhase::Leases => (MigrationPhase::Leases, String::new()),
-        queue_core::MigrationPhase::Backlog => (MigrationPhase::Backlog, String::new()),
-        queue_core::MigrationPhase::Done => (MigrationPhase::Done, String::new()),
-        queue_core::MigrationPhase::Rejected(refusal) => {
+        tercet_queue_core::MigrationPhase::Requested => (MigrationPhase::Requested, String::new()),
+        tercet_queue_core::MigrationPhase::DedupIds => (MigrationPhase::Windows, String::new()),
+        tercet_queue_core::MigrationPhase::Leases => (MigrationPhase::Leases, String::new()),
+        tercet_queue_core::MigrationPhase::Backlog => (MigrationPhase::Backlog, String::new()),
+        tercet_queue_core::MigrationPhase::Done => (MigrationPhase::Done, String::new()),
+        tercet_queue_core::MigrationPhase::Rejected(refusal) => {
             (MigrationPhase::Declined, refusal.to_string())
         }
-        queue_core::MigrationPhase::Cancelled => (MigrationPhase::Cancelled, String::new()),
+        tercet_queue_core::MigrationPhase::Cancelled => (MigrationPhase::Cancelled, String::new()),
     };
     GetMigrationReply {
         phase: phase.into(),

@@ -7,7 +7,7 @@
 //!  api/console ─┘                                             └─ another node: forward
 //! ```
 //!
-//! Requests and replies are the messages of `proto::queue::v1` and `proto::admin::v1`. A request
+//! Requests and replies are the messages of `tercet_proto::queue::v1` and `tercet_proto::admin::v1`. A request
 //! for a queue or a topic runs at the leader of the Raft group that holds it. The leader's reply or
 //! refusal reaches the caller unchanged.
 //!

@@ -1,6 +1,6 @@
 //! Finds queues and topics for protocols with case-insensitive names.
 
-use queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
+use tercet_queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
 
 use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};

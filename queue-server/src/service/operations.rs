@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 use futures::stream::BoxStream;
-use machine::GroupId;
-use proto::admin::v1::*;
-use proto::queue::v1::*;
-use queue_core::{NameKind, Permission};
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::*;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, Permission};
 
 use super::error::ServiceResult;
 use super::forwarding::NamedCall;
@@ -100,7 +100,6 @@ operations! {
     RevokeKeyRequest -> RevokeKeyReply: revoke_key;
 
     TransferLeaderRequest -> TransferLeaderReply: transfer_leader;
-    AuditRequest -> AuditReply: audit_money;
     StateHashRequest -> StateHashReply: state_hash;
     OutboxStatusRequest -> OutboxStatusReply: outbox_status;
     QueuesRequest -> QueuesReply: queue_overview;

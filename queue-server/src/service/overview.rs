@@ -2,9 +2,9 @@
 //! from this node's replica. Messages are blocked if they cannot move to their target queue, for
 //! example because their dead-letter queue is full.
 
-use proto::admin::v1::QueueOverview;
-use queue_core::{BlockedMessages, QueueId, QueueMachine};
-use replica::Group;
+use tercet_proto::admin::v1::QueueOverview;
+use tercet_queue_core::{BlockedMessages, QueueId, QueueMachine};
+use tercet_replica::Group;
 
 use crate::node::Node;
 

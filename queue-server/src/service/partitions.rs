@@ -19,15 +19,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select_all;
-use machine::GroupId;
-use proto::limits::MAX_WAIT_MS;
-use proto::queue::v1::*;
-use queue_core::limits::MAX_PARTITIONS;
-use queue_core::{
+use tercet_machine::GroupId;
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_PARTITIONS;
+use tercet_queue_core::{
     Assignment, NameKind, QueueLocation, QueueMachine, Refusal, partition_address, partition_name,
     split_partition_name,
 };
-use replica::Group;
+use tercet_replica::Group;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -204,7 +204,7 @@ impl QueueService {
         read: impl Fn(C::Reply) -> (Vec<T>, Bytes) + Send + Sync,
     ) -> ServiceResult<(Vec<T>, Bytes)>
     where
-        T: proto::Message,
+        T: tercet_proto::Message,
     {
         let (kind, queue) = call.target();
         let partitions = self.router().resolve_fresh(kind, queue).await?.partitions;
@@ -593,7 +593,7 @@ mod tests {
     #[test]
     fn the_state_machine_and_the_clients_address_partitions_alike() {
         for partition in [0, 1, MAX_PARTITIONS - 1] {
-            let address = proto::partitions::partition_address("orders", partition);
+            let address = tercet_proto::partitions::partition_address("orders", partition);
             assert_eq!(partition_address("orders", partition), address);
             assert_eq!(split_partition_name(&address), ("orders", Some(partition)));
             assert!(check_partitions(partition + 1).is_ok());

@@ -15,11 +15,11 @@
 //!
 //! Invariant: the subject of an audit entry holds names and numbers, never an address or a secret.
 
-use proto::Message as _;
-use proto::admin::v1::*;
-use proto::queue::v1::*;
-use proto::traces::TRACEPARENT;
-use queue_core::{KeyPair, Permission};
+use tercet_proto::Message as _;
+use tercet_proto::admin::v1::*;
+use tercet_proto::queue::v1::*;
+use tercet_proto::traces::TRACEPARENT;
+use tercet_queue_core::{KeyPair, Permission};
 
 use super::convert::target_queues;
 use super::request_ids::{contents, set_owner};
@@ -219,7 +219,6 @@ requests! {
     RevokeKeyRequest: Manage on, audit "key {}" id;
 
     TransferLeaderRequest: Manage on, audit "group {} to {}" group to;
-    AuditRequest: Manage on;
     StateHashRequest: Manage on;
     OutboxStatusRequest: Manage on;
     QueuesRequest: Manage on;
@@ -289,8 +288,8 @@ fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
 
 #[cfg(test)]
 mod tests {
-    use proto::queue::v1::subscription::Endpoint;
-    use queue_core::Grant;
+    use tercet_proto::queue::v1::subscription::Endpoint;
+    use tercet_queue_core::Grant;
 
     use super::*;
     use crate::service::key_ring::pair;

@@ -3,13 +3,13 @@
 //! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`). The
 //! method without the suffix runs on any node, and calls the leaders of the queue's partitions.
 
-use machine::{GroupId, RequestId};
-use proto::queue::v1::*;
-use queue_core::{
+use tercet_machine::{GroupId, RequestId};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
     Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
     Refusal, Reply, is_fifo, is_queue_name, split_partition_name, stored_name,
 };
-use replica::Group;
+use tercet_replica::Group;
 
 use super::QueueService;
 use super::convert::{blocked_text, changes, counters, wire_attributes};
@@ -32,7 +32,7 @@ pub(super) struct GetAttributesRequest {
 pub(super) struct FencedCreateQueue {
     #[prost(message, required, tag = "1")]
     pub(super) call: CreateQueueRequest,
-    /// See [`queue_core::Assignment::token`].
+    /// See [`tercet_queue_core::Assignment::token`].
     #[prost(uint64, tag = "2")]
     pub(super) token: u64,
 }

@@ -8,17 +8,19 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use machine::{GroupId, RequestId, StoreFailure};
-use proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES};
-use proto::partitions::partition_of_receipt;
-use proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
-use queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PARTITIONS};
-use queue_core::{
+use tercet_machine::{GroupId, RequestId, StoreFailure};
+use tercet_proto::limits::{
+    MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
+};
+use tercet_proto::partitions::partition_of_receipt;
+use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
+use tercet_queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PARTITIONS};
+use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
     SettleAction, partition_address,
 };
-use replica::limits::MAX_WRITE_PAUSE;
-use replica::{Applied, Group, ProposeError, ReadError, Receipt, View};
+use tercet_replica::limits::MAX_WRITE_PAUSE;
+use tercet_replica::{Applied, Group, ProposeError, ReadError, Receipt, View};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -57,7 +59,7 @@ impl Default for ReplyBudget {
 impl ReplyBudget {
     /// Reserves room for a message and returns whether it fits. After the first failure, nothing
     /// fits.
-    pub(super) fn try_reserve(&mut self, message: &impl proto::Message) -> bool {
+    pub(super) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
         // The protobuf tag and length prefix.
         const PREFIX_BYTES: usize = 8;
         let left = self.0.checked_sub(message.encoded_len() + PREFIX_BYTES);
@@ -632,8 +634,8 @@ fn read_rows(
 
 #[cfg(test)]
 mod tests {
-    use proto::outcome::{Hint, Outcome};
-    use replica::Leader;
+    use tercet_proto::outcome::{Hint, Outcome};
+    use tercet_replica::Leader;
 
     use super::*;
     use crate::service::Caller;
@@ -648,7 +650,9 @@ mod tests {
                 .map_while(|_| budget.try_reserve(&message).then(|| message.clone()))
                 .collect();
             assert_eq!(messages.len(), fits, "{body_bytes}");
-            assert!(proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_WIRE_BYTES);
+            assert!(
+                tercet_proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_WIRE_BYTES
+            );
         }
     }
 

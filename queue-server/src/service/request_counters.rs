@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use machine::GroupId;
 use parking_lot::Mutex;
+use tercet_machine::GroupId;
 
 /// What a counter counts. Each kind has its own metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ macro_rules! set_owner {
         if let Some(id) = $request.request.take().filter(|id| id.session != 0) {
             let mut contents = contents!($request $digest);
             contents.extend_from_slice(stringify!($name).as_bytes());
-            let digest = machine::key_hash(&contents);
+            let digest = tercet_machine::key_hash(&contents);
             $request.request = Some(RequestId { owner: $owner, digest, ..id });
         }
     };
@@ -36,7 +36,7 @@ macro_rules! contents {
         for message in &mut $request.messages {
             let body = std::mem::take(&mut message.body);
             let trace = message.headers.remove_entry(TRACEPARENT);
-            bytes.extend_from_slice(&machine::key_hash(&body).to_le_bytes());
+            bytes.extend_from_slice(&tercet_machine::key_hash(&body).to_le_bytes());
             bytes.append(&mut message.encode_length_delimited_to_vec());
             message.body = body;
             message.headers.extend(trace);
@@ -49,8 +49,8 @@ pub(super) use {contents, set_owner};
 
 #[cfg(test)]
 mod tests {
-    use proto::queue::v1::*;
-    use proto::traces::TRACEPARENT;
+    use tercet_proto::queue::v1::*;
+    use tercet_proto::traces::TRACEPARENT;
 
     use crate::service::permissions::ServiceRequest as _;
 

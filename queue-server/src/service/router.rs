@@ -8,12 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine::{GroupId, RequestId};
-use queue_core::{
+use tercet_machine::{GroupId, RequestId};
+use tercet_queue_core::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind,
     QueueLocation, QueueMachine, SetPartitions, partition_name,
 };
-use replica::Group;
+use tercet_replica::Group;
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::node::Node;

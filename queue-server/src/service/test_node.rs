@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser as _;
-use replica::RaftNode;
 use tempfile::TempDir;
+use tercet_replica::RaftNode;
 use tokio::time::{Instant, sleep};
 
 use super::QueueService;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::queue::v1::*;
-use queue_core::{NameKind, Refusal};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, Refusal};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -119,7 +119,7 @@ async fn a_page_over_several_partitions_fits_into_a_reply() {
     let state = MessageState::Visible.into();
     let peek = PeekRequest { queue: "q".to_owned(), state, limit: 128, ..Default::default() };
     let first = node.run(peek.clone()).await;
-    assert!(proto::Message::encoded_len(&first) <= proto::limits::MAX_WIRE_BYTES);
+    assert!(tercet_proto::Message::encoded_len(&first) <= tercet_proto::limits::MAX_WIRE_BYTES);
     let second = node.run(PeekRequest { after: first.next, ..peek }).await;
     assert_eq!((first.messages.len(), second.messages.len(), second.next.len()), (11, 11, 0));
 }
@@ -334,7 +334,8 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
     let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
     assert_eq!(counters.map(|counters| counters.rewound), Some(0), "a refusal changes nothing");
 
-    let group = node.service.node().group(machine::GroupId(request.group)).expect("it is open");
+    let group =
+        node.service.node().group(tercet_machine::GroupId(request.group)).expect("it is open");
     let mut applied = group.applied_index();
     applied.mark_unchanged();
     tokio::select! {
@@ -432,7 +433,7 @@ async fn an_invalid_queue_or_topic_takes_no_name() {
     assert_eq!(node.service.call(&caller, queue).await.err(), refused);
     assert_eq!(node.service.call(&caller, topic).await.err(), refused);
     let directory = node.service.router().directory().expect("the node has started");
-    assert_eq!(directory.with_machine(queue_core::DirectoryMachine::name_count), Ok(0));
+    assert_eq!(directory.with_machine(tercet_queue_core::DirectoryMachine::name_count), Ok(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -443,7 +444,10 @@ async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
     let create_topic = CreateTopicRequest { topic: topic(), ..Default::default() };
     let groups = [node.run(create_queue).await.group, node.run(create_topic).await.group];
     let [not_of_queue, not_of_topic] = groups.map(|group| {
-        node.service.router().group(machine::GroupId(3 - group)).expect("there are two groups")
+        node.service
+            .router()
+            .group(tercet_machine::GroupId(3 - group))
+            .expect("there are two groups")
     });
     let send = SendRequest { queue: queue(), ..Default::default() };
     let publish = PublishRequest { topic: topic(), ..Default::default() };
@@ -462,6 +466,6 @@ async fn a_deletion_includes_the_partitions_of_an_interrupted_scaling() {
     // As if the node had died before it counted the partitions.
     node.service.router().set_partitions("q", 0).await.expect("the directory serves");
     node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
-    let group = node.service.router().group(machine::GroupId(1)).expect("it exists");
+    let group = node.service.router().group(tercet_machine::GroupId(1)).expect("it exists");
     assert_eq!(group.with_machine(|machine| machine.queue_names().count()), Ok(0));
 }

@@ -2,12 +2,12 @@
 //! subscriptions are in one Raft group, and a method with the suffix `_in` runs on that group's
 //! leader (see `forwarding.rs`). Each subscription is stored as an internal queue.
 
-use proto::queue::v1::*;
-use queue_core::{
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
     Assignment, Command, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionStatus,
     TopicAttributes as Attributes, TopicCommand, is_queue_name, matches_search,
 };
-use replica::Group;
+use tercet_replica::Group;
 
 use super::QueueService;
 use super::convert::{self, ReplacedFields};
@@ -23,7 +23,7 @@ use crate::push::generate_secret;
 pub(super) struct FencedCreateTopic {
     #[prost(message, required, tag = "1")]
     call: CreateTopicRequest,
-    /// See [`queue_core::Assignment::token`].
+    /// See [`tercet_queue_core::Assignment::token`].
     #[prost(uint64, tag = "2")]
     token: u64,
 }

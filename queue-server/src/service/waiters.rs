@@ -26,10 +26,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use machine::{GroupId, RequestId};
 use parking_lot::Mutex;
-use queue_core::{Command, QueueId, QueueMachine, queue_of_key};
-use replica::{ChangeListener, Group, PendingReply};
+use tercet_machine::{GroupId, RequestId};
+use tercet_queue_core::{Command, QueueId, QueueMachine, queue_of_key};
+use tercet_replica::{ChangeListener, Group, PendingReply};
 use tokio::sync::{MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 

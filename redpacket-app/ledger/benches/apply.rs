@@ -14,11 +14,11 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     AccountId, BatchItem, Command, Currency, CustomerKind, ExternalTransfer, LedgerMachine, Money,
     OpenAccount, Operation, Transfer, TransferId,
 };
-use machine::{
+use tercet_machine::{
     BodyRef, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex, MemoryStore,
     RequestId, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs, mix_bits,
 };
@@ -100,7 +100,7 @@ impl Shard {
     fn apply(&mut self, command: &Command, cost: &mut Cost) {
         self.index += 1;
         let mut entry = EntryWriter::default();
-        entry.push(RequestId::NONE, &machine::Command::Machine(command.to_bytes()));
+        entry.push(RequestId::NONE, &tercet_machine::Command::Machine(command.to_bytes()));
         let entry = entry.finish(TimestampMs(1_700_000_000_000 + self.index), self.index);
         cost.entry_bytes += entry.len() as u64;
         let source = TimedStore { store: &self.store, reading: Cell::default() };

@@ -6,7 +6,7 @@
 //!
 //! Invariant: an account's row does not grow with the number of its journal entries.
 
-use machine::{GroupId, Tagged, TimestampMs};
+use tercet_machine::{GroupId, Tagged, TimestampMs};
 
 use crate::ids::{AccountId, PacketId};
 use crate::limits::{MAX_BALANCE_FEN, MAX_CURRENCIES};
@@ -48,14 +48,14 @@ pub enum AccountKey {
     Suspense(Currency),
 }
 
-machine::layout!(enum AccountKey {
+tercet_machine::layout!(enum AccountKey {
     CUSTOMER => Customer(account),
     ESCROW => Escrow(packet),
     CLEARING => Clearing(group, currency),
     ISSUE => Issue(currency),
     SUSPENSE => Suspense(currency),
 });
-machine::tagged_enum!(AccountKey::Customer(account));
+tercet_machine::tagged_enum!(AccountKey::Customer(account));
 
 impl AccountKey {
     /// Appends the same bytes as [`Layout::encode`], without an allocation.
@@ -186,7 +186,7 @@ pub enum AccountBody {
     Internal,
 }
 
-machine::tagged_enum!(AccountBody::Internal);
+tercet_machine::tagged_enum!(AccountBody::Internal);
 
 /// The row of an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]

@@ -2,7 +2,7 @@
 //! place, and written once at the end. A busy account changes thousands of times in a batch, so
 //! copying its 200 bytes each time is costly.
 
-use machine::{Rows, TimestampMs};
+use tercet_machine::{Rows, TimestampMs};
 
 use crate::account::{Account, AccountBody};
 use crate::money::Currency;

@@ -18,7 +18,7 @@ mod totals;
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, LoadError, Tagged, prefix_end};
+use tercet_machine::{GroupId, LoadError, Tagged, prefix_end};
 
 use self::checksum::Checksums;
 use crate::account::{Account, AccountKey};
@@ -47,14 +47,14 @@ pub struct AuditCheckpoint {
     /// The sums of the balances, without `held`.
     pub sums: BTreeMap<Currency, BalanceSums>,
     /// The balances of the clearing, issue and suspense accounts.
-    #[bilrost(encoding(map<general, machine::Wide>))]
+    #[bilrost(encoding(map<general, tercet_machine::Wide>))]
     balances: BTreeMap<AccountKey, i128>,
     /// The number of payments to each other shard.
     pub sent: BTreeMap<(GroupId, Currency), u64>,
     /// The number of payments from each other shard.
     pub received: BTreeMap<(GroupId, Currency), u64>,
     /// The checksum of the balances of all escrows.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     escrows: u128,
 }
 

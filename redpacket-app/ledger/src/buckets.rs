@@ -10,7 +10,7 @@
 //! write, and work in every later compaction.
 
 use bytes::Bytes;
-use machine::{DecodeError, Layout as _, LoadError, Reader, Rows, Writer};
+use tercet_machine::{DecodeError, Layout as _, LoadError, Reader, Rows, Writer};
 
 use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::row_index::RowIndex;

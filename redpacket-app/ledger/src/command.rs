@@ -4,7 +4,7 @@
 //! Invariant: a command declares every row that it may read, regardless of the effects of earlier
 //! commands. To declare a row is to list its key in [`Command::keys`].
 
-use machine::{Key, Tagged};
+use tercet_machine::{Key, Tagged};
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
@@ -34,7 +34,7 @@ pub enum Command {
     Published(JournalNumber),
 }
 
-machine::tagged_enum!(Command::Published(number));
+tercet_machine::tagged_enum!(Command::Published(number));
 impl Tagged for Command {}
 
 /// An expired hold (a reservation of money). The accounts are named so that a `Tick` can declare

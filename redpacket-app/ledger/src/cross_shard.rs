@@ -21,7 +21,7 @@
 //! record blocks all records after it.
 
 use bytes::Bytes;
-use machine::{Destination, GroupId, Key, Layout, OutboxStream, Tagged, TimestampMs};
+use tercet_machine::{Destination, GroupId, Key, Layout, OutboxStream, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
@@ -58,7 +58,7 @@ pub enum PaymentId {
     Reversal(TransferId),
 }
 
-machine::tagged_enum!(PaymentId::Share(share));
+tercet_machine::tagged_enum!(PaymentId::Share(share));
 
 impl PaymentId {
     /// The idempotency key in the shard that receives the payment from `source`.
@@ -101,7 +101,7 @@ pub enum LedgerRecord {
         /// The code of the transfer. A reversal has the number of the [`Refusal`] that caused it.
         code: u16,
         /// The caller's reference.
-        #[bilrost(encoding(machine::Wide))]
+        #[bilrost(encoding(tercet_machine::Wide))]
         memo: u128,
         /// The sequence number among the payments in this currency from the source to the target.
         /// It starts at 1 and has no gaps.
@@ -150,7 +150,7 @@ pub enum LedgerRecord {
     },
 }
 
-machine::tagged_enum!(LedgerRecord::PacketPaid { group, packet });
+tercet_machine::tagged_enum!(LedgerRecord::PacketPaid { group, packet });
 impl Tagged for LedgerRecord {}
 
 /// Appends the keys of the rows that [`Transaction::receive`] reads for `record`.

@@ -1,7 +1,7 @@
 //! The findings of an audit, which recomputes the ledger's invariants from its rows. Money in
 //! transit between shards is normal, so it is not a finding.
 
-use machine::GroupId;
+use tercet_machine::GroupId;
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;

@@ -16,7 +16,7 @@
 //! lost, repeated or forged message cannot change what was paid.
 
 use bytes::Bytes;
-use machine::{GroupId, Layout, LoadError, Tagged, TimestampMs, prefix_end};
+use tercet_machine::{GroupId, Layout, LoadError, Tagged, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};

@@ -10,7 +10,7 @@
 //! until a `Tick` command from the leader deletes the hold. So a late tick keeps money reserved for
 //! longer, but it never allows the money to be spent twice.
 
-use machine::{GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey};
 use crate::command::DueHold;
@@ -42,7 +42,7 @@ pub struct ActiveHold {
     /// The caller's code for the kind of transfer.
     pub code: u16,
     /// The caller's reference.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 

@@ -4,8 +4,8 @@
 //! Each kind of key has a separate key space. So an id that a caller chose can never collide with
 //! the key of a share's credit, for example.
 
-use machine::{DecodeError, GroupId, Layout, Reader, Writer};
 use sha2::{Digest, Sha256};
+use tercet_machine::{DecodeError, GroupId, Layout, Reader, Writer};
 
 use crate::ids::{OrderId, PacketId, ShareId, TransferId};
 use crate::reply::Effect;
@@ -131,7 +131,7 @@ impl Layout for IdempotencyKey {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint(pub [u8; 16]);
 
-machine::newtype!(Fingerprint([u8; 16]));
+tercet_machine::newtype!(Fingerprint([u8; 16]));
 
 impl Fingerprint {
     pub(crate) fn of(bytes: &[u8]) -> Self {
@@ -152,4 +152,4 @@ pub struct StoredResult {
     pub fingerprint: Fingerprint,
 }
 
-machine::layout!(struct StoredResult { effect, fingerprint });
+tercet_machine::layout!(struct StoredResult { effect, fingerprint });

@@ -1,36 +1,36 @@
 //! The identifiers of the ledger, and the function that assigns an account to a shard.
 
-use machine::{GroupId, mix_bits};
+use tercet_machine::{GroupId, mix_bits};
 
 /// A customer's account. Any number, chosen by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u128);
 
-machine::newtype!(AccountId(u128));
+tercet_machine::newtype!(AccountId(u128));
 
 /// A red packet and its escrow account. Chosen by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PacketId(pub u128);
 
-machine::newtype!(PacketId(u128));
+tercet_machine::newtype!(PacketId(u128));
 
 /// An order: either a user's order to pay for a red packet, or an order that a merchant placed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u128);
 
-machine::newtype!(OrderId(u128));
+tercet_machine::newtype!(OrderId(u128));
 
 /// A transfer or a hold. Chosen by the caller. It is also the idempotency key, which never expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u128);
 
-machine::newtype!(TransferId(u128));
+tercet_machine::newtype!(TransferId(u128));
 
 /// The position of an entry in the journal of a shard. Numbers start at 1 and have no gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JournalNumber(pub u64);
 
-machine::newtype!(JournalNumber(u64));
+tercet_machine::newtype!(JournalNumber(u64));
 
 impl JournalNumber {
     /// The next number.
@@ -49,7 +49,7 @@ pub struct ShareId {
     pub share: u32,
 }
 
-machine::layout!(struct ShareId { packet, share });
+tercet_machine::layout!(struct ShareId { packet, share });
 
 /// Identifies a pending credit: a share that was claimed but is not booked to the account yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
@@ -62,7 +62,7 @@ pub struct PendingCreditKey {
     pub share: ShareId,
 }
 
-machine::layout!(struct PendingCreditKey { account, source, share });
+tercet_machine::layout!(struct PendingCreditKey { account, source, share });
 
 /// Selects the group that holds `account`. The order of `groups` does not matter. If `groups` is
 /// empty, returns [`GroupId::DIRECTORY`], which holds no accounts.

@@ -18,8 +18,8 @@
 //! Invariant: an entry is never changed or removed.
 
 use bytes::Bytes;
-use machine::{DecodeError, Layout, LogIndex, Reader, TimestampMs, Writer};
 use sha2::{Digest, Sha256};
+use tercet_machine::{DecodeError, Layout, LogIndex, Reader, TimestampMs, Writer};
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
@@ -168,7 +168,7 @@ impl JournalEntry {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChainHash(pub [u8; 32]);
 
-machine::newtype!(ChainHash([u8; 32]));
+tercet_machine::newtype!(ChainHash([u8; 32]));
 
 impl ChainHash {
     /// The hash of the page that follows `previous`. `body` is given in parts.

@@ -2,7 +2,7 @@
 //! consecutive entries, and the key of a page is the number of its first entry. The reader caches
 //! one page, because consecutive entries are often read one after the other.
 
-use machine::{LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::ids::JournalNumber;
 use crate::journal::{HashedPage, JournalEntry, JournalPage};

@@ -1,7 +1,7 @@
 //! All limits of the ledger. The assertions below prove that no sum overflows and that a full batch
 //! fits into one command.
 
-use machine::limits::{MAX_COMMAND_BYTES, MAX_OUTBOX_RECORD_BYTES, MAX_ROWS_PER_COMMAND};
+use tercet_machine::limits::{MAX_COMMAND_BYTES, MAX_OUTBOX_RECORD_BYTES, MAX_ROWS_PER_COMMAND};
 
 /// Maximum amount of one entry: ten trillion yuan.
 pub const MAX_AMOUNT_FEN: i64 = 1_000_000_000_000_000;

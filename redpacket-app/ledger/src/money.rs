@@ -1,6 +1,6 @@
 //! Money: integer fen and their currency. Amounts are never rounded and never wrap.
 
-use machine::{DecodeError, Layout, Reader, Writer};
+use tercet_machine::{DecodeError, Layout, Reader, Writer};
 
 use crate::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
 use crate::refusal::Refusal;
@@ -51,7 +51,7 @@ impl core::fmt::Display for Fen {
     }
 }
 
-machine::proxied!(Fen as i64, Varint, |fen| fen.0, |fen| Some(Self(fen)));
+tercet_machine::proxied!(Fen as i64, Varint, |fen| fen.0, |fen| Some(Self(fen)));
 
 /// A zigzag varint: the sign is the lowest bit, so that small negative amounts are short.
 impl Layout for Fen {
@@ -69,7 +69,7 @@ impl Layout for Fen {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Currency(pub u16);
 
-machine::newtype!(Currency(u16));
+tercet_machine::newtype!(Currency(u16));
 
 impl Currency {
     /// Renminbi yuan.
@@ -85,7 +85,7 @@ pub struct Money {
     pub currency: Currency,
 }
 
-machine::layout!(struct Money { amount, currency });
+tercet_machine::layout!(struct Money { amount, currency });
 
 impl Money {
     /// `fen` hundredths of a yuan.

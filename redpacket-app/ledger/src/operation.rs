@@ -10,7 +10,7 @@
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
 
 use bytes::Bytes;
-use machine::{GroupId, Tagged};
+use tercet_machine::{GroupId, Tagged};
 
 use crate::account::{AccountKey, CustomerKind};
 use crate::idempotency::{Fingerprint, IdempotencyKey};
@@ -104,7 +104,7 @@ pub enum Operation {
     ClearPasswordChecks(PasswordCheck),
 }
 
-machine::tagged_enum!(Operation::CloseAccount(account));
+tercet_machine::tagged_enum!(Operation::CloseAccount(account));
 impl Tagged for Operation {}
 
 impl Operation {
@@ -247,7 +247,7 @@ pub struct PasswordCheck {
     pub account: AccountId,
     /// What the password is for. Each scope has its own counter, so guesses in one scope do not
     /// lock the others.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub scope: u128,
     /// Set for an unknown username. Counters for such names share a fixed number of slots, so they
     /// cannot fill the store. If this attempt creates a counter, it replaces the counter in this
@@ -285,7 +285,7 @@ pub struct ExternalTransfer {
     /// The amount.
     pub money: Money,
     /// The caller's reference.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 
@@ -307,7 +307,7 @@ pub struct Transfer {
     /// The caller's code for the kind of transfer.
     pub code: u16,
     /// The caller's reference.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 
@@ -351,7 +351,7 @@ pub struct Hold {
     /// The caller's code for the kind of transfer.
     pub code: u16,
     /// The caller's reference.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 

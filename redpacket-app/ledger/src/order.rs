@@ -17,7 +17,7 @@
 //! exceed the payment.
 
 use bytes::Bytes;
-use machine::{GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{AccountKey, CustomerKind};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
@@ -70,7 +70,7 @@ pub enum OrderState {
     Paid(OrderPayment),
 }
 
-machine::tagged_enum!(OrderState::Open);
+tercet_machine::tagged_enum!(OrderState::Open);
 
 /// The row of an order.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]

@@ -15,7 +15,7 @@
 //! Invariant: a counter refers to a slot if and only if that slot refers to the counter.
 
 use bytes::Bytes;
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::idempotency::Fingerprint;
 use crate::limits::{MAX_PASSWORD_HASH_BYTES, PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};

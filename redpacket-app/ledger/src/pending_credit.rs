@@ -5,7 +5,7 @@
 //! The index moves no money. An entry is removed when its credit is booked, even if the account
 //! cannot take the money and it goes to the suspense account instead.
 
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::idempotency::IdempotencyKey;
 use crate::ids::PendingCreditKey;

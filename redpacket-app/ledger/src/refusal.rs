@@ -3,7 +3,7 @@
 //!
 //! Invariant: the number of a refusal never changes, because it is stored.
 
-machine::refusals! {
+tercet_machine::refusals! {
     /// Why an operation was refused. If there are several reasons, the first check that fails
     /// decides.
     ///

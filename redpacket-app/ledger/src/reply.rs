@@ -3,7 +3,7 @@
 //! Invariant: a repeat of a successful operation gets the effect of its first application, if the
 //! operation has an idempotency key.
 
-use machine::{Tagged, TimestampMs};
+use tercet_machine::{Tagged, TimestampMs};
 
 use crate::ids::JournalNumber;
 use crate::refusal::Refusal;
@@ -61,7 +61,7 @@ pub enum Effect {
     Counted,
 }
 
-machine::layout!(enum Effect {
+tercet_machine::layout!(enum Effect {
     1 => Booked(number with varint),
     2 => Sent(number with varint),
     3 => InSuspense(number with varint),
@@ -78,7 +78,7 @@ machine::layout!(enum Effect {
     14 => Refused(refusal),
     15 => Counted,
 });
-machine::tagged_enum!(Effect::Held);
+tercet_machine::tagged_enum!(Effect::Held);
 
 impl Effect {
     /// The journal entry that was booked under the same idempotency key, if there is one.
@@ -117,10 +117,10 @@ impl Tagged for Reply {}
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum ReplyBody {
     /// For a single operation, and for a command that is refused as a whole.
-    #[bilrost(tag(1), encoding(machine::Nested))]
+    #[bilrost(tag(1), encoding(tercet_machine::Nested))]
     Single(OperationResult),
     /// For a batch: one result for each item, in order.
-    #[bilrost(tag(2), encoding(packed<machine::Nested>))]
+    #[bilrost(tag(2), encoding(packed<tercet_machine::Nested>))]
     Batch(Vec<OperationResult>),
     /// For [`crate::Command::Tick`]: the number of expired holds that it ended.
     #[bilrost(3)]
@@ -130,4 +130,4 @@ pub enum ReplyBody {
     Published(JournalNumber),
 }
 
-machine::tagged_enum!(ReplyBody::Ticked(number));
+tercet_machine::tagged_enum!(ReplyBody::Ticked(number));

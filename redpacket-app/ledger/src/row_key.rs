@@ -2,7 +2,7 @@
 //! stack, and [`KeyList`] holds all keys of a batch in one buffer.
 
 use bytes::Bytes;
-use machine::Key;
+use tercet_machine::Key;
 
 /// Bytes of the longest key, with some headroom.
 const MAX_KEY_BYTES: usize = 48;

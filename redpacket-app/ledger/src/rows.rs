@@ -21,7 +21,9 @@
 //! | 0x1f | | `State` |
 
 use bytes::Bytes;
-use machine::{DenseKeyRange, Key, Layout, LoadError, Reader, RowSource, TimestampMs, Writer};
+use tercet_machine::{
+    DenseKeyRange, Key, Layout, LoadError, Reader, RowSource, TimestampMs, Writer,
+};
 
 use crate::account::{AccountKey, CUSTOMER};
 use crate::idempotency::IdempotencyKey;
@@ -218,7 +220,7 @@ pub(crate) fn scan<K: Layout, V: Layout>(
 
 #[cfg(test)]
 mod tests {
-    use machine::GroupId;
+    use tercet_machine::GroupId;
 
     use super::*;
     use crate::ids::ShareId;

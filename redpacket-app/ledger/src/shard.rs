@@ -5,7 +5,7 @@
 //! Invariant: memory does not grow with accounts or transfers.
 
 use bytes::Bytes;
-use machine::{
+use tercet_machine::{
     Context, DenseKeyRange, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure,
     TimestampMs,
 };

@@ -7,7 +7,7 @@
 //! the order could not be paid, or the packet was never created. Ordinary refunds of packets and
 //! orders do not change the spent amount.
 
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::account::check_limit;
 use crate::ids::AccountId;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{LoadError, RowSource, Tagged};
+use tercet_machine::{LoadError, RowSource, Tagged};
 
 use crate::account::AccountKey;
 use crate::ids::JournalNumber;
@@ -19,22 +19,22 @@ use crate::rows;
 pub struct BalanceSums {
     /// The balance of the issue account: the net amount that has entered the ledger through this
     /// shard, negated.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub issue: i128,
     /// The sum of all customers' accounts.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub customers: i128,
     /// The sum of all holds. This money is also included in `customers`.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub held: i128,
     /// The sum of all escrows.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub escrow: i128,
     /// The sum of all clearing accounts: what this shard owes to others, less what they owe to it.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub clearing: i128,
     /// The balance of the suspense account, which holds money that could not be credited.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub suspense: i128,
 }
 

@@ -12,7 +12,7 @@
 //! range of journal numbers by a binary search, and then reads only the lines of that range.
 
 use bytes::Bytes;
-use machine::{DecodeError, Layout, LoadError, Reader, RowSource, TimestampMs, Writer};
+use tercet_machine::{DecodeError, Layout, LoadError, Reader, RowSource, TimestampMs, Writer};
 
 use crate::account::{Account, AccountKey};
 use crate::ids::{AccountId, JournalNumber};
@@ -142,10 +142,9 @@ impl Default for StatementTail {
     }
 }
 
-machine::proxied!(StatementTail as Bytes, General, Self::to_bytes, |bytes| Self::from_bytes(
-    &bytes
-)
-.ok());
+tercet_machine::proxied!(StatementTail as Bytes, General, Self::to_bytes, |bytes| {
+    Self::from_bytes(&bytes).ok()
+});
 
 impl Layout for StatementTail {
     fn encode(&self, out: &mut Writer) {

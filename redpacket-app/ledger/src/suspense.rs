@@ -5,7 +5,7 @@
 //! ledger's own account for such money. It stays there as a [`SuspenseItem`] until an operator
 //! retries the credit. This is rare, because an account with pending credits cannot be closed.
 
-use machine::{GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey, Customer};
 use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};

@@ -17,7 +17,7 @@ mod results;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use machine::{Context, Destination, Key, Layout, Rows};
+use tercet_machine::{Context, Destination, Key, Layout, Rows};
 
 use crate::account::{Account, AccountKey};
 use crate::account_cache::{AccountCache, AccountSlot};

@@ -3,7 +3,7 @@
 //!
 //! Not for keys: the bytes do not sort as the numbers do.
 
-use machine::{DecodeError, Reader, TimestampMs, Writer};
+use tercet_machine::{DecodeError, Reader, TimestampMs, Writer};
 
 use crate::ids::JournalNumber;
 
@@ -110,7 +110,7 @@ pub(crate) fn read(
 
 #[cfg(test)]
 mod tests {
-    use machine::Layout;
+    use tercet_machine::Layout;
 
     use super::*;
     use crate::money::Fen;

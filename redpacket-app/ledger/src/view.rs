@@ -1,7 +1,7 @@
 //! Read-only queries of a shard: accounts, orders, the journal and statements. They read committed
 //! rows from a consistent view of the store, and do not need the state machine.
 
-use machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountKey};
 use crate::hold::ActiveHold;

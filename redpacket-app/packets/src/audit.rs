@@ -3,7 +3,7 @@
 //!
 //! Both pass each packet with its shares to the caller, for the comparison with the ledger.
 
-use machine::{Layout, LoadError, RowSource, prefix_end};
+use tercet_machine::{Layout, LoadError, RowSource, prefix_end};
 
 use crate::counts::PacketCounts;
 use crate::ids::PacketId;

@@ -5,7 +5,7 @@
 //! the request is repeated.
 
 use bytes::Bytes;
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::{ChatId, UserId};

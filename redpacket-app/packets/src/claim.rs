@@ -15,7 +15,7 @@
 //! and the leader requeues any that have waited too long. `MarkQueued` restarts the wait.
 
 use bytes::Bytes;
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::fen::Fen;

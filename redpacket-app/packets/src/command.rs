@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, Key, Tagged, TimestampMs};
+use tercet_machine::{GroupId, Key, Tagged, TimestampMs};
 
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
@@ -160,7 +160,7 @@ pub enum Command {
     },
 }
 
-machine::tagged_enum!(Command::MarkRefunded { packet });
+tercet_machine::tagged_enum!(Command::MarkRefunded { packet });
 impl Tagged for Command {}
 
 impl Command {
@@ -261,5 +261,5 @@ pub enum Reply {
     Closed(Vec<Refund>),
 }
 
-machine::tagged_enum!(Reply::Done);
+tercet_machine::tagged_enum!(Reply::Done);
 impl Tagged for Reply {}

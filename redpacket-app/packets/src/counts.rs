@@ -3,7 +3,7 @@
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
 
-use machine::Tagged;
+use tercet_machine::Tagged;
 
 use crate::claim::{CreditState, Share};
 use crate::fen::Fen;

@@ -9,7 +9,7 @@
 //! because the id is in use. So a payment is never both refunded and paid out as shares.
 
 use bytes::Bytes;
-use machine::{Layout, Tagged};
+use tercet_machine::{Layout, Tagged};
 
 use crate::command::{OrphanedPayment, Reply};
 use crate::expiry::close;

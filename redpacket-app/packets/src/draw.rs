@@ -6,7 +6,7 @@
 //! if this mean is above half of [`MAX_SHARE_FEN`]: the limit then cuts off the largest draws, and
 //! early users get less than late ones.
 
-use machine::mix_bits;
+use tercet_machine::mix_bits;
 
 use crate::fen::Fen;
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};

@@ -5,7 +5,7 @@
 //! on whether a packet has expired.
 
 use bytes::Bytes;
-use machine::{Layout, LoadError, RowSource, StoreFailure, TimestampMs};
+use tercet_machine::{Layout, LoadError, RowSource, StoreFailure, TimestampMs};
 
 use crate::claim::Refund;
 use crate::command::{Command, Reply};

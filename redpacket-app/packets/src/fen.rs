@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fen(pub i64);
 
-machine::newtype!(Fen(i64));
+tercet_machine::newtype!(Fen(i64));
 
 impl Fen {
     /// No money.

@@ -13,37 +13,37 @@
 //! share number for a credit, and the packet for a refund. So the ledger books each of these
 //! transfers once. Invariant: the derivation never changes.
 
-use machine::{DecodeError, GroupId, Layout, Reader, Writer, mix_bits};
+use tercet_machine::{DecodeError, GroupId, Layout, Reader, Writer, mix_bits};
 
 /// A user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UserId(pub u128);
 
-machine::newtype!(UserId(u128));
+tercet_machine::newtype!(UserId(u128));
 
 /// A chat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChatId(pub u128);
 
-machine::newtype!(ChatId(u128));
+tercet_machine::newtype!(ChatId(u128));
 
 /// The payment of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u128);
 
-machine::newtype!(OrderId(u128));
+tercet_machine::newtype!(OrderId(u128));
 
 /// An account in the ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u128);
 
-machine::newtype!(AccountId(u128));
+tercet_machine::newtype!(AccountId(u128));
 
 /// A transfer in the ledger: the credit of a share or the refund of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u128);
 
-machine::newtype!(TransferId(u128));
+tercet_machine::newtype!(TransferId(u128));
 
 /// The lowest byte of an id. It is zero in a packet id. In a transfer id, it is the number of the
 /// share, or 0xff for the refund.
@@ -76,7 +76,7 @@ impl PacketId {
     }
 }
 
-machine::proxied!(PacketId as [u8; 16], PlainBytes, |id| id.0.to_be_bytes(), |bytes| {
+tercet_machine::proxied!(PacketId as [u8; 16], PlainBytes, |id| id.0.to_be_bytes(), |bytes| {
     Some(Self::new(u128::from_be_bytes(bytes)))
 });
 

@@ -1,7 +1,7 @@
 //! The checks of an audit (see `audit.rs`). They compute the stored sums, lists and indexes again
 //! from the rows of packets and shares, and report each difference.
 
-use machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
+use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
 
 use crate::audit::{AuditReport, Invariant};
 use crate::chat::Chat;

@@ -55,7 +55,8 @@ const _: () = assert!(MAX_SHARES >= 1 && MAX_SHARES < 0xff);
 const _: () = assert!(MIN_LIFETIME_MS >= 1 && DEFAULT_LIFETIME_MS <= MAX_LIFETIME_MS);
 const _: () = assert!(CREDIT_RETRY_MS < DEFAULT_LIFETIME_MS);
 // CreatePacket reads a row for each named user and a few more. Tick reads two rows per packet.
-const _: () = assert!(MAX_SHARES as usize + 8 <= machine::limits::MAX_ROWS_PER_COMMAND);
-const _: () = assert!(2 * MAX_TICK_PACKETS <= machine::limits::MAX_ROWS_PER_COMMAND);
-const _: () =
-    assert!(MAX_DROP_PACKETS * (MAX_SHARES as usize + 4) <= machine::limits::MAX_ROWS_PER_COMMAND);
+const _: () = assert!(MAX_SHARES as usize + 8 <= tercet_machine::limits::MAX_ROWS_PER_COMMAND);
+const _: () = assert!(2 * MAX_TICK_PACKETS <= tercet_machine::limits::MAX_ROWS_PER_COMMAND);
+const _: () = assert!(
+    MAX_DROP_PACKETS * (MAX_SHARES as usize + 4) <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
+);

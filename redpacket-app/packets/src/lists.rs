@@ -4,7 +4,7 @@
 //! packet, so it is valid in every group. Servers read a page from each group with the same cursor
 //! and merge the pages.
 
-use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::claim::{Claim, Share};
 use crate::ids::{ChatId, PacketId, UserId};
@@ -21,7 +21,7 @@ pub struct ListCursor {
     pub packet: PacketId,
 }
 
-machine::layout!(struct ListCursor { at, packet });
+tercet_machine::layout!(struct ListCursor { at, packet });
 
 /// A page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]

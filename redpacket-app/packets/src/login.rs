@@ -5,7 +5,7 @@
 //! packet group, so that one group can check that a username is unique.
 
 use bytes::Bytes;
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::UserId;
@@ -58,7 +58,7 @@ pub struct Passkey {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct LoginSession {
     /// The id in the session's token.
-    #[bilrost(encoding(machine::Wide))]
+    #[bilrost(encoding(tercet_machine::Wide))]
     pub id: u128,
     /// The name of the device.
     pub device: String,

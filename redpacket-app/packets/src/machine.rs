@@ -1,7 +1,7 @@
 //! The state machine of one Raft group of packets. It implements [`Machine`], through which a
 //! replica applies commands, and passes each command to the module that handles it.
 
-use machine::{
+use tercet_machine::{
     Context, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
 };
 

@@ -6,7 +6,7 @@
 //! crash.
 
 use bytes::Bytes;
-use machine::Layout;
+use tercet_machine::Layout;
 
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::command::{OpenPacket, Reply};

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use machine::{Tagged, TimestampMs};
+use tercet_machine::{Tagged, TimestampMs};
 
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, UserId};
@@ -47,7 +47,7 @@ pub enum PacketType {
     },
 }
 
-machine::tagged_enum!(PacketType::Direct { recipient });
+tercet_machine::tagged_enum!(PacketType::Direct { recipient });
 
 impl PacketType {
     /// The chat that shows the packet.
@@ -83,7 +83,7 @@ impl PacketType {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PacketPasswordHash(pub [u8; 32]);
 
-machine::newtype!(PacketPasswordHash([u8; 32]));
+tercet_machine::newtype!(PacketPasswordHash([u8; 32]));
 
 /// The terms of a packet: everything that is fixed when it is sent. A repeated `CreatePacket` must
 /// have the same terms.

@@ -6,7 +6,7 @@
 //! These functions read committed rows without a log entry. For a linearizable read, the caller
 //! runs Raft's ReadIndex first.
 
-use machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::chat::Chat;
 use crate::claim::{Claim, Credit, CreditState, Share};

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the number of a refusal never changes. Most checks run in the order of the numbers.
 
-machine::refusals! {
+tercet_machine::refusals! {
     /// Why a command was refused. If there are several reasons, the first check decides.
     pub enum Refusal;
 

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use machine::{GroupId, Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
+use tercet_machine::{GroupId, Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
 
 use crate::claim::Share;
 use crate::command::{Command, Reply};

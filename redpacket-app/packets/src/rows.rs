@@ -23,7 +23,9 @@
 //! have no value.
 
 use bytes::Bytes;
-use machine::{DecodeError, Key, Layout, LoadError, Reader, RowSource, Rows, TimestampMs, Writer};
+use tercet_machine::{
+    DecodeError, Key, Layout, LoadError, Reader, RowSource, Rows, TimestampMs, Writer,
+};
 
 use crate::ids::{ChatId, OrderId, PacketId, UserId};
 use crate::packet::{Packet, PacketType};

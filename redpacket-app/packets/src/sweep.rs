@@ -6,7 +6,7 @@
 //! directly to the ledger. It repeats this until they are marked as booked. Repetitions are
 //! harmless, because the ledger books each transfer id once.
 
-use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::claim::{Credit, CreditState, Refund, Share};
 use crate::expiry::refund_of;
@@ -25,7 +25,7 @@ pub struct UncreditedCursor {
     share: u16,
 }
 
-machine::layout!(struct UncreditedCursor { since, packet, share });
+tercet_machine::layout!(struct UncreditedCursor { since, packet, share });
 
 /// Credits that are not booked and have waited since `older_than` or longer, oldest first. The wait
 /// begins with the claim, and begins again each time the credit is marked as queued.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::fen::Fen;

@@ -17,9 +17,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
-use packets::UserId;
 use parking_lot::Mutex;
-use proto::child_span;
+use redpacket_packets::UserId;
+use tercet_proto::child_span;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};

@@ -68,7 +68,7 @@ impl DegradationSettings {
     }
 
     fn read(file: &Path) -> Result<Self, DegradationError> {
-        let text = replica::read_file(file)?.unwrap_or_default();
+        let text = tercet_replica::read_file(file)?.unwrap_or_default();
         text.lines().try_fold(Self::default(), Self::with_setting)
     }
 }
@@ -141,7 +141,7 @@ impl Degradation {
             .iter()
             .map(String::as_str)
             .try_fold(before, DegradationSettings::with_setting)?;
-        replica::replace_file(&file, &settings.to_strings().join("\n"))?;
+        tercet_replica::replace_file(&file, &settings.to_strings().join("\n"))?;
         if settings != before {
             tracing::warn!(?settings, "degradation settings changed");
             *self.state.lock() = settings.into();

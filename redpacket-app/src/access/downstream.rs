@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use replica::AdmissionController;
+use tercet_replica::AdmissionController;
 use tokio::time::Instant;
 
 use crate::access::load_shedding::{AdvertisedLimit, CLASSES, LoadShedder, RequestClass, class_of};

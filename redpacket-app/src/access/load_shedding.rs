@@ -120,7 +120,7 @@ pub(crate) fn level(class: RequestClass, user: u128, now_ms: u64) -> u32 {
 
 /// One step of SplitMix64 (Steele, Lea, Flood 2014).
 const fn mix(z: u64) -> u64 {
-    machine::mix_bits(z.wrapping_add(0x9e37_79b9_7f4a_7c15))
+    tercet_machine::mix_bits(z.wrapping_add(0x9e37_79b9_7f4a_7c15))
 }
 
 /// The limit that the leader of a group reports to its callers.

@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use lru::LruCache;
-use machine::{LoadError, TimestampMs};
-use packets::{Command, Login, LoginSession, Refusal, Reply, UserId, read};
 use parking_lot::Mutex;
+use redpacket_packets::{Command, Login, LoginSession, Refusal, Reply, UserId, read};
+use tercet_machine::{LoadError, TimestampMs};
 
 use crate::access::session::UserSession;
 use crate::failure::{Failure, RequestError, after_commit, unexpected};

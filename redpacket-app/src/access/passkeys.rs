@@ -13,11 +13,11 @@ use axum::http::Uri;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use machine::{Layout, Tagged, TimestampMs};
-use packets::{Login, Passkey, UserId};
-use replica::{WallClock, system_wall_clock};
+use redpacket_packets::{Login, Passkey, UserId};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tercet_machine::{Layout, Tagged, TimestampMs};
+use tercet_replica::{WallClock, system_wall_clock};
 use webauthn_rp::bin::{Decode as _, Encode as _};
 use webauthn_rp::request::auth::AuthenticationVerificationOptions;
 use webauthn_rp::request::register::{

@@ -2,14 +2,14 @@
 //!
 //! The ledger counts an attempt before its password is compared, so all nodes share one count.
 //! After a few wrong attempts the user must wait before each further one. The waits grow; see
-//! [`ledger::limits::PASSWORD_DELAYS_MS`].
+//! [`redpacket_ledger::limits::PASSWORD_DELAYS_MS`].
 
 use std::sync::Arc;
 
 use argon2::password_hash::{Error, PasswordHash as PhcString, SaltString};
 use argon2::{Argon2, PasswordHasher as _, PasswordVerifier as _};
 use bytes::Bytes;
-use ledger::{Operation, PasswordCheck};
+use redpacket_ledger::{Operation, PasswordCheck};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -59,7 +59,7 @@ impl PasswordVerifier {
         let begin = Operation::BeginPasswordCheck(counter);
         match self.ledger_writer.execute(counter.account, begin, COMMAND_TIMEOUT).await {
             Ok(_) => {}
-            Err(failure) if failure == ledger::Refusal::PasswordLocked.into() => {
+            Err(failure) if failure == redpacket_ledger::Refusal::PasswordLocked.into() => {
                 return Err(RequestError::LockedOut.into());
             }
             // The attempt may be counted, but the call that needs the password did not happen.
@@ -151,7 +151,7 @@ mod tests {
         let first_hash = hash(permit().await, "123456").await.expect("hashed");
         let second_hash = hash(permit().await, "123456").await.expect("hashed");
         assert_ne!(first_hash, second_hash);
-        assert!(first_hash.len() <= ledger::limits::MAX_PASSWORD_HASH_BYTES);
+        assert!(first_hash.len() <= redpacket_ledger::limits::MAX_PASSWORD_HASH_BYTES);
         for (password, expected) in [("123456", true), ("123457", false), ("", false)] {
             assert_eq!(
                 hash_matches(permit().await, &first_hash, password).await,

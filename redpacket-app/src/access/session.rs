@@ -12,8 +12,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use machine::TimestampMs;
-use packets::UserId;
+use redpacket_packets::UserId;
+use tercet_machine::TimestampMs;
 
 use crate::access::keys::HmacKey;
 use crate::access::programs::ProgramCredentials;

@@ -9,8 +9,8 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use ledger::{AccountId, PasswordCheck};
-use packets::{Login, Refusal, UserId};
+use redpacket_ledger::{AccountId, PasswordCheck};
+use redpacket_packets::{Login, Refusal, UserId};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 

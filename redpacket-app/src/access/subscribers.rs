@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use packets::UserId;
 use parking_lot::Mutex;
+use redpacket_packets::UserId;
 use tokio::sync;
 use tokio::time::{Instant, sleep_until};
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use machine::GroupId;
-use proto::Message as _;
-use proto::admin::v1::{GroupKind, StatusReply};
-use proto::health::{HealthReport, UNREACHABLE};
-use proto::limits::HEALTH_STATUS_TIMEOUT;
-use replica::{ForwardedCallHandler, Leader, RaftNode};
-use tls::TlsIdentity;
+use tercet_admin::health::{HealthReport, UNREACHABLE};
+use tercet_machine::GroupId;
+use tercet_net::TlsIdentity;
+use tercet_proto::Message as _;
+use tercet_proto::admin::v1::{GroupKind, StatusReply};
+use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
+use tercet_replica::{ForwardedCallHandler, Leader, RaftNode};
 
 use crate::limits::PACKET_GROUPS_BASE;
 
@@ -25,7 +25,7 @@ pub(crate) fn status(replica: &RaftNode, identity: &TlsIdentity) -> StatusReply 
         true => GroupKind::Packets,
         false => GroupKind::Ledger,
     };
-    telemetry::node_status(replica, identity, node_name, kind)
+    tercet_telemetry::node_status(replica, identity, node_name, kind)
 }
 
 /// The health of the cluster, as this node sees it.

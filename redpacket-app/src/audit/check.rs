@@ -15,13 +15,13 @@
 
 use std::collections::BTreeMap;
 
-use ledger::{
+use redpacket_ledger::{
     AccountKey, Discrepancy, IdempotencyKey, JournalEntry, JournalNumber, LedgerView, ShareId,
     shard_for,
 };
-use machine::{GroupId, LoadError, RowSource, TimestampMs};
-use packets::read::{self, PacketView};
-use packets::{AccountId, CreditState, PacketId, PacketPhase, group_for, retention};
+use redpacket_packets::read::{self, PacketView};
+use redpacket_packets::{AccountId, CreditState, PacketId, PacketPhase, group_for, retention};
+use tercet_machine::{GroupId, LoadError, RowSource, TimestampMs};
 
 use crate::audit::checkpoint::Checkpoint;
 use crate::audit::report::{Report, ledger_invariant, packets_invariant};
@@ -171,8 +171,8 @@ impl<G: AuditedGroups> Checker<'_, G> {
             self.check_packet(view, now)
         };
         let audit = match settled {
-            Some(settled) => packets::audit_since(rows, settled, &mut visit)?,
-            None => packets::audit(rows, &mut visit)?,
+            Some(settled) => redpacket_packets::audit_since(rows, settled, &mut visit)?,
+            None => redpacket_packets::audit(rows, &mut visit)?,
         };
         for violation in &audit.violations {
             let subject = violation.packet.map_or_else(
@@ -224,8 +224,8 @@ impl<G: AuditedGroups> Checker<'_, G> {
         &mut self,
         group: GroupId,
         rows: &dyn RowSource,
-        from: ledger::AuditCheckpoint,
-    ) -> Result<ledger::AuditCheckpoint, LoadError> {
+        from: redpacket_ledger::AuditCheckpoint,
+    ) -> Result<redpacket_ledger::AuditCheckpoint, LoadError> {
         self.has_caught_up = false;
         let (view, start) = (LedgerView::over(rows), from.last.0);
         let total = view.last_entry()?.0.saturating_sub(start);
@@ -311,7 +311,7 @@ impl<G: AuditedGroups> Checker<'_, G> {
     fn check_refund(
         &mut self,
         group: GroupId,
-        packet: ledger::PacketId,
+        packet: redpacket_ledger::PacketId,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         let id = PacketId::new(packet.0);

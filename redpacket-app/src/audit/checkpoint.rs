@@ -7,9 +7,9 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use bytes::Bytes;
-use ledger::AuditCheckpoint;
-use machine::{GroupId, Layout, Tagged};
+use redpacket_ledger::AuditCheckpoint;
 use sha2::{Digest as _, Sha256};
+use tercet_machine::{GroupId, Layout, Tagged};
 
 /// What has passed an audit. The default is the empty checkpoint, from which an audit is full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]

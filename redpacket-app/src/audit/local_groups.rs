@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
-use machine::{
+use tercet_machine::{
     BodyRef, GroupId, LoadError, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs,
 };
 use tokio::runtime::Handle;

@@ -1,7 +1,7 @@
 //! The result of an audit, by the number of each invariant. Reports and metrics use these numbers.
 
-use ledger::Discrepancy;
-use packets::{Invariant, PacketCounts};
+use redpacket_ledger::Discrepancy;
+use redpacket_packets::{Invariant, PacketCounts};
 
 use crate::limits::MAX_AUDIT_DETAILS;
 

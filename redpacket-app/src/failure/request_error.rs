@@ -1,5 +1,5 @@
 //! The errors with which the API itself rejects a request. The state machines have their own
-//! errors, `ledger::Refusal` and `packets::Refusal`.
+//! errors, `redpacket_ledger::Refusal` and `redpacket_packets::Refusal`.
 
 /// Why the API rejects a request. The numbers are stable, because clients depend on them. If
 /// several reasons apply, the first one is returned.

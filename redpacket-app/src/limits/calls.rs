@@ -9,6 +9,6 @@ pub(crate) const MAX_LEDGER_PAGE: u32 = 1000;
 /// Default time in which an order can be paid.
 pub(crate) const DEFAULT_ORDER_LIFETIME_MS: u64 = 2 * 3_600_000;
 
-const _: () = assert!(MAX_LEDGER_PAGE as usize <= ledger::limits::MAX_PAGE_ITEMS);
-const _: () = assert!(DEFAULT_PAGE_ITEMS as usize <= packets::limits::MAX_PAGE_ITEMS);
-const _: () = assert!(DEFAULT_ORDER_LIFETIME_MS <= ledger::limits::MAX_ORDER_LIFETIME_MS);
+const _: () = assert!(MAX_LEDGER_PAGE as usize <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(DEFAULT_PAGE_ITEMS as usize <= redpacket_packets::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(DEFAULT_ORDER_LIFETIME_MS <= redpacket_ledger::limits::MAX_ORDER_LIFETIME_MS);

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use machine::key_hash;
-use replica::ChangeListener;
+use tercet_machine::key_hash;
+use tercet_replica::ChangeListener;
 
 use crate::shard_map::ShardMap;
 
@@ -35,11 +35,12 @@ impl ChangeCounters {
         let counters = Arc::new(Self::new());
         let listener = |id_of| Arc::new(RowListener { counters: Arc::clone(&counters), id_of });
         for shard in shards.packet_shards() {
-            shard.group.set_change_listener(listener(packets::id_of_row));
+            shard.group.set_change_listener(listener(redpacket_packets::id_of_row));
         }
         for shard in shards.ledger_shards() {
             // A wallet has the same id as its user.
-            let id_of: IdOfRow = |key| ledger::AccountId::of_row(key).map(|account| account.0);
+            let id_of: IdOfRow =
+                |key| redpacket_ledger::AccountId::of_row(key).map(|account| account.0);
             shard.group.set_change_listener(listener(id_of));
         }
         counters

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use machine::{LoadError, RowSource};
-use packets::read::{self, PacketView};
-use packets::{PacketId, Refusal, UserId};
+use redpacket_packets::read::{self, PacketView};
+use redpacket_packets::{PacketId, Refusal, UserId};
+use tercet_machine::{LoadError, RowSource};
 
 use crate::failure::Failure;
 use crate::packet::directory::repair_copies_for_packet;

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use machine::{LoadError, RowSource};
-use packets::{ChatId, Command, PacketId, Reply, UserId, read};
+use redpacket_packets::{ChatId, Command, PacketId, Reply, UserId, read};
+use tercet_machine::{LoadError, RowSource};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::wallet_of;
@@ -26,7 +26,7 @@ pub(crate) struct Directory {
 impl Directory {
     /// Registers a user. Refuses: as [`Command::RegisterUser`].
     pub(crate) async fn register(&self, user: UserId, name: &str) -> Result<(), Failure> {
-        let account = packets::AccountId(wallet_of(user).0);
+        let account = redpacket_packets::AccountId(wallet_of(user).0);
         self.write(&Command::RegisterUser { user, account, name: name.to_owned() }).await?;
         Ok(())
     }

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use machine::{LoadError, RowSource};
-use packets::lists::{self, ListCursor, ListPage, PacketItem, ReceivedItem};
-use packets::read::{self, YearView, is_member};
-use packets::{ChatId, Refusal, UserId, YearTotals};
+use redpacket_packets::lists::{self, ListCursor, ListPage, PacketItem, ReceivedItem};
+use redpacket_packets::read::{self, YearView, is_member};
+use redpacket_packets::{ChatId, Refusal, UserId, YearTotals};
+use tercet_machine::{LoadError, RowSource};
 
 use crate::failure::Failure;
 use crate::shard_map::ShardMap;
@@ -96,11 +96,13 @@ pub(crate) fn chats(
     shards: &Arc<ShardMap>,
     user: UserId,
     after: Option<ChatId>,
-) -> Result<Vec<(ChatId, packets::Chat)>, Failure> {
+) -> Result<Vec<(ChatId, redpacket_packets::Chat)>, Failure> {
     let shard = shards.directory();
     let chats = shard.read_local(|state| {
         let mut chats = Vec::new();
-        for id in lists::chats_of(state.rows, user, after, packets::limits::MAX_PAGE_ITEMS)? {
+        for id in
+            lists::chats_of(state.rows, user, after, redpacket_packets::limits::MAX_PAGE_ITEMS)?
+        {
             chats.extend(read::chat(state.rows, id)?.map(|chat| (id, chat)));
         }
         Ok::<_, LoadError>(chats)
@@ -116,7 +118,8 @@ pub(crate) fn members(
 ) -> Result<Vec<(UserId, String)>, Failure> {
     let shard = shards.directory();
     let members = shard.read_local(|state| {
-        let members = lists::members(state.rows, chat, after, packets::limits::MAX_PAGE_ITEMS)?;
+        let members =
+            lists::members(state.rows, chat, after, redpacket_packets::limits::MAX_PAGE_ITEMS)?;
         let users = read::users(state.rows, &members)?;
         let names = users.into_iter().map(|user| user.map(|user| user.name).unwrap_or_default());
         Ok::<_, LoadError>(members.into_iter().zip(names).collect())

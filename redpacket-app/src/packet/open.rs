@@ -13,12 +13,12 @@
 
 use std::sync::Arc;
 
-use packets::read::{GrabResult, grab};
-use packets::{
+use parking_lot::Mutex;
+use redpacket_packets::read::{GrabResult, grab};
+use redpacket_packets::{
     CachedResult, Command, Credit, CreditState, OpenPacket, PacketId, PacketPasswordHash, Refusal,
     Reply, ResultCache, UserId, read,
 };
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access::degradation::Degradation;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use packets::{Reply, retention};
+use redpacket_packets::{Reply, retention};
 use tokio::sync::watch;
 
 use crate::access::downstream::BACKGROUND_LEVEL;

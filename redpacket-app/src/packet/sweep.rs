@@ -16,9 +16,9 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use machine::{LoadError, RowSource, TimestampMs};
-use packets::Credit;
-use packets::sweep::{self, UncreditedCursor};
+use redpacket_packets::Credit;
+use redpacket_packets::sweep::{self, UncreditedCursor};
+use tercet_machine::{LoadError, RowSource, TimestampMs};
 use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::sleep;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use machine::{LoadError, RowSource, TimestampMs};
-use packets::lists::{ListPage, PacketItem};
-use packets::read::{self, GrabResult};
-use packets::{ChatId, PacketId, UserId};
+use redpacket_packets::lists::{ListPage, PacketItem};
+use redpacket_packets::read::{self, GrabResult};
+use redpacket_packets::{ChatId, PacketId, UserId};
+use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::Failure;
 use crate::packet::lists::{self, PageRequest};

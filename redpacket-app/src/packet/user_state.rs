@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use packets::lists::{ListCursor, PacketItem, ReceivedItem};
-use packets::{Chat, ChatId, UserId};
+use redpacket_packets::lists::{ListCursor, PacketItem, ReceivedItem};
+use redpacket_packets::{Chat, ChatId, UserId};
 
 use crate::failure::Failure;
 use crate::ids::wallet_of;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use ledger::{AccountId, Effect, LedgerView, Operation, PasswordHash, SetPasswordHash};
+use redpacket_ledger::{AccountId, Effect, LedgerView, Operation, PasswordHash, SetPasswordHash};
 
 use crate::access::keys::{ClusterKeys, HmacKey};
 use crate::failure::{Failure, RequestError, unexpected};
@@ -98,7 +98,7 @@ impl MerchantKeys {
             Ok(Effect::Updated) => Ok(renewed),
             Ok(other) => Err(unexpected(&other)),
             // A concurrent request has renewed the keys first.
-            Err(failure) if failure == ledger::Refusal::PasswordChanged.into() => {
+            Err(failure) if failure == redpacket_ledger::Refusal::PasswordChanged.into() => {
                 Ok(KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref()))
             }
             Err(failure) => Err(failure),

@@ -16,11 +16,11 @@
 
 use std::sync::Arc;
 
-use ledger::{
+use redpacket_ledger::{
     AccountId, CloseOrder, Currency, CustomerKind, Effect, IdempotencyKey, LedgerView, OpenAccount,
     Operation, Order, OrderId, OrderState, PayOrder, PlaceOrder, Refusal, TransferId,
 };
-use machine::{GroupId, LoadError, RowSource, TimestampMs};
+use tercet_machine::{GroupId, LoadError, RowSource, TimestampMs};
 use tokio::time::Instant;
 
 use crate::failure::{Failure, after_commit, unexpected};

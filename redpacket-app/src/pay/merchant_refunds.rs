@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     AccountId, Effect, IdempotencyKey, LedgerView, Money, Operation, OrderId, OrderPayment,
     OrderState, RefundOrder, Refusal, TransferId,
 };
-use machine::TimestampMs;
+use tercet_machine::TimestampMs;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, RequestError, after_commit, unexpected};
@@ -107,7 +107,7 @@ impl MerchantOrders {
             let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
             let journal_number = effect.and_then(Effect::journal_number);
             let entry = journal_number.map(|number| view.journal_entry(number)).transpose()?;
-            Ok::<_, machine::LoadError>(effect.zip(entry.flatten()))
+            Ok::<_, tercet_machine::LoadError>(effect.zip(entry.flatten()))
         });
         let (effect, entry) = read.await??.ok_or(RequestError::RefundUnknown)?;
         let view = |state| RefundView { money: entry.money, state, at: entry.at };

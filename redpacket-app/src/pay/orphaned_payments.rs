@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use ledger::{LedgerView, PaidPacket};
-use machine::GroupId;
 use parking_lot::Mutex;
+use redpacket_ledger::{LedgerView, PaidPacket};
+use tercet_machine::GroupId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 

@@ -9,18 +9,18 @@
 //! [`super::orphaned_payments`]).
 //!
 //! A missing packet may have been dropped. So a packet is created only while its escrow has money,
-//! and the command carries a fence, see [`packets::retention`].
+//! and the command carries a fence, see [`redpacket_packets::retention`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{Account, AccountKey, LedgerRecord, LedgerView, PaidPacket};
-use machine::{GroupId, Layout as _, LoadError, RowSource, TimestampMs};
-use packets::{
+use redpacket_ledger::{Account, AccountKey, LedgerRecord, LedgerView, PaidPacket};
+use redpacket_packets::{
     AccountId, Command, Fen, OrderId, OrphanedPayment, PacketId, PacketTerms, Refund, Refusal,
     Reply, check_terms, read,
 };
-use queue_client::Delivery;
+use tercet_client::Delivery;
+use tercet_machine::{GroupId, Layout as _, LoadError, RowSource, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::owner_of;
@@ -190,7 +190,7 @@ impl PacketCreator {
     async fn find_payment(
         &self,
         group: GroupId,
-        packet: ledger::PacketId,
+        packet: redpacket_ledger::PacketId,
     ) -> Result<Option<PaidPacket>, Failure> {
         let Some(shard) = self.shards.ledger_by_group(group) else { return Ok(None) };
         match shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))?? {

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use ledger::{AccountId, AccountKey, Effect, IdempotencyKey, LedgerView};
-use machine::{LoadError, RowSource, TimestampMs};
-use packets::{OrderId, PacketId, UserId, read};
+use redpacket_ledger::{AccountId, AccountKey, Effect, IdempotencyKey, LedgerView};
+use redpacket_packets::{OrderId, PacketId, UserId, read};
+use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::Failure;
 use crate::ids::wallet_of;
@@ -87,7 +87,7 @@ fn ledger_status(
     payer: AccountId,
 ) -> Result<PacketOrderStatus, LoadError> {
     let view = LedgerView::over(rows);
-    let stored = view.transfer(IdempotencyKey::Order(ledger::OrderId(order.0)))?;
+    let stored = view.transfer(IdempotencyKey::Order(redpacket_ledger::OrderId(order.0)))?;
     let number = match stored.map(|stored| stored.effect) {
         Some(Effect::Booked(number)) => number,
         Some(_) => {

@@ -12,9 +12,9 @@
 
 use std::sync::Arc;
 
-use ledger::{Effect, Money, Operation, PayPacket};
-use machine::{Layout as _, LoadError, RowSource, TimestampMs};
-use packets::{PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read};
+use redpacket_ledger::{Effect, Money, Operation, PayPacket};
+use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read};
+use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
 use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
@@ -135,7 +135,8 @@ impl PacketSender {
         if status.state != PacketOrderState::Absent {
             return Ok(());
         }
-        let (payer, order) = (ledger_account(terms.payer), ledger::OrderId(terms.order.0));
+        let (payer, order) =
+            (ledger_account(terms.payer), redpacket_ledger::OrderId(terms.order.0));
         self.risk.check(PaymentAttempt { payer, merchant: None, order, fen: terms.total.0 }).await
     }
 
@@ -143,7 +144,7 @@ impl PacketSender {
     async fn pay(&self, packet: PacketId, terms: &PacketTerms) -> Result<bool, Failure> {
         let payer = ledger_account(terms.payer);
         let pay = PayPacket {
-            order: ledger::OrderId(terms.order.0),
+            order: redpacket_ledger::OrderId(terms.order.0),
             packet: ledger_packet(packet),
             payer,
             money: Money::cny(terms.total.0),
@@ -153,7 +154,7 @@ impl PacketSender {
         let reply = self.pending.spend(&self.accounts, spender, Operation::PayPacket(pay)).await?;
         match reply.single()? {
             effect @ Effect::Booked(_) => Ok(reply.booked_at(effect).is_some()),
-            Effect::Cancelled => Err(ledger::Refusal::OrderCancelled.into()),
+            Effect::Cancelled => Err(redpacket_ledger::Refusal::OrderCancelled.into()),
             other => Err(unexpected(&other)),
         }
     }
@@ -201,7 +202,7 @@ fn validate_participants(
 
 #[cfg(test)]
 mod tests {
-    use packets::{AccountId, ChatId, Fen, OrderId};
+    use redpacket_packets::{AccountId, ChatId, Fen, OrderId};
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{
+use redpacket_ledger::{
     Effect, Fingerprint, LedgerView, Operation, PasswordCheck, PasswordHash, SetPasswordHash,
 };
-use packets::UserId;
+use redpacket_packets::UserId;
 
 use super::common_passwords::is_common;
 use crate::access::password_verifier::PasswordVerifier;

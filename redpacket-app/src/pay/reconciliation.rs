@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, stream};
-use ledger::limits::MAX_PAGE_ITEMS;
-use ledger::{AccountId, LedgerView, StatementLine, StatementOrder, StatementQuery};
-use machine::{LoadError, TimestampMs};
-use packets::limits::YEAR_ZONE_MS as CHINA_UTC_OFFSET_MS;
+use redpacket_ledger::limits::MAX_PAGE_ITEMS;
+use redpacket_ledger::{AccountId, LedgerView, StatementLine, StatementOrder, StatementQuery};
+use redpacket_packets::limits::YEAR_ZONE_MS as CHINA_UTC_OFFSET_MS;
+use tercet_machine::{LoadError, TimestampMs};
 
 use crate::failure::{Failure, RequestError};
 use crate::shard_map::ShardMap;

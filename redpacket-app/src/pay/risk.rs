@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use ledger::{AccountId, OrderId};
+use redpacket_ledger::{AccountId, OrderId};
 use tokio::time::timeout;
 
 use crate::access::rate_limits::KeyedRateLimiter;

@@ -19,10 +19,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use ledger::{AccountId, LedgerRecord};
-use machine::TimestampMs;
-use queue_client::Error;
+use redpacket_ledger::{AccountId, LedgerRecord};
 use serde_json::{Value, json};
+use tercet_client::Error;
+use tercet_machine::TimestampMs;
 
 use crate::access::keys::HmacKey;
 use crate::ids::derive_id;
@@ -172,8 +172,8 @@ fn event_from_record(record: &LedgerRecord) -> Option<WebhookEvent> {
 
 #[cfg(test)]
 mod tests {
-    use ledger::{Money, OrderId};
-    use machine::GroupId;
+    use redpacket_ledger::{Money, OrderId};
+    use tercet_machine::GroupId;
 
     use super::*;
 

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 
-use ledger::Command;
-use machine::{FeatureLevel, GroupId, StoreFailure};
-use packets::{ChatId, UserId};
-use replica::{
+use redpacket_ledger::Command;
+use redpacket_packets::{ChatId, UserId};
+use tempfile::TempDir;
+use tercet_machine::{FeatureLevel, GroupId, StoreFailure};
+use tercet_replica::{
     AdmissionController as _, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
     system_wall_clock,
 };
-use tempfile::TempDir;
 
 use super::*;
 use crate::access::load_shedding::{RequestClass, level};
@@ -217,7 +217,7 @@ async fn time_of_sessions_advances_on_followers_of_idle_groups() {
     let nodes = start_cluster().await;
     // The wall clock passes the time of any entry from the start.
     sleep(Duration::from_millis(5)).await;
-    let wall_time = TimestampMs(replica::system_wall_nanos() / 1_000_000);
+    let wall_time = TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000);
     for node in &nodes {
         let now = node.directory.shards.now().expect("the local replica is readable");
         assert!(now >= wall_time, "{now:?} is before {wall_time:?}");

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{
+use redpacket_ledger::{
     Account, AccountKey, Currency, CustomerKind, ExternalTransfer, Fen, JournalNumber, LedgerView,
     Money, OpenAccount, Operation, PendingCredit, PendingCreditKey, SetSpendingLimit,
     StatementPage, StatementQuery, TransferId,
 };
-use packets::UserId;
+use redpacket_packets::UserId;
 
 use crate::failure::Failure;
 use crate::ids::{derive_id, wallet_of};
@@ -84,27 +84,30 @@ impl Accounts {
     }
 
     /// An account as it is now. Refuses: `AccountUnknown`.
-    pub(crate) async fn read(&self, account: ledger::AccountId) -> Result<AccountView, Failure> {
+    pub(crate) async fn read(
+        &self,
+        account: redpacket_ledger::AccountId,
+    ) -> Result<AccountView, Failure> {
         self.read_bounded_stale(account, Duration::ZERO).await
     }
 
     /// Reads an account from a state that is at most `max_age` old. Refuses: `AccountUnknown`.
     pub(crate) async fn read_bounded_stale(
         &self,
-        account: ledger::AccountId,
+        account: redpacket_ledger::AccountId,
         max_age: Duration,
     ) -> Result<AccountView, Failure> {
         let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let row = view.account(AccountKey::Customer(account))?;
-            Ok::<_, machine::LoadError>((
+            Ok::<_, tercet_machine::LoadError>((
                 row,
                 view.pending_credits(account)?,
                 state.machine.journal_end().0,
             ))
         });
         let (row, pending_credits, journal) = read.await??;
-        let account = row.ok_or(ledger::Refusal::AccountUnknown)?;
+        let account = row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
         Ok(AccountView { account, balance: balance(&account, &pending_credits), journal })
     }
 
@@ -112,12 +115,12 @@ impl Accounts {
     /// yet.
     pub(crate) fn local_balance(
         &self,
-        account: ledger::AccountId,
+        account: redpacket_ledger::AccountId,
     ) -> Result<Option<Balance>, Failure> {
         let read = self.shards.ledger_for(account).read_local(|state| {
             let view = LedgerView::over(state.rows);
             let Some(row) = view.account(AccountKey::Customer(account))? else { return Ok(None) };
-            Ok::<_, machine::LoadError>(Some(balance(&row, &view.pending_credits(account)?)))
+            Ok::<_, tercet_machine::LoadError>(Some(balance(&row, &view.pending_credits(account)?)))
         });
         Ok(read??)
     }
@@ -126,18 +129,18 @@ impl Accounts {
     /// `AccountUnknown`.
     pub(crate) async fn statement(
         &self,
-        account: ledger::AccountId,
+        account: redpacket_ledger::AccountId,
         query: &StatementQuery,
         max_age: Duration,
     ) -> Result<StatementPage, Failure> {
         let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let exists = view.account(AccountKey::Customer(account))?.is_some();
-            Ok::<_, machine::LoadError>((exists, view.statement(account, query)?))
+            Ok::<_, tercet_machine::LoadError>((exists, view.statement(account, query)?))
         });
         match read.await?? {
             (true, page) => Ok(page),
-            (false, _) => Err(ledger::Refusal::AccountUnknown.into()),
+            (false, _) => Err(redpacket_ledger::Refusal::AccountUnknown.into()),
         }
     }
 }

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::limits::MAX_BATCH_ITEMS;
-use ledger::{
+use redpacket_ledger::limits::MAX_BATCH_ITEMS;
+use redpacket_ledger::{
     BatchItem, Command, Effect, JournalNumber, Operation, OperationResult, Reply, ReplyBody,
 };
-use machine::TimestampMs;
+use tercet_machine::TimestampMs;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -216,7 +216,7 @@ fn split(reply: Reply, index: u64, counts: &[usize]) -> Result<Vec<LedgerReply>,
 
 #[cfg(test)]
 mod tests {
-    use ledger::OrderId;
+    use redpacket_ledger::OrderId;
 
     use super::*;
 
@@ -279,7 +279,11 @@ mod tests {
     fn each_caller_gets_the_answers_to_its_own_operations() {
         let (at, first) = (TimestampMs(7), JournalNumber(5));
         let booked = |number| Ok(Effect::Booked(JournalNumber(number)));
-        let body = ReplyBody::Batch(vec![booked(5), Err(ledger::Refusal::SameAccount), booked(2)]);
+        let body = ReplyBody::Batch(vec![
+            booked(5),
+            Err(redpacket_ledger::Refusal::SameAccount),
+            booked(2),
+        ]);
         let replies = split(Reply { at, first, body }, 9, &[1, 0, 2]).expect("a batch's reply");
         let counts: Vec<usize> = replies.iter().map(|reply| reply.answers.len()).collect();
         assert_eq!(counts, [1, 0, 2]);

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use ledger::ShareId;
-use packets::{Command, Credit, CreditState, PacketId, Reply, read};
+use redpacket_ledger::ShareId;
+use redpacket_packets::{Command, Credit, CreditState, PacketId, Reply, read};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};

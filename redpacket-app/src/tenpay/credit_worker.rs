@@ -19,9 +19,9 @@
 
 use std::sync::Arc;
 
-use ledger::ShareId;
-use machine::Layout as _;
-use queue_client::Delivery;
+use redpacket_ledger::ShareId;
+use tercet_client::Delivery;
+use tercet_machine::Layout as _;
 
 use crate::failure::Failure;
 use crate::limits::WORKER_CREDIT_TIMEOUT;

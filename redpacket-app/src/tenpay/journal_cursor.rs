@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use ledger::{
+use redpacket_ledger::{
     JournalNumber, JournalPage, LedgerView, StatementOrder, StatementPage, StatementQuery,
 };
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ impl JournalCursor {
 /// page is empty if the new postings concern other accounts only.
 pub(crate) async fn next_statement_lines(
     shard: &LedgerShard,
-    account: ledger::AccountId,
+    account: redpacket_ledger::AccountId,
     cursor: &mut JournalCursor,
 ) -> Result<StatementPage, Failure> {
     cursor.wait_for_posting().await?;

@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ledger::{Command, JournalNumber, JournalPage, LedgerView};
-use machine::LoadError;
+use redpacket_ledger::{Command, JournalNumber, JournalPage, LedgerView};
+use tercet_machine::LoadError;
 use tokio::sync::watch;
 
 use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};

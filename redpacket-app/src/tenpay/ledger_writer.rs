@@ -16,13 +16,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{
+use redpacket_ledger::{
     BatchItem, CreditShare, Effect, IdempotencyKey, JournalNumber, LedgerView, Money, Operation,
     RefundPacket, ShareId,
 };
-use machine::{GroupId, LoadError, RowSource};
-use packets::{Credit, Refund};
-use proto::traces;
+use redpacket_packets::{Credit, Refund};
+use tercet_machine::{GroupId, LoadError, RowSource};
+use tercet_proto::traces;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, RequestError, unexpected};
@@ -32,13 +32,17 @@ use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
 /// Converts an account id of the packets crate to that of the ledger.
-pub(crate) const fn ledger_account(account: packets::AccountId) -> ledger::AccountId {
-    ledger::AccountId(account.0)
+pub(crate) const fn ledger_account(
+    account: redpacket_packets::AccountId,
+) -> redpacket_ledger::AccountId {
+    redpacket_ledger::AccountId(account.0)
 }
 
 /// The ledger's id of a packet.
-pub(crate) const fn ledger_packet(packet: packets::PacketId) -> ledger::PacketId {
-    ledger::PacketId(packet.bits())
+pub(crate) const fn ledger_packet(
+    packet: redpacket_packets::PacketId,
+) -> redpacket_ledger::PacketId {
+    redpacket_ledger::PacketId(packet.bits())
 }
 
 /// The ledger's id of a share.
@@ -120,7 +124,7 @@ impl LedgerWriter {
         operation: CreditShare,
         timeout: Duration,
     ) -> Result<SettlementState, Failure> {
-        let span = proto::child_span!("tenpay.book");
+        let span = tercet_proto::child_span!("tenpay.book");
         traces::run(span, self.book(operation, timeout)).await
     }
 
@@ -163,7 +167,7 @@ impl LedgerWriter {
     /// Executes one operation in the shard of `account`.
     pub(crate) async fn execute(
         &self,
-        account: ledger::AccountId,
+        account: redpacket_ledger::AccountId,
         operation: Operation,
         timeout: Duration,
     ) -> Result<Effect, Failure> {
@@ -175,7 +179,7 @@ impl LedgerWriter {
     /// `expected`.
     pub(crate) async fn execute_expecting(
         &self,
-        account: ledger::AccountId,
+        account: redpacket_ledger::AccountId,
         operation: Operation,
         expected: Effect,
     ) -> Result<(), Failure> {

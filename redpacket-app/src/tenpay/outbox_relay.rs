@@ -12,8 +12,8 @@
 
 use std::sync::Arc;
 
-use ledger::LedgerRecord;
-use machine::{Layout as _, OutboxStream};
+use redpacket_ledger::LedgerRecord;
+use tercet_machine::{Layout as _, OutboxStream};
 use tokio::sync::watch;
 
 use crate::pay::WebhookPublisher;

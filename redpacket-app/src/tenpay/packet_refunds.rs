@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use packets::lists::ListCursor;
-use packets::{Command, Refund, Reply, sweep};
+use redpacket_packets::lists::ListCursor;
+use redpacket_packets::{Command, Refund, Reply, sweep};
 use tokio::task::yield_now;
 
 use crate::failure::{Failure, unexpected};
@@ -53,7 +53,7 @@ impl PacketRefunds {
         let command = Command::MarkRefunded { packet: refund.packet };
         match shard.unless_stalled(shard.propose(&command, COMMAND_TIMEOUT)).await?.reply {
             // An unknown packet was marked by another attempt, and has been dropped since.
-            Reply::Done | Reply::Refused(packets::Refusal::PacketUnknown) => Ok(()),
+            Reply::Done | Reply::Refused(redpacket_packets::Refusal::PacketUnknown) => Ok(()),
             Reply::Refused(refusal) => Err(refusal.into()),
             other => Err(unexpected(&other)),
         }

@@ -11,12 +11,12 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use ledger::{
+use redpacket_ledger::{
     AccountId, AccountKey, AddPendingCredit, BatchItem, CreditShare, LedgerView, Money, Operation,
     PendingCredit, PendingCreditKey,
 };
-use machine::{LoadError, RowSource};
-use packets::{Credit, PacketId, read};
+use redpacket_packets::{Credit, PacketId, read};
+use tercet_machine::{LoadError, RowSource};
 use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
@@ -154,7 +154,8 @@ impl PendingCredits {
             BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
         let reply =
             self.ledger_writer.execute_batch(group, vec![first_attempt], COMMAND_TIMEOUT).await?;
-        if reply.answers.first() != Some(&Err(ledger::Refusal::InsufficientUntilCredited)) {
+        if reply.answers.first() != Some(&Err(redpacket_ledger::Refusal::InsufficientUntilCredited))
+        {
             return Ok(reply);
         }
         self.cover(accounts, payer, fen).await?;
@@ -227,10 +228,10 @@ fn payer_of(
 
 #[cfg(test)]
 mod tests {
-    use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
-    use packets::{
+    use redpacket_packets::{
         Command, Fen, OpenPacket, OrderId, PacketTerms, PacketType, PacketsMachine, UserId,
     };
+    use tercet_machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
 
     use super::*;
     use crate::ids::wallet_of;
@@ -242,13 +243,13 @@ mod tests {
     fn opened_packet() -> (MemoryStore, PacketId) {
         let packet = PacketId::new(0x100);
         let register = |user: UserId| {
-            let account = packets::AccountId(user.0);
+            let account = redpacket_packets::AccountId(user.0);
             Command::RegisterUser { user, account, name: "somebody".to_owned() }
         };
         let terms = PacketTerms {
             order: OrderId(0x100),
             sender: SENDER,
-            payer: packets::AccountId(SENDER.0),
+            payer: redpacket_packets::AccountId(SENDER.0),
             kind: PacketType::Direct { recipient: RECIPIENT },
             total: Fen(5),
             shares: 1,
@@ -275,7 +276,10 @@ mod tests {
     fn only_existing_claims_are_paid() {
         let (store, packet_id) = opened_packet();
         let key = |packet: PacketId, share: u32, user: UserId| {
-            let share = ledger::ShareId { packet: ledger::PacketId(packet.bits()), share };
+            let share = redpacket_ledger::ShareId {
+                packet: redpacket_ledger::PacketId(packet.bits()),
+                share,
+            };
             PendingCreditKey { account: wallet_of(user), source: GroupId(1), share }
         };
         let table = [

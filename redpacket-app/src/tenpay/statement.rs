@@ -1,8 +1,8 @@
 //! Looks up what a statement line is about: a packet or a merchant's order. The ledger stores only
 //! ids, but a statement also shows texts such as the greeting and the sender's name.
 
-use ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
-use packets::{PacketId, read};
+use redpacket_ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
+use redpacket_packets::{PacketId, read};
 
 use crate::failure::Failure;
 use crate::shard_map::ShardMap;
@@ -30,7 +30,7 @@ pub(crate) const fn kind_name(line: &StatementLine) -> &'static str {
         EntryKind::Credit => "share_received",
         EntryKind::Refund => "packet_refunded",
         EntryKind::Reversal => "returned",
-        EntryKind::Payment if line.entry.code == ledger::REFUND_CODE => "order_refunded",
+        EntryKind::Payment if line.entry.code == redpacket_ledger::REFUND_CODE => "order_refunded",
         EntryKind::Payment => "order_paid",
     }
 }
@@ -57,14 +57,14 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
         };
         // The stored packet may belong to another payer that has used the same packet id. Its
         // details must not be shown for this line.
-        let payer_wallet = AccountKey::Customer(ledger::AccountId(terms.payer.0));
+        let payer_wallet = AccountKey::Customer(redpacket_ledger::AccountId(terms.payer.0));
         if line.kind != EntryKind::Credit
             && ![line.entry.debit, line.entry.credit].contains(&payer_wallet)
         {
             return Ok(LineSubject::default());
         }
         let sender = read::user(state.rows, terms.sender)?;
-        Ok::<_, machine::LoadError>(LineSubject {
+        Ok::<_, tercet_machine::LoadError>(LineSubject {
             packet: Some(packet),
             order: Some(OrderId(terms.order.0)),
             order_number: String::new(),

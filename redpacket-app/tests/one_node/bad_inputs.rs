@@ -1,16 +1,16 @@
 //! Invalid requests to each API: every request is refused with the expected error code, and moves
 //! no money.
 
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{CloseAccountRequest, GetAccountRequest, TransferRequest};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{CloseAccountRequest, GetAccountRequest, TransferRequest};
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
     BalanceRequest, CreateChatRequest, GrabRequest, JoinChatRequest, OpenRequest, OrderRequest,
     OrderState, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
-use proto::pay::v1::merchants_client::MerchantsClient;
-use proto::pay::v1::wallet_client::WalletClient;
-use proto::pay::v1::{
+use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
+use redpacket_proto::pay::v1::{
     CloseOrderRequest, PayOrderRequest, PlaceOrderRequest, RefundOrderRequest,
     RegisterMerchantRequest, SetPayPasswordRequest, WithdrawRequest,
 };

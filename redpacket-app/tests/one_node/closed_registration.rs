@@ -1,12 +1,12 @@
 //! A node without `--open-registration`. Only a program, which is a trusted back-end service with
 //! its own credential, may register users and bring money in.
 
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{FundRequest, GetAccountRequest};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{BalanceRequest, RegisterUserRequest};
-use proto::pay::v1::TopUpRequest;
-use proto::pay::v1::wallet_client::WalletClient;
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{FundRequest, GetAccountRequest};
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{BalanceRequest, RegisterUserRequest};
+use redpacket_proto::pay::v1::TopUpRequest;
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use tonic::transport::Channel;
 
 use crate::codes::{BAD_TOKEN, FUNDING_CLOSED};

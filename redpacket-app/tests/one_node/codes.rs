@@ -25,7 +25,7 @@ pub(crate) const ACCOUNT_PASSWORD_WEAK: u16 = 20_037;
 pub(crate) const RECOVERY_CODE_WRONG: u16 = 20_038;
 pub(crate) const DAY_INVALID: u16 = 20_042;
 
-// Refusals of a packet group (`packets::Refusal`).
+// Refusals of a packet group (`redpacket_packets::Refusal`).
 pub(crate) const PACKET_UNKNOWN: u16 = 1;
 pub(crate) const ALREADY_EXISTS: u16 = 3;
 pub(crate) const BAD_NAME: u16 = 4;
@@ -41,7 +41,7 @@ pub(crate) const PACKET_PASSWORD_WRONG: u16 = 19;
 pub(crate) const PACKET_EXPIRED: u16 = 21;
 pub(crate) const USERNAME_TAKEN: u16 = 25;
 
-// Refusals of the ledger (`ledger::Refusal`), as the `Ledger` service reports them.
+// Refusals of the ledger (`redpacket_ledger::Refusal`), as the `Ledger` service reports them.
 pub(crate) const ID_REUSED: u16 = 4;
 pub(crate) const AMOUNT_NOT_POSITIVE: u16 = 7;
 pub(crate) const AMOUNT_TOO_LARGE: u16 = 8;

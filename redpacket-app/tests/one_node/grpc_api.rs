@@ -5,20 +5,20 @@
 
 use std::time::{Duration, Instant};
 
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{
     AccountKind, BalanceAtRequest, BatchRequest, CloseAccountRequest, FollowJournalRequest,
     FundRequest, GetAccountRequest, GetPaymentLimitsRequest, GetTransferRequest, HoldRequest,
     LimitPaymentsRequest, OpenAccountRequest, PostRequest, RestrictAccountRequest,
     StatementLineKind, StatementRequest, TransferRequest, TransferState, VoidRequest,
     WatchAccountRequest, WithdrawRequest,
 };
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
     BalanceRequest, CreateChatRequest, CreditState, GetPacketRequest, GrabRequest, JoinChatRequest,
     OpenRequest, OrderRequest, OrderState, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::{

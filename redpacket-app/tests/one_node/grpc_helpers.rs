@@ -1,10 +1,11 @@
 //! Helpers that the tests of the gRPC APIs share.
 
-use machine::GroupId;
-use proto::admin::v1::admin_client::AdminClient;
-use proto::admin::v1::degradation_client::DegradationClient;
-use proto::admin::v1::{AuditReply, AuditRequest, DegradeRequest};
-use proto::outcome::{Outcome, outcome_of};
+use redpacket_proto::admin::v1::degradation_client::DegradationClient;
+use redpacket_proto::admin::v1::{
+    AuditReply, AuditRequest, DegradeRequest, audits_client::AuditsClient,
+};
+use tercet_machine::GroupId;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -13,7 +14,7 @@ const LEDGER_GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 
 /// The ledger shard that holds an account.
 pub(crate) fn shard_of(account: u128) -> GroupId {
-    ledger::shard_for(ledger::AccountId(account), &LEDGER_GROUPS)
+    redpacket_ledger::shard_for(redpacket_ledger::AccountId(account), &LEDGER_GROUPS)
 }
 
 /// A request with a bearer token. If `token` is empty, the request has no authorization header.
@@ -41,7 +42,7 @@ pub(crate) async fn degrade(channel: Channel, setting: &str) -> Result<(), Statu
 /// Runs the node's audit from its checkpoint and then in full, asserts that both find no error, and
 /// returns the last report.
 pub(crate) async fn assert_audit_passes(channel: Channel) -> AuditReply {
-    let mut admin = AdminClient::new(channel);
+    let mut admin = AuditsClient::new(channel);
     let mut run = async |full| {
         let mut job = 0;
         loop {

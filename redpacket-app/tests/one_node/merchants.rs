@@ -1,15 +1,15 @@
 //! The API keys of merchants, and which users can see a merchant's order.
 
 use bytes::Bytes;
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::RegisterUserRequest;
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::pay::v1::merchants_client::MerchantsClient;
-use proto::pay::v1::wallet_client::WalletClient;
-use proto::pay::v1::{
+use redpacket_proto::packet::v1::RegisterUserRequest;
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
+use redpacket_proto::pay::v1::{
     CloseOrderRequest, MoneyState, OrderState, PayOrderRequest, PlaceOrderRequest,
     RegisterMerchantReply, RegisterMerchantRequest, SetPayPasswordRequest, ShowOrderRequest,
 };
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::OrderRequest;
-use proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::OrderRequest;
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use tempfile::TempDir;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::{Channel, Endpoint};
 
 /// How long a test waits for the node to start, or for any other condition.
@@ -67,6 +67,7 @@ fn spawn_process(data: &Path, grpc: &str, http: &str, flags: &[&str]) -> Child {
     std::fs::write(&credential, PROGRAM_CREDENTIAL).expect("the credential is written");
     std::fs::set_permissions(&credential, Permissions::from_mode(0o600)).expect("its mode is set");
     Command::new(env!("CARGO_BIN_EXE_redpacket-app"))
+        .arg("server")
         .env("TERCET_SESSION_KEY", SESSION_KEY)
         .arg("--program-key")
         .arg(credential)

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use proto::limits::MAX_WIRE_BYTES;
-use proto::outcome::{Hint, Outcome, outcome_of};
-use proto::packet::v1::RegisterUserRequest;
-use proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::RegisterUserRequest;
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use serde_json::json;
+use tercet_proto::limits::MAX_WIRE_BYTES;
+use tercet_proto::outcome::{Hint, Outcome, outcome_of};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
@@ -145,7 +145,7 @@ async fn incomplete_requests_use_limited_memory() {
     let mut calls = JoinSet::new();
     // An operator's call such as `Backup` may run without a time limit, but its request must still
     // arrive in time.
-    for method in ["tercet.ledger.v1.Ledger/Transfer", "tercet.admin.v1.Backups/Backup"]
+    for method in ["redpacket.ledger.v1.Ledger/Transfer", "tercet.admin.v1.Backups/Backup"]
         .repeat(INCOMPLETE_CALLS / 2)
     {
         let (mut channel, call) = (channel.clone(), incomplete_call(&node.grpc, method));
@@ -193,12 +193,12 @@ async fn incomplete_requests_use_limited_memory() {
 async fn unauthenticated_requests_are_refused_before_their_body_is_read() {
     let (node, mut channel) = start(&[]).await;
     for method in [
-        "tercet.packet.v1.RedPacket/RegisterUser",
-        "tercet.packet.v1.RedPacket/Open",
-        "tercet.pay.v1.Wallet/PayOrder",
-        "tercet.pay.v1.Merchants/RegisterMerchant",
-        "tercet.pay.v1.Merchants/PlaceOrder",
-        "tercet.ledger.v1.Ledger/Transfer",
+        "redpacket.packet.v1.RedPacket/RegisterUser",
+        "redpacket.packet.v1.RedPacket/Open",
+        "redpacket.pay.v1.Wallet/PayOrder",
+        "redpacket.pay.v1.Merchants/RegisterMerchant",
+        "redpacket.pay.v1.Merchants/PlaceOrder",
+        "redpacket.ledger.v1.Ledger/Transfer",
     ] {
         let body =
             axum::body::Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());

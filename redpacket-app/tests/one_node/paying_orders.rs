@@ -4,20 +4,22 @@
 
 use std::time::Instant;
 
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{
     CloseAccountRequest, RestrictAccountRequest, RetrySuspenseItemRequest, WithdrawRequest,
 };
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{BalanceRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
-use proto::pay::v1::merchants_client::MerchantsClient;
-use proto::pay::v1::wallet_client::WalletClient;
-use proto::pay::v1::{
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
+    BalanceRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
+};
+use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
+use redpacket_proto::pay::v1::{
     MoneyState, PayOrderRequest, PlaceOrderRequest, RefundOrderRequest, RegisterMerchantRequest,
     SetPayPasswordRequest,
 };
 use serde_json::json;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::{

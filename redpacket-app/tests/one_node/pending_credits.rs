@@ -6,18 +6,18 @@
 
 use std::time::{Duration, Instant};
 
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{
     AccountKind, BatchRequest, BatchTransfer, HoldRequest, ListSuspenseItemsRequest,
     OpenAccountRequest, RestrictAccountRequest, RetrySuspenseItemRequest, TransferRequest,
     WithdrawRequest,
 };
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
     BalanceReply, BalanceRequest, CreateChatRequest, CreditState, JoinChatRequest,
     ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;

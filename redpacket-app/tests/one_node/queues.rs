@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use proto::outcome::{Hint, not_applied};
-use proto::queue::v1::queue_server::{Queue, QueueServer};
-use proto::queue::v1::*;
+use tercet_proto::outcome::{Hint, not_applied};
+use tercet_proto::queue::v1::queue_server::{Queue, QueueServer};
+use tercet_proto::queue::v1::*;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{PacketKind, RegisterUserRequest, SendPacketRequest, StatementRequest};
-use proto::pay::v1::merchants_client::MerchantsClient;
-use proto::pay::v1::risk_server::{Risk, RiskServer};
-use proto::pay::v1::wallet_client::WalletClient;
-use proto::pay::v1::{
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
+    PacketKind, RegisterUserRequest, SendPacketRequest, StatementRequest,
+};
+use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
+use redpacket_proto::pay::v1::risk_server::{Risk, RiskServer};
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
+use redpacket_proto::pay::v1::{
     AssessReply, AssessRequest, MoneyState, OrderState, PayOrderRequest, PlaceOrderRequest,
     RegisterMerchantRequest, SetPayPasswordRequest, ShowOrderRequest,
 };
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;

@@ -1,11 +1,11 @@
-//! Each `tercet` and `tercet-bench` command in the documents has valid subcommands, flags and
+//! Each command of our programs in the documents has valid subcommands, flags and
 //! values. Required arguments may be missing, because the text often only names a command.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use tests::local::{binary, output_text};
-use tests::repository::{read, root};
+use tercet_tests::local::{binary, output_text};
+use tercet_tests::repository::{read, root};
 
 /// The paths of the Markdown files for users, relative to the root.
 fn documents() -> Vec<String> {
@@ -33,7 +33,7 @@ fn code_snippets(markdown: &str) -> Vec<String> {
     code
 }
 
-/// The words of a `tercet` or `tercet-bench` command, with sample values for its placeholders.
+/// The words of a command of our programs, with sample values for its placeholders.
 fn command_words(code: &str) -> Option<Vec<String>> {
     let mut open_quote = None;
     let words = code.split(|c: char| {
@@ -51,7 +51,7 @@ fn command_words(code: &str) -> Option<Vec<String>> {
         .take_while(|word| !is_shell_syntax(word) && *word != "--")
         .map(|word| sample_value(word.trim_matches(['\'', '"'])))
         .collect();
-    ["tercet", "tercet-bench"].contains(&words.first()?.as_str()).then_some(words)
+    ["tercet", "redpacket-app", "tercet-bench"].contains(&words.first()?.as_str()).then_some(words)
 }
 
 /// Replaces a placeholder such as `QUEUE` or `$NODE` by a valid value. Keeps any other word.

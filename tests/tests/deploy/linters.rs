@@ -1,7 +1,7 @@
 //! External linters. Each runs only where it is installed, and none may use the network.
 
 use serde_json::{Value, json};
-use tests::repository::read;
+use tercet_tests::repository::read;
 
 use super::support::lint;
 
@@ -16,7 +16,7 @@ const SCRIPTS: [&str; 13] = [
     "cluster/setup.sh",
     "deploy/release",
     "deploy/third-party",
-    "fuzz/run",
+    "tests/fuzz/run",
     "tests/cmq/venv",
     "tests/deploy/install-guide",
     "tests/run",
@@ -39,7 +39,9 @@ fn hadolint_accepts_the_containerfile() {
 #[test]
 fn kubeconform_accepts_the_manifests() {
     let Ok(schemas) = std::env::var(SCHEMAS_VARIABLE) else {
-        tests::skipped::report_skip(&format!("{SCHEMAS_VARIABLE} names no directory of schemas"));
+        tercet_tests::skipped::report_skip(&format!(
+            "{SCHEMAS_VARIABLE} names no directory of schemas"
+        ));
         return;
     };
     let files = ["deploy/kubernetes/queue.yaml", "deploy/kubernetes/app.yaml"];

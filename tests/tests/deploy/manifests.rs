@@ -6,8 +6,8 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use tests::local::binary;
-use tests::repository::{read, root};
+use tercet_tests::local::binary;
+use tercet_tests::repository::{read, root};
 
 use super::support::{
     SECOND_MEMBER, assert_accepts_flags, is_installed, parse_yaml, run_ok, split_yaml,
@@ -27,7 +27,7 @@ struct Manifest {
 const MANIFESTS: [Manifest; 2] = [
     Manifest {
         name: "queue",
-        program: "queue-server",
+        program: "tercet",
         secrets: [
             "tercet-metrics?",
             "tercet-operator?",
@@ -147,9 +147,12 @@ fn servers_accept_the_command_lines_of_the_pods() {
             let script = ["/var/lib/tercet", "/run/tercet", "/etc/tercet"]
                 .into_iter()
                 .fold(script.to_owned(), |script, path| script.replace(path, dir));
-            let server =
-                format!("exec {} {}", binary(manifest.program).display(), SECOND_MEMBER.join(" "));
-            let script = script.replace(&format!("exec {}", manifest.program), &server);
+            let server = format!(
+                "exec {} server {}",
+                binary(manifest.program).display(),
+                SECOND_MEMBER.join(" ")
+            );
+            let script = script.replace(&format!("exec {} server", manifest.program), &server);
             assert!(script.contains(&server) && script.contains("--tls "), "{script}");
             let mut pod = Command::new("sh");
             assert_accepts_flags(

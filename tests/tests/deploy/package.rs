@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::local::binary;
-use tests::repository::{read, root};
+use tercet_tests::local::binary;
+use tercet_tests::repository::{read, root};
 
 use super::support::{SECOND_MEMBER, assert_accepts_flags, is_installed, lint, run_ok, variables};
 
@@ -26,7 +26,7 @@ fn the_programs_of_the_tarball_need_only_the_c_library() {
     let tarball = build_release("tar", folder.path());
     let mut tar = Command::new("tar");
     run_ok(tar.args(["--strip-components=1", "-xzf"]).arg(tarball).arg("-C").arg(folder.path()));
-    for name in ["tercet", "queue-server", "redpacket-app", "tercet-bench"] {
+    for name in ["tercet", "redpacket-app", "tercet-bench"] {
         let program = folder.path().join("bin").join(name);
         assert!(run_ok(Command::new(&program).env_clear().arg("--help")).contains("Usage"));
         let libraries = run_ok(Command::new("ldd").env_remove("LD_LIBRARY_PATH").arg(&program));
@@ -64,7 +64,7 @@ fn check_licences(prefix: &Path) {
 #[test]
 fn the_debian_package_is_complete_and_its_app_can_start() {
     if !is_installed("dpkg-deb") {
-        tests::skipped::report_skip("dpkg-deb is missing");
+        tercet_tests::skipped::report_skip("dpkg-deb is missing");
         return;
     }
     let folder = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
@@ -87,7 +87,6 @@ fn the_debian_package_is_complete_and_its_app_can_start() {
 fn check_contents(package: &Path) {
     let contents = run_ok(Command::new("dpkg-deb").arg("--contents").arg(package));
     for path in [
-        "./usr/bin/queue-server",
         "./usr/bin/redpacket-app",
         "./usr/bin/tercet",
         "./lib/systemd/system/tercet-queue.service",
@@ -151,7 +150,7 @@ fn check_session_key(install_root: &Path, scripts: &Path) {
 
     let variables = unit_environment(install_root);
     let flags = variables["TERCET_APP_FLAGS"].split_whitespace().chain(SECOND_MEMBER);
-    assert_accepts_flags(Command::new(binary("redpacket-app")).args(flags).envs(&variables));
+    assert_accepts_flags(tercet_tests::local::server("redpacket-app").args(flags).envs(&variables));
     run("postrm", "purge");
     assert!(!file.exists(), "a purge deletes the key");
 }

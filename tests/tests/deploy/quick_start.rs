@@ -8,13 +8,10 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{
-    DescriptorProto, FieldDescriptorProto, FileDescriptorSet, ServiceDescriptorProto,
-};
+use prost_types::{DescriptorProto, FieldDescriptorProto, ServiceDescriptorProto};
 use serde_json::{Map, Value, json};
-use tests::repository::{python_program, root};
+use tercet_tests::repository::{python_program, root};
 
 #[test]
 fn grpc_example_matches_the_contracts() {
@@ -37,8 +34,7 @@ fn grpc_example_matches_the_contracts() {
 /// All messages and services by full name, each with the Python module that protoc generates for
 /// it.
 fn contracts() -> Value {
-    let files =
-        FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).expect("decode the descriptors").file;
+    let files = tercet_tests::repository::contracts();
     let (mut messages, mut services) = (Map::new(), Map::new());
     for file in &files {
         let module = file.name().trim_end_matches(".proto").replace('/', ".");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use tests::repository::root;
+use tercet_tests::repository::root;
 
 /// The exit code of `yaml_to_json.py` if Python has no YAML parser.
 const EXIT_NO_YAML_PARSER: i32 = 3;
@@ -33,7 +33,7 @@ pub(crate) fn lint(program: &str, args: &[&str]) {
     if is_installed(program) {
         run_ok(Command::new(program).args(args));
     } else {
-        tests::skipped::report_skip(&format!("{program} is not installed"));
+        tercet_tests::skipped::report_skip(&format!("{program} is not installed"));
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn variables(text: &str) -> BTreeMap<String, String> {
 
 /// The flags of a program and their defaults, from its `--help`.
 pub(crate) fn flags_of(binary: &Path) -> Vec<(String, Option<String>)> {
-    let output = Command::new(binary).arg("--help").output().expect("run --help");
+    let output = Command::new(binary).args(["server", "--help"]).output().expect("run --help");
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut flags: Vec<(String, Option<String>)> = Vec::new();
     for line in help.lines().map(str::trim) {
@@ -138,7 +138,7 @@ pub(crate) fn parse_yaml(path: &str) -> Option<Vec<Value>> {
     let output = Command::new("python3").arg(script).arg(root().join(path)).output();
     let output = output.ok().filter(|output| output.status.code() != Some(EXIT_NO_YAML_PARSER));
     let Some(output) = output else {
-        tests::skipped::report_skip(&format!("parsing {path} needs python3 with yaml"));
+        tercet_tests::skipped::report_skip(&format!("parsing {path} needs python3 with yaml"));
         return None;
     };
     assert!(output.status.success(), "{path}: {}", String::from_utf8_lossy(&output.stderr));

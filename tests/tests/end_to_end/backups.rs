@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use proto::backup::Backup;
-use queue_client::{Client, DeadLetterCount, DeadLetterPolicy, QueueAttributes, Receive, Release};
 use serde_json::Value;
-use tests::local::{LocalCluster, binary, temp_dir};
+use tercet_admin::backup::Backup;
+use tercet_client::{Client, DeadLetterCount, DeadLetterPolicy, QueueAttributes, Receive, Release};
+use tercet_tests::local::{LocalCluster, binary, temp_dir};
 use tokio::task::JoinHandle;
 
 use crate::fixtures::numbered_message;
@@ -264,7 +264,7 @@ fn check_corruption_is_detected(dir: &Path) {
         .max_by_key(|chunk| chunk.bytes)
         .expect("the backup has chunks")
         .clone();
-    let path = proto::backup::chunk_path(dir, &largest.sha256);
+    let path = tercet_admin::backup::chunk_path(dir, &largest.sha256);
     let mut bytes = fs::read(&path).expect("read the chunk");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;

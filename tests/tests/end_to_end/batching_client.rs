@@ -5,20 +5,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use app_client::{BatchingClient, CallError, Endpoints, Id, Transfer, TransferReceipt, book_batch};
 use bytes::Bytes;
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{AccountKind, FundRequest, GetAccountRequest, OpenAccountRequest};
-use tests::local::LocalCluster;
+use redpacket_client::{
+    BatchingClient, CallError, Endpoints, Id, Transfer, TransferReceipt, book_batch,
+};
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{
+    AccountKind, FundRequest, GetAccountRequest, OpenAccountRequest,
+};
+use tercet_tests::local::LocalCluster;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const INITIAL_BALANCE_FEN: i64 = 100_000;
 const TRANSFERS: u128 = 600;
-const SAME_ACCOUNT: u16 = ledger::Refusal::SameAccount.number();
-const INSUFFICIENT_FUNDS: u16 = ledger::Refusal::InsufficientFunds.number();
-const ID_REUSED: u16 = ledger::Refusal::IdReused.number();
+const SAME_ACCOUNT: u16 = redpacket_ledger::Refusal::SameAccount.number();
+const INSUFFICIENT_FUNDS: u16 = redpacket_ledger::Refusal::InsufficientFunds.number();
+const ID_REUSED: u16 = redpacket_ledger::Refusal::IdReused.number();
 
 const fn id(number: u128) -> Id {
     number.to_be_bytes()

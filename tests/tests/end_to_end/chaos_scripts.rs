@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use tests::local::{LocalCluster, binary};
+use tercet_tests::local::{LocalCluster, binary};
 
 use crate::checked_load::CheckedLoad;
 
@@ -17,7 +17,7 @@ const SCRIPTS: [&str; 11] = [
 pub(crate) const CANNOT_INJECT: i32 = 2;
 
 fn script(name: &str) -> PathBuf {
-    tests::repository::root().join("cluster/chaos").join(name)
+    tercet_tests::repository::root().join("cluster/chaos").join(name)
 }
 
 pub(crate) fn run_script(cluster: &LocalCluster, name: &str, args: &[&str]) -> Output {
@@ -65,7 +65,7 @@ fn delayed_replication_traffic_leaves_the_cluster_healthy() {
     if setup.status.code() == Some(CANNOT_INJECT) {
         let error = String::from_utf8_lossy(&setup.stderr).into_owned();
         assert!(error.contains("needs root and a kernel with nftables"), "{setup:?}");
-        tests::skipped::report_skip(&error);
+        tercet_tests::skipped::report_skip(&error);
         return;
     }
     assert!(setup.status.success(), "{setup:?}");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::local::{LocalCluster, binary, signal};
+use tercet_tests::local::{LocalCluster, binary, signal};
 
 use crate::fixtures::KillOnDrop;
 

@@ -9,8 +9,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tests::local::LocalCluster;
-use tests::repository::{python_program, root};
+use tercet_tests::local::LocalCluster;
+use tercet_tests::repository::{python_program, root};
 
 /// The timeout of a failover and of the calls that wait for it. It is generous, because the machine
 /// may be busy.

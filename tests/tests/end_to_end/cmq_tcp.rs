@@ -4,9 +4,9 @@
 
 use std::process::Command;
 
-use queue_client::{QueueAttributes, TransactionPolicy};
 use serde_json::{Value, json};
-use tests::local::LocalCluster;
+use tercet_client::{QueueAttributes, TransactionPolicy};
+use tercet_tests::local::LocalCluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_and_transactions_work_over_tcp() {
@@ -20,7 +20,7 @@ async fn messages_and_transactions_work_over_tcp() {
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
     let addresses: Vec<&str> = nodes.iter().filter_map(|node| node["tcp"].as_str()).collect();
-    let script = tests::repository::root().join("tests/cmq/tcp.py");
+    let script = tercet_tests::repository::root().join("tests/cmq/tcp.py");
     let output = Command::new("python3")
         .arg(script)
         .args([&addresses.join(","), "plain", "transactional"])

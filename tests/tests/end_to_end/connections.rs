@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use queue_client::QueueAttributes;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use serde_json::Value;
-use tests::local::{LocalCluster, binary, output_text, signal};
-use tests::single_node::resident_bytes;
-use tests::skipped::report_skip;
+use tercet_client::QueueAttributes;
+use tercet_tests::local::{LocalCluster, binary, output_text, signal};
+use tercet_tests::single_node::resident_bytes;
+use tercet_tests::skipped::report_skip;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

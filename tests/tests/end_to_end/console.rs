@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::Engine as _;
-use tests::local::{LocalCluster, binary, output_text};
-use tests::repository::root;
-use tests::single_node::SingleNode;
+use tercet_tests::local::{LocalCluster, binary, output_text};
+use tercet_tests::repository::root;
+use tercet_tests::single_node::SingleNode;
 
 use crate::hostile::{post_cmq, sign_cmq};
 use crate::placement::console_api;

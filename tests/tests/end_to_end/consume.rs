@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Deliveries, NewMessage, QueueAttributes};
-use tests::local::LocalCluster;
+use tercet_client::{Deliveries, NewMessage, QueueAttributes};
+use tercet_tests::local::LocalCluster;
 
 async fn receive_exactly(deliveries: &mut Deliveries, count: usize) -> Vec<u64> {
     let mut receipts = Vec::new();

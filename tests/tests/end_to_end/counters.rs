@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, FilterKind, NewMessage, NewPublication, QueueAttributes, Receive};
-use queue_client::{Endpoint, Subscription, TopicAttributes};
-use tests::local::LocalCluster;
+use tercet_client::{Client, FilterKind, NewMessage, NewPublication, QueueAttributes, Receive};
+use tercet_client::{Endpoint, Subscription, TopicAttributes};
+use tercet_tests::local::LocalCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use queue_client::{
+use tercet_client::{
     DeadLetterCount, DeadLetterPolicy, Error, Message, NewMessage, QueueAttributes, Receive,
     Release,
 };
-use tests::local::LocalCluster;
-use tests::single_node::SingleNode;
+use tercet_tests::local::LocalCluster;
+use tercet_tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_that_failed_twice_is_dead_lettered_with_its_origin() {

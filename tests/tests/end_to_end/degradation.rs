@@ -1,7 +1,7 @@
-//! `tercet degrade` reaches the app nodes through their API.
+//! `redpacket-app degrade` reaches the app nodes through their API.
 
 use serde_json::{Value, json};
-use tests::local::LocalCluster;
+use tercet_tests::local::LocalCluster;
 
 /// The exit code of `tercet` for an invalid command line.
 const EXIT_USAGE: i32 = 2;

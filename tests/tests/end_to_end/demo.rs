@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::local::{LocalCluster, binary, output_text, signal, temp_dir};
+use tercet_tests::local::{LocalCluster, binary, output_text, signal, temp_dir};
 
 /// The number of nodes in a `cluster.json` that have a running process.
 fn count_running_nodes(cluster_file: &Value) -> usize {

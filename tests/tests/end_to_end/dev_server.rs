@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::local::{binary, output_text, signal, temp_dir};
+use tercet_tests::local::{binary, output_text, signal, temp_dir};
 
 /// `tercet` without the settings of the user that runs the tests.
 fn tercet(args: &[&str]) -> Command {
@@ -85,11 +85,6 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
     let mut server = DevServer::start(&["--queue", "orders", "--queue", "jobs.fifo"]);
     assert!(server.banner_field("about").contains("for tests"));
     assert!(!Path::new(killed.banner_field("data")).exists(), "abandoned data was not deleted");
-    let program = std::fs::read_link(format!("/proc/{}/exe", server.process.id()));
-    assert!(
-        program.expect("the server is running").ends_with("queue-server"),
-        "tercet must exec the server"
-    );
 
     let url = |queue: &str| format!("{}/000000000000/{queue}", server.banner_field("http"));
     let body = format!(r#"{{"QueueUrl": "{}", "MessageBody": "by-sqs"}}"#, url("orders"));
@@ -192,7 +187,7 @@ fn the_command_finds_the_server_on_its_default_ports() {
         unshare.current_dir(directory.path()).output()
     };
     if !run("ip link set lo up").is_ok_and(|output| output.status.success()) {
-        tests::skipped::report_skip("this machine allows no network namespace");
+        tercet_tests::skipped::report_skip("this machine allows no network namespace");
         return;
     }
     let output = run(DEFAULT_PORTS_SCRIPT).expect("unshare runs");

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use queue_client::{NewMessage, QueueAttributes};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-use tests::local::LocalCluster;
+use tercet_client::{NewMessage, QueueAttributes};
+use tercet_tests::local::LocalCluster;
 
 use crate::fixtures::KillOnDrop;
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use queue_client::{Client, NewMessage, QueueAttributes};
-use tests::local::LocalCluster;
+use tercet_client::{Client, NewMessage, QueueAttributes};
+use tercet_tests::local::LocalCluster;
 use tokio::task::JoinHandle;
 
 const PRODUCERS: usize = 4;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Message, NewMessage};
+use tercet_client::{Message, NewMessage};
 
 /// A message with a text body.
 pub(crate) fn message(body: &str) -> NewMessage {

@@ -8,15 +8,15 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ledger::{LedgerRecord, ShareId};
-use machine::{GroupId, Layout as _, TimestampMs};
-use packets::{AccountId, Credit, Fen, PacketId, UserId};
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{
+use redpacket_ledger::{LedgerRecord, ShareId};
+use redpacket_packets::{AccountId, Credit, Fen, PacketId, UserId};
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::packet::v1::{
     BalanceRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
-use queue_client::{Client, NewMessage};
-use tests::local::LocalCluster;
+use tercet_client::{Client, NewMessage};
+use tercet_machine::{GroupId, Layout as _, TimestampMs};
+use tercet_tests::local::LocalCluster;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::fixtures::id;
@@ -54,7 +54,7 @@ async fn wait_until_empty(queue_client: &Client, queue: &str) {
 /// Forged messages about the packet's first share and its payment, by queue.
 fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
     let share = |packet: PacketId, share: u32| {
-        ShareId { packet: ledger::PacketId(packet.bits()), share }.to_bytes()
+        ShareId { packet: redpacket_ledger::PacketId(packet.bits()), share }.to_bytes()
     };
     // A complete credit of the owner's share, with the thief as payee.
     let stolen_credit = Credit {
@@ -68,7 +68,7 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
     };
     let unknown_packet = PacketId::new(0x7700);
     let payment_record = |group: u32, packet: PacketId| {
-        let packet = ledger::PacketId(packet.bits());
+        let packet = redpacket_ledger::PacketId(packet.bits());
         LedgerRecord::PacketPaid { group: GroupId(group), packet }.to_bytes()
     };
     // A payment record followed by invalid terms. It must not cause a refund of a live packet.

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::queue::v1::queue_client::QueueClient;
-use proto::queue::v1::{ConsumeRequest, MessageState, PeekRequest};
-use queue_client::{DeadLetterCount, DeadLetterPolicy, NewMessage, QueueAttributes, Receive};
-use tests::single_node::SingleNode;
+use tercet_client::{DeadLetterCount, DeadLetterPolicy, NewMessage, QueueAttributes, Receive};
+use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_proto::queue::v1::{ConsumeRequest, MessageState, PeekRequest};
+use tercet_tests::single_node::SingleNode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

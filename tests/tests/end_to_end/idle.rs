@@ -8,8 +8,8 @@ use std::fs::{self, DirEntry};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use queue_client::QueueAttributes;
-use tests::local::LocalCluster;
+use tercet_client::QueueAttributes;
+use tercet_tests::local::LocalCluster;
 
 /// A node wakes about 25 times a second, and up to 60 times on a busy machine. One more task that
 /// polls every 20 ms exceeds the limit.

@@ -3,9 +3,9 @@
 
 use std::process::Command;
 
-use tests::local::{binary, temp_dir};
-use tests::repository::root;
-use tests::skipped::report_skip;
+use tercet_tests::local::{binary, temp_dir};
+use tercet_tests::repository::root;
+use tercet_tests::skipped::report_skip;
 
 /// Exit code of the script on a machine that allows no such namespaces.
 const EXIT_SKIPPED: i32 = 77;

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use proto::Message as _;
-use proto::ledger::v1::{JournalReply, Posting};
-use queue_client::{Client, Endpoint, QueueAttributes, Receive, Subscription};
+use redpacket_proto::ledger::v1::{JournalReply, Posting};
 use serde_json::{Value, json};
-use tests::local::{LocalCluster, binary};
+use tercet_client::{Client, Endpoint, QueueAttributes, Receive, Subscription};
+use tercet_proto::Message as _;
+use tercet_tests::local::{LocalCluster, binary};
 
 const TOPIC: &str = "journal";
 const QUEUE: &str = "books";
@@ -91,7 +91,7 @@ async fn drain(client: &Client) -> BTreeMap<u64, Posting> {
     }
 }
 
-/// Runs `tercet audit` and `tercet account` through one app node, on the account that `posting`
+/// Runs `redpacket-app audit` and `redpacket-app account` through one app node, on the account that `posting`
 /// credited.
 fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
     let file = cluster.cluster_file();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use queue_client::{Client, QueueAttributes, Receive};
-use tests::local::LocalCluster;
+use tercet_client::{Client, QueueAttributes, Receive};
+use tercet_tests::local::LocalCluster;
 
 use crate::fixtures::{numbered_message, wait_for_increase};
 

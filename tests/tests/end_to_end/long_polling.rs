@@ -4,14 +4,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use proto::queue::v1::queue_client::QueueClient;
-use proto::queue::v1::{
+use tercet_client::{Client, Error, Message, NewMessage, QueueAttributes, Receive};
+use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_proto::queue::v1::{
     LocateReply, LocateRequest, OpenSessionReply, OpenSessionRequest, ReceiveReply, ReceiveRequest,
     RequestId, SendRequest,
 };
-use queue_client::{Client, Error, Message, NewMessage, QueueAttributes, Receive};
-use tests::raw_grpc::RawClient;
-use tests::single_node::SingleNode;
+use tercet_tests::raw_grpc::RawClient;
+use tercet_tests::single_node::SingleNode;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
@@ -102,7 +102,7 @@ async fn waiting_receives_leave_room_for_other_calls_on_their_connection() {
         receives.spawn(async move { client.receive(call).await });
     }
     wait_for_receive_count(&node, MIN_WAITING).await;
-    let message = proto::queue::v1::NewMessage { body: "x".into(), ..Default::default() };
+    let message = tercet_proto::queue::v1::NewMessage { body: "x".into(), ..Default::default() };
     let send =
         SendRequest { queue: QUEUE.to_owned(), messages: vec![message], ..Default::default() };
     let sent = timeout(WAKE_TIMEOUT, client.clone().send(send)).await;

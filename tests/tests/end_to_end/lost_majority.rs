@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use proto::ledger::v1::GetAccountRequest;
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::RegisterUserRequest;
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use tests::local::LocalCluster;
+use redpacket_proto::ledger::v1::GetAccountRequest;
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::packet::v1::RegisterUserRequest;
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_tests::local::LocalCluster;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};

@@ -8,8 +8,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, NewMessage, QueueAttributes};
-use tests::local::LocalCluster;
+use tercet_client::{Client, NewMessage, QueueAttributes};
+use tercet_tests::local::LocalCluster;
 
 const BODY_BYTES: usize = 1024;
 const BATCH: usize = 128;
@@ -17,7 +17,7 @@ const SENDERS: usize = 4;
 const MESSAGES_PER_FILL: usize = 60_000;
 /// Allowed growth during the second fill, which adds 60 MiB of bodies and 30 MiB of rows.
 const MAX_GROWTH_BYTES: u64 = 12 * 1024 * 1024;
-/// The sum of the budgets in `replica/src/limits.rs`, plus the runtime and the connections.
+/// The sum of the budgets in `crates/replica/src/limits.rs`, plus the runtime and the connections.
 const MAX_ANONYMOUS_BYTES: u64 = 112 * 1024 * 1024;
 /// How long to wait for the memory to shrink. The allocator returns unused pages after a second.
 const SAMPLING_TIMEOUT: Duration = Duration::from_secs(10);

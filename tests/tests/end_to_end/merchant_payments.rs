@@ -12,21 +12,21 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{AccountKind, GetAccountRequest, OpenAccountRequest};
-use proto::outcome::{Outcome, outcome_of};
-use proto::packet::v1::RegisterUserRequest;
-use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::pay::v1::merchants_client::MerchantsClient;
-use proto::pay::v1::wallet_client::WalletClient;
-use proto::pay::v1::{
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{AccountKind, GetAccountRequest, OpenAccountRequest};
+use redpacket_proto::packet::v1::RegisterUserRequest;
+use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
+use redpacket_proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, OrderState,
     PayOrderReply, PayOrderRequest, PlaceOrderRequest, Refund, RefundOrderRequest,
     RegisterMerchantRequest, SetPayPasswordRequest, TopUpRequest, WithdrawRequest,
 };
 use serde_json::Value;
 use sha2::Sha256;
-use tests::local::LocalCluster;
+use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_tests::local::LocalCluster;
 use tokio::sync::Notify;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};

@@ -7,12 +7,12 @@
 
 use std::time::{Duration, Instant};
 
-use queue_client::{
+use tercet_client::{
     Client, DeadLetterCount, DeadLetterPolicy, Error, Message, MessageFilter, MessageState,
     NewMessage, QueueAttributes, Receive, Release, SearchRequest, StartRedriveRequest,
     TransactionPolicy,
 };
-use tests::local::LocalCluster;
+use tercet_tests::local::LocalCluster;
 use tokio::task::JoinSet;
 
 use crate::fixtures::{bodies, message};

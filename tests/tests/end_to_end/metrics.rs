@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tests::repository::read;
+use tercet_tests::repository::read;
 
 const APP_PREFIX: &str = "tercet_app_";
 

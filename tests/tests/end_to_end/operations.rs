@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, FilterKind, NewMessage, QueueAttributes, Receive, TopicAttributes};
 use rustix::process::Signal;
 use serde_json::json;
-use tests::local::{LocalCluster, binary, signal};
+use tercet_client::{Client, FilterKind, NewMessage, QueueAttributes, Receive, TopicAttributes};
+use tercet_tests::local::{LocalCluster, binary, signal};
 
-use tests::single_node::SingleNode;
+use tercet_tests::single_node::SingleNode;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 use tokio::time::timeout;
@@ -321,7 +321,7 @@ async fn low_disk_space_refuses_sends_but_allows_receives() {
         let refused =
             client.with_timeout(Duration::from_secs(2)).send("full", vec![message.clone()]).await;
         match refused.expect_err("the disk is below the limit") {
-            queue_client::Error::NotApplied { reason } if reason.contains("disk") => break,
+            tercet_client::Error::NotApplied { reason } if reason.contains("disk") => break,
             // The group may still be electing a leader.
             other => assert!(Instant::now() < deadline, "{other}"),
         }

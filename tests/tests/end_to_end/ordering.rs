@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use queue_client::{Client, Message, NewMessage, QueueAttributes, Receive};
-use tests::local::LocalCluster;
+use tercet_client::{Client, Message, NewMessage, QueueAttributes, Receive};
+use tercet_tests::local::LocalCluster;
 
 use crate::fixtures::{bodies, message};
 

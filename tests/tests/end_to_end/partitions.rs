@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use proto::queue::v1::queue_client::QueueClient;
-use proto::queue::v1::{AckRequest, LocateRequest, MessageState, ReceiveRequest, SendRequest};
-use queue_client::{Client, QueueAttributes, Receive};
-use tests::local::LocalCluster;
+use tercet_client::{Client, QueueAttributes, Receive};
+use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_proto::queue::v1::{
+    AckRequest, LocateRequest, MessageState, ReceiveRequest, SendRequest,
+};
+use tercet_tests::local::LocalCluster;
 use tonic::transport::Endpoint;
 
 use crate::fixtures::{numbered_message, wait_for_increase};

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ::queue_client::{Client, ClientConfig, Credentials, Error, Receive};
 use bytes::Bytes;
 use prost::Message as _;
-use proto::admin::v1::*;
-use proto::outcome::{
+use serde_json::Value;
+use tercet_client::{Client, ClientConfig, Credentials, Error, Receive};
+use tercet_proto::admin::v1::*;
+use tercet_proto::outcome::{
     API_REFUSALS, PERMISSION_DENIED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, status_of,
 };
-use proto::queue::v1::exchange_reply::Outcome as Reply;
-use proto::queue::v1::exchange_request::Call;
-use proto::queue::v1::*;
-use serde_json::Value;
-use tests::raw_grpc::{RawClient, error_number};
-use tests::single_node::{OPERATOR, SingleNode};
+use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
+use tercet_proto::queue::v1::exchange_request::Call;
+use tercet_proto::queue::v1::*;
+use tercet_tests::raw_grpc::{RawClient, error_number};
+use tercet_tests::single_node::{OPERATOR, SingleNode};
 
 const KEY_NEEDED: u16 = API_REFUSALS + 25;
 const KEY_WRONG: u16 = API_REFUSALS + 27;
@@ -114,7 +114,6 @@ fn admin_methods() -> Vec<MethodCase> {
         ["admin.v1.Admin"]
         "Status" "srmo" StatusRequest {};
         "TransferLeader" "" TransferLeaderRequest { group: 99, to: String::new() };
-        "Audit" "" AuditRequest::default();
         "StateHash" "" StateHashRequest::default();
         "OutboxStatus" "" OutboxStatusRequest {};
         "Queues" "" QueuesRequest {};
@@ -139,7 +138,7 @@ fn admin_methods() -> Vec<MethodCase> {
 
 /// The paths of all methods that a queue node serves.
 fn published_methods() -> BTreeSet<String> {
-    let files = prost_types::FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)
+    let files = prost_types::FileDescriptorSet::decode(tercet_proto::FILE_DESCRIPTOR_SET)
         .expect("decode the descriptors");
     let files = files
         .file

@@ -3,11 +3,11 @@
 
 use std::process::Command;
 
-use tests::local::{LocalCluster, binary};
+use tercet_tests::local::{LocalCluster, binary};
 
 #[test]
 fn phones_and_a_shop_use_every_screen() {
-    let root = tests::repository::root();
+    let root = tercet_tests::repository::root();
     let installed = Command::new(root.join("tests/web/install")).status();
     assert!(installed.expect("the script runs").success(), "cannot install the web packages");
     let cluster = LocalCluster::start_with_app();

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use proto::queue::v1::queue_client::QueueClient;
-use proto::queue::v1::{
+use serde_json::Value;
+use tercet_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
+use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_proto::queue::v1::{
     AckRequest, ConfirmHalfRequest, GetQueueRequest, ReceiveRequest, SendRequest, TransactionPolicy,
 };
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
-use serde_json::Value;
-use tests::local::LocalCluster;
+use tercet_tests::local::LocalCluster;
 use tonic::transport::Endpoint;
 
 use crate::hostile::{post_cmq, send_until_closed, sign_cmq};

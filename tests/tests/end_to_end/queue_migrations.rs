@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, MigrationPhase, NewMessage, QueueAttributes, Receive};
-use tests::local::LocalCluster;
+use tercet_client::{Client, MigrationPhase, NewMessage, QueueAttributes, Receive};
+use tercet_tests::local::LocalCluster;
 
 const QUEUE: &str = "orders";
 /// Messages in the queue at the start, enough to make the migration take a while.

@@ -11,10 +11,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::ledger::v1::{AccountKind, OpenAccountRequest};
-use queue_client::{Client, NewMessage, QueueAttributes, Receive};
-use tests::local::{LocalCluster, binary, output_text};
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{AccountKind, OpenAccountRequest};
+use tercet_client::{Client, NewMessage, QueueAttributes, Receive};
+use tercet_tests::local::{LocalCluster, binary, output_text};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
@@ -86,7 +86,7 @@ fn start_with_old_members(
     let field_of =
         |node: &serde_json::Value, field: &str| node[field].as_str().unwrap_or_default().to_owned();
     let entry = nodes.iter().find(|entry| entry["node"] == node).expect("the node was a member");
-    let mut command = Command::new(binary("queue-server"));
+    let mut command = tercet_tests::local::server("tercet");
     command.args(["--groups", "2", "--keyless", "--local-key", "--node", node]);
     for (flag, field) in [("--grpc", "grpc"), ("--http", "http"), ("--tcp", "tcp")] {
         command.args([flag, &field_of(entry, field)]);
@@ -268,17 +268,17 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
         );
         cluster.run_ok(&["dev", "kill", "a3"]);
     }
-    let unanswered = expect_failure(&cluster, &["recover", "unlock"]);
+    let unanswered = expect_failure(&cluster, &["unlock"]);
     assert!(unanswered.contains("not unlocked: node a3: "), "{unanswered}");
     cluster.run_ok(&["dev", "start", "a3"]);
-    let unlocked = expect_success(&cluster, &["recover", "unlock"]);
+    let unlocked = expect_success(&cluster, &["unlock"]);
     assert!(
         unlocked.contains("ok: all")
             && unlocked.contains("groups 102, 101, 2, 1 accept commands again"),
         "{unlocked}"
     );
     assert!(
-        expect_success(&cluster, &["recover", "unlock"]).contains("no group is read-only"),
+        expect_success(&cluster, &["unlock"]).contains("no group is read-only"),
         "unlock must be repeatable"
     );
     cluster.wait_until_healthy();

@@ -1,12 +1,11 @@
 //! Restarts of single nodes and of the whole cluster, and the lock on a data directory.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, NewMessage, QueueAttributes, Receive};
-use tests::local::{LocalCluster, binary};
-use tests::single_node::SingleNode;
+use tercet_client::{Client, NewMessage, QueueAttributes, Receive};
+use tercet_tests::local::LocalCluster;
+use tercet_tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_leases_and_delays_survive_killing_all_nodes() {
@@ -74,7 +73,7 @@ async fn app_restores_the_maximum_retention_of_paid_packets_at_start() {
 #[test]
 fn second_process_on_a_data_directory_is_refused() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
-    let mut command = Command::new(binary("queue-server"));
+    let mut command = tercet_tests::local::server("tercet");
     command.args([
         "--node",
         "1",

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::local::{LocalCluster, binary, signal};
+use tercet_tests::local::{LocalCluster, binary, signal};
 
 /// The fault is injected within this time, even on a busy machine.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::local::{LocalCluster, binary, output_text};
+use tercet_tests::local::{LocalCluster, binary, output_text};
 
 use crate::chaos_scripts::{CANNOT_INJECT, run_script};
 use crate::traces::http_get;
@@ -42,7 +42,7 @@ fn idle_leader_with_a_frozen_file_system_hands_over_and_is_not_ready() {
     let cluster = LocalCluster::start();
     let mounted = run_script(&cluster, "disk", &["mount", "2"]);
     if mounted.status.code() == Some(CANNOT_INJECT) {
-        return tests::skipped::report_skip(&output_text(&mounted));
+        return tercet_tests::skipped::report_skip(&output_text(&mounted));
     }
     let _unmount = UnmountOnDrop(&cluster);
     // The node's own log hangs too.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, Error, NewMessage, QueueAttributes, Receive};
-use tests::single_node::SingleNode;
+use tercet_client::{Client, Error, NewMessage, QueueAttributes, Receive};
+use tercet_tests::single_node::SingleNode;
 
 const VOLUME_MIB: u32 = 512;
 const BODY_BYTES: usize = 60 * 1024;
@@ -55,7 +55,7 @@ async fn wait_for_free_mib(node: &SingleNode, mib: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted() {
     let Some(node) = SingleNode::on_volume(VOLUME_MIB) else {
-        tests::skipped::report_skip("this machine allows no mount namespace");
+        tercet_tests::skipped::report_skip("this machine allows no mount namespace");
         return;
     };
     let node = node.wait_until_ready();
@@ -71,7 +71,7 @@ async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted()
     // The backlog is larger than the free space.
     let backup = node.path().join("backup").display().to_string();
     let output = node.run(&["backup", "create", &backup], None);
-    assert!(output.status.success(), "{}", tests::local::output_text(&output));
+    assert!(output.status.success(), "{}", tercet_tests::local::output_text(&output));
 
     // The remaining bodies are spread over the whole log, so they move into the row store.
     client.purge_queue("purged").await.expect("purge");

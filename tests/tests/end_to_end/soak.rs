@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, geteuid};
 use serde_json::Value;
-use tests::local::{binary, output_text, signal, temp_dir};
+use tercet_tests::local::{binary, output_text, signal, temp_dir};
 
 /// Exit code of an interrupted command.
 const EXIT_INTERRUPTED: i32 = 3;

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tests::local::{LocalCluster, binary, output_text};
-use tests::repository::{python_program, read, root};
-use tests::single_node::{SingleNode, free_ports};
-use tests::skipped::report_skip;
+use tercet_tests::local::{LocalCluster, binary, output_text};
+use tercet_tests::repository::{python_program, read, root};
+use tercet_tests::single_node::{SingleNode, free_ports};
+use tercet_tests::skipped::report_skip;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;

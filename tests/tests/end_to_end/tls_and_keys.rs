@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use queue_client::{CertReloader, Client, ClientConfig, Credentials, QueueAttributes, Receive};
-use tests::local::{LocalCluster, binary};
-use tests::raw_grpc::RawClient;
-use tls::{Connector, Protocol};
+use tercet_client::{CertReloader, Client, ClientConfig, Credentials, QueueAttributes, Receive};
+use tercet_net::{Connector, Protocol};
+use tercet_tests::local::{LocalCluster, binary};
+use tercet_tests::raw_grpc::RawClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
@@ -245,7 +245,7 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
     let refused = response.expect_err("only nodes may replicate");
     assert!(refused.message().contains("requires a node certificate"), "{refused}");
     // Node 3 does not start with the certificate of node 2.
-    let mut command = Command::new(binary("queue-server"));
+    let mut command = tercet_tests::local::server("tercet");
     command.args([
         "--node",
         "3",

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{
+use tercet_client::{
     Client, ContentFormat, Endpoint, Error, FilterKind, Message, NewPublication, QueueAttributes,
     Receive, RetryStrategy, Subscription, TopicAttributes,
 };
-use tests::local::LocalCluster;
+use tercet_tests::local::LocalCluster;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;

@@ -19,9 +19,9 @@ use opentelemetry_proto::tonic::common::v1::any_value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use parking_lot::Mutex;
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
 use serde_json::{Value, json};
-use tests::local::LocalCluster;
+use tercet_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
+use tercet_tests::local::LocalCluster;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -241,7 +241,7 @@ async fn check_message_trace(cluster: &LocalCluster, collector: &Collector) {
             .iter()
             .all(|exported| exported.span.start_time_unix_nano <= exported.span.end_time_unix_nano)
     );
-    assert!(spans.iter().all(|exported| exported.service == "queue-server"));
+    assert!(spans.iter().all(|exported| exported.service == "tercet"));
 }
 
 /// Checks that the metrics pages match the documentation, and that the histograms have counted the
@@ -317,7 +317,7 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
     ];
     let spans = collector.wait_for_trace(OPEN_TRACE, &names).await;
     let services: BTreeSet<&str> = spans.iter().map(|exported| exported.service.as_str()).collect();
-    assert_eq!(services, BTreeSet::from(["queue-server", "redpacket-app"]));
+    assert_eq!(services, BTreeSet::from(["tercet", "redpacket-app"]));
     let span_named = |name: &str| {
         spans.iter().find(|exported| exported.span.name == name).expect("the span was exported")
     };

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use queue_client::{Client, Receive};
+use tercet_client::{Client, Receive};
 use tokio::task::JoinHandle;
 
 use crate::fixtures::{bodies, message};

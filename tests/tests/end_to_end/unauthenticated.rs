@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body::{Body, Frame};
-use prost::Message as _;
-use queue_client::CertReloader;
-use tests::local::{binary, temp_dir};
-use tests::single_node::{SingleNode, free_ports, resident_bytes};
-use tls::{Connector, Protocol};
+use tercet_client::CertReloader;
+use tercet_net::{Connector, Protocol};
+use tercet_tests::local::{binary, temp_dir};
+use tercet_tests::single_node::{SingleNode, free_ports, resident_bytes};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -63,10 +62,9 @@ impl Body for IncompleteBody {
 /// The paths of all public methods, of the replication, health and reflection services, and of one
 /// method that does not exist.
 fn methods() -> Vec<String> {
-    let files = prost_types::FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)
-        .expect("decode the descriptors");
+    let files = tercet_tests::repository::contracts();
     let mut methods = Vec::new();
-    for file in &files.file {
+    for file in &files {
         for service in &file.service {
             let path = |method: &prost_types::MethodDescriptorProto| {
                 format!("/{}.{}/{}", file.package(), service.name(), method.name())
@@ -153,7 +151,7 @@ fn create_certificates(dir: &std::path::Path) -> Arc<CertReloader> {
 /// Starts a single node of the payment app and waits until it is ready.
 async fn start_app(dir: &std::path::Path, [grpc, http]: [&str; 2]) -> KillOnDrop {
     let log = std::fs::File::create(dir.join("app.log")).expect("create the log file");
-    let node = Command::new(binary("redpacket-app"))
+    let node = tercet_tests::local::server("redpacket-app")
         .args(["--node", "1", "--grpc", grpc, "--http", http, "--member", &format!("1={grpc}")])
         .args(["--queue", "127.0.0.1:9", "--tls-open", "grpc", "--plain", "--tls"])
         .arg(dir.join("app"))

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use machine::FeatureLevel;
-use tests::local::{LocalCluster, output_text};
+use tercet_machine::FeatureLevel;
+use tercet_tests::local::{LocalCluster, output_text};
 
 use crate::checked_load::CheckedLoad;
 

@@ -2,7 +2,7 @@
 //! first pending and then credited.
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     AccountId, AddPendingCredit, Command, CreditShare, Currency, CustomerKind, ExternalTransfer,
     Hold, LedgerMachine, LedgerView, Money, OpenAccount, Operation, OrderId, PacketId, PayPacket,
     PendingCreditKey, ReplyBody, ShareId, TransferId,

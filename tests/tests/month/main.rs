@@ -11,9 +11,9 @@ mod queue_workload;
 
 use std::collections::BTreeMap;
 
-use machine::{GroupId, Machine, RowSource, TimestampMs};
-use replica::simulation::StoredMachine;
 use tempfile::TempDir;
+use tercet_machine::{GroupId, Machine, RowSource, TimestampMs};
+use tercet_replica::simulation::StoredMachine;
 
 const GROUP: GroupId = GroupId(7);
 /// The first byte of the keys of outbox records. They are not counted as stored rows: a relay

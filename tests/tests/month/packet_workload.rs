@@ -1,11 +1,11 @@
 //! A month of red packets: some sell out and some expire, while the sweeps look for credits and
 //! refunds that are not booked.
 
-use machine::TimestampMs;
-use packets::{
+use redpacket_packets::{
     AccountId, ChatId, Command, Fen, OpenPacket, OrderId, PacketId, PacketTerms, PacketType,
     PacketsMachine, Reply, UserId, sweep,
 };
+use tercet_machine::TimestampMs;
 
 use crate::{MINUTE_MS, Run, scatter};
 

@@ -2,7 +2,7 @@
 //! expiry, temporary queues and a topic.
 
 use bytes::Bytes;
-use queue_core::{
+use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, NewMessage,
     NotifyFormat, PeekState, Publication, QueueAddress, QueueId, QueueMachine, Reply,
     RetryStrategy, SearchFilter, Secret, SettleAction, SubscriptionAttributes,

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use machine::{Layout as _, RequestId, key_hash};
-use queue_core::{Command, Reply};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use replica::ProposeError;
+use tercet_machine::{Layout as _, RequestId, key_hash};
+use tercet_queue_core::{Command, Reply};
+use tercet_replica::ProposeError;
 use tokio::time::Instant;
 
 use crate::harness::NODES;

@@ -10,12 +10,12 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine::{GroupId, Machine};
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
-use replica::{MemberChange, MemberError, StartError};
+use tercet_machine::{GroupId, Machine};
+use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
+use tercet_replica::{MemberChange, MemberError, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Number of initial members. One of them may be replaced by the spare node.

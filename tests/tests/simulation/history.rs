@@ -4,8 +4,8 @@
 //! Machine time is the timestamp that the leader writes into each log entry. It is the only clock
 //! of the state machine.
 
-use machine::TimestampMs;
-use queue_core::{DeliveryNumber, MessageId};
+use tercet_machine::TimestampMs;
+use tercet_queue_core::{DeliveryNumber, MessageId};
 
 /// The log indexes at which a command may have been applied, inclusive.
 ///

@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine::TimestampMs;
-use queue_core::{DeliveryNumber, MessageId};
+use tercet_machine::TimestampMs;
+use tercet_queue_core::{DeliveryNumber, MessageId};
 
 use crate::history::{
     DeliveryEvent, ExtendEvent, History, IndexRange, SendEvent, SettleEvent, Settlement, TestQueue,

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use machine::Machine;
 use rand::Rng as _;
 use rand::rngs::StdRng;
+use tercet_machine::Machine;
 use tokio::time::Instant;
 
 use crate::harness::{ClusterHarness, MEMBERS};

@@ -4,10 +4,12 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use machine::{
+use tercet_machine::{
     Context, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
 };
-use queue_core::{Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction};
+use tercet_queue_core::{
+    Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction,
+};
 
 use crate::harness::ClusterHarness;
 

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use machine::{GroupId, TimestampMs};
 use parking_lot::Mutex;
-use queue_core::{
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use tercet_machine::{GroupId, TimestampMs};
+use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, MessageCounts, MessageId, QueueId,
     Reply,
 };
-use rand::SeedableRng as _;
-use rand::rngs::StdRng;
-use replica::simulation::OutboxNetwork;
+use tercet_replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
 use crate::client::SessionClient;

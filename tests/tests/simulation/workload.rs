@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use machine::TimestampMs;
-use queue_core::{
+use rand::Rng as _;
+use tercet_machine::TimestampMs;
+use tercet_queue_core::{
     Command, DeliveryNumber, LeasedMessage, MessageId, NewMessage, QueueId, Reply, SettleAction,
 };
-use rand::Rng as _;
 
 use crate::client::SessionClient;
 use crate::history::{

@@ -9,25 +9,72 @@ use crate::repository::{WorkspaceCrate, crates};
 /// Each crate is listed after its dependencies, so there can be no cycle. To add a dependency here
 /// is to change the architecture.
 const ALLOWED: &[(&str, &[&str])] = &[
-    ("proto", &[]),
-    ("tls", &[]),
-    // Replaces a dependency of openraft.
     ("base2histogram", &[]),
-    ("machine", &[]),
-    ("replica", &["machine", "tls"]),
-    ("telemetry", &["machine", "proto", "replica", "tls"]),
-    ("queue-core", &["machine"]),
-    ("queue-server", &["machine", "replica", "queue-core", "proto", "telemetry", "tls"]),
-    ("queue-client", &["proto", "tls"]),
-    ("ledger", &["machine"]),
-    ("packets", &["machine"]),
+    ("tercet-proto", &[]),
+    ("redpacket-proto", &["tercet-proto"]),
+    ("tercet-tls", &[]),
+    ("tercet-net", &["tercet-tls"]),
+    ("tercet-config", &[]),
+    ("tercet-admin", &["tercet-proto"]),
+    ("tercet-machine", &[]),
+    ("tercet-replica", &["tercet-machine", "tercet-net"]),
+    (
+        "tercet-telemetry",
+        &["tercet-admin", "tercet-machine", "tercet-net", "tercet-proto", "tercet-replica"],
+    ),
+    ("tercet-queue-core", &["tercet-machine"]),
+    (
+        "tercet-queue-server",
+        &[
+            "tercet-admin",
+            "tercet-config",
+            "tercet-machine",
+            "tercet-net",
+            "tercet-proto",
+            "tercet-queue-core",
+            "tercet-replica",
+            "tercet-telemetry",
+        ],
+    ),
+    ("tercet-client", &["tercet-proto", "tercet-tls"]),
+    ("tercet-cli", &["tercet-admin", "tercet-client", "tercet-net", "tercet-proto"]),
+    ("tercet", &["tercet-cli", "tercet-config", "tercet-queue-server"]),
+    ("redpacket-ledger", &["tercet-machine"]),
+    ("redpacket-packets", &["tercet-machine"]),
+    ("redpacket-client", &["redpacket-proto", "tercet-client", "tercet-proto"]),
+    (
+        "redpacket-cli",
+        &["redpacket-client", "redpacket-proto", "tercet-admin", "tercet-cli", "tercet-proto"],
+    ),
     (
         "redpacket-app",
-        &["machine", "replica", "queue-client", "ledger", "packets", "proto", "telemetry", "tls"],
+        &[
+            "redpacket-cli",
+            "redpacket-ledger",
+            "redpacket-packets",
+            "redpacket-proto",
+            "tercet-admin",
+            "tercet-client",
+            "tercet-config",
+            "tercet-machine",
+            "tercet-net",
+            "tercet-proto",
+            "tercet-replica",
+            "tercet-telemetry",
+        ],
     ),
-    ("app-client", &["queue-client", "proto"]),
-    ("tercet", &["queue-client", "app-client", "proto", "tls"]),
-    ("tercet-bench", &["tercet", "queue-client", "app-client", "proto"]),
+    (
+        "tercet-bench",
+        &[
+            "redpacket-cli",
+            "redpacket-client",
+            "redpacket-proto",
+            "tercet-admin",
+            "tercet-cli",
+            "tercet-client",
+            "tercet-proto",
+        ],
+    ),
 ];
 
 /// The first word of the name of each crate of openraft and RocksDB.
@@ -41,7 +88,7 @@ pub(crate) fn is_engine(name: &str) -> bool {
 
 fn check_engines(crates: &[WorkspaceCrate]) -> Vec<String> {
     let mut violations = Vec::new();
-    for member in crates.iter().filter(|member| member.name != "replica") {
+    for member in crates.iter().filter(|member| member.name != "tercet-replica") {
         for name in member.dependencies.union(&member.dev_dependencies) {
             if is_engine(name) {
                 violations.push(member.violation(&format!("only replica may depend on {name}")));
@@ -53,7 +100,7 @@ fn check_engines(crates: &[WorkspaceCrate]) -> Vec<String> {
 
 fn check_allowed_dependencies(crates: &[WorkspaceCrate]) -> Vec<String> {
     let mut violations = Vec::new();
-    for member in crates.iter().filter(|member| member.name != "tests") {
+    for member in crates.iter().filter(|member| member.name != "tercet-tests") {
         let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == member.name) else {
             violations.push(member.violation("the crate is missing in ALLOWED"));
             continue;
@@ -90,7 +137,11 @@ fn allowed_dependencies_have_no_cycle() {
 #[test]
 fn detects_an_engine_outside_replica() {
     let crates = [
-        WorkspaceCrate::sample("replica", &["openraft", "openraft-rt-tokio", "rocksdb"], &[]),
+        WorkspaceCrate::sample(
+            "tercet-replica",
+            &["openraft", "openraft-rt-tokio", "rocksdb"],
+            &[],
+        ),
         WorkspaceCrate::sample("cluster", &["openraft-macros", "rocksdbish"], &["rocksdb"]),
         WorkspaceCrate::sample("tests", &["librocksdb-sys"], &[]),
     ];
@@ -105,14 +156,18 @@ fn detects_an_engine_outside_replica() {
 #[test]
 fn detects_a_new_edge_and_a_new_crate() {
     let crates = [
-        WorkspaceCrate::sample("queue-core", &[], &[]),
-        WorkspaceCrate::sample("queue-client", &["tonic"], &[]),
-        WorkspaceCrate::sample("queue-server", &["queue-core", "tonic"], &["queue-client"]),
-        WorkspaceCrate::sample("tests", &["queue-core"], &[]),
+        WorkspaceCrate::sample("tercet-queue-core", &[], &[]),
+        WorkspaceCrate::sample("tercet-client", &["tonic"], &[]),
+        WorkspaceCrate::sample(
+            "tercet-queue-server",
+            &["tercet-queue-core", "tonic"],
+            &["tercet-client"],
+        ),
+        WorkspaceCrate::sample("tercet-tests", &["tercet-queue-core"], &[]),
         WorkspaceCrate::sample("extra", &[], &[]),
     ];
     let expected = [
-        "queue-server/Cargo.toml: queue-client is not in ALLOWED",
+        "tercet-queue-server/Cargo.toml: tercet-client is not in ALLOWED",
         "extra/Cargo.toml: the crate is missing in ALLOWED",
     ];
     assert_eq!(check_allowed_dependencies(&crates), expected);

@@ -101,7 +101,7 @@ fn links_resolve() {
 
 #[test]
 fn architecture_page_lists_every_crate() {
-    let text = tests::repository::read("ARCHITECTURE.md");
+    let text = tercet_tests::repository::read("ARCHITECTURE.md");
     assert_no_violations(&check_architecture(&text, &crates()));
 }
 
@@ -133,8 +133,8 @@ fn detects_broken_links() {
 
 #[test]
 fn detects_a_crate_missing_from_the_architecture_page() {
-    let crates = ["replica", "replica/machine", "cluster"]
-        .map(|name| WorkspaceCrate::sample(name, &[], &[]));
-    let violations = check_architecture("**`replica`** runs `replica/machine`.", &crates);
+    let crates =
+        ["replica", "crates/machine", "cluster"].map(|name| WorkspaceCrate::sample(name, &[], &[]));
+    let violations = check_architecture("**`replica`** runs `crates/machine`.", &crates);
     assert_eq!(violations, ["ARCHITECTURE.md: the crate `cluster` is missing"]);
 }

@@ -9,15 +9,16 @@ use crate::dependencies::{ENGINES, is_engine};
 use crate::repository::{SourceFile, files};
 use crate::rust_source::RustSource;
 
-const SERVERS: [&str; 2] = ["queue-server", "redpacket-app"];
+const SERVERS: [&str; 2] = ["queue-server/src", "redpacket-app/src"];
 /// Modules of a server that may use protobuf types, besides files named `convert*`.
 const API_MODULES: [&str; 2] = ["api", "service"];
 /// Modules of the crate `proto` that all files may use, because they are not generated.
-const SHARED_PROTO_MODULES: [&str; 4] = ["backup", "child_span", "placement", "traces"];
+const SHARED_PROTO_MODULES: [&str; 2] = ["child_span", "traces"];
 /// The only file of the servers that reads the wall clock.
-const CLOCK_FILE: &str = "replica/src/clock.rs";
+const CLOCK_FILE: &str = "crates/replica/src/clock.rs";
 /// Directories with code that does not run in a server.
-const CLIENT_DIRECTORIES: [&str; 4] = ["app-client", "cluster", "queue-client", "tests"];
+const CLIENT_DIRECTORIES: [&str; 5] =
+    ["redpacket-app/client", "redpacket-app/cli", "cluster", "queue-client", "tests"];
 
 /// Reports `problem` once for each line that has a matching token. `is_match` gets the token's
 /// index. Lexing is slow, so a file is skipped unless its text contains one of the `keywords`.
@@ -39,7 +40,7 @@ fn find_tokens(
 }
 
 fn check_engines(file: &SourceFile) -> Vec<String> {
-    if file.is_under("replica") {
+    if file.is_under("crates/replica") {
         return Vec::new();
     }
     let problem = "only replica may use openraft and RocksDB";
@@ -53,14 +54,8 @@ fn check_protobuf(file: &SourceFile) -> Vec<String> {
         return Vec::new();
     }
     let problem = "only api, service and convert modules may use protobuf types";
-    find_tokens(file, &["proto"], problem, |source, index| {
-        if !source.matches(index, &["proto", "::"]) {
-            return source.matches(index, &["use", "proto", "as"]);
-        }
-        // In `crate::proto::A`, `proto` is not the crate. In `use ::proto::A` it is.
-        let is_nested = matches!(&source.tokens[..index], [.., parent, separator]
-            if separator.text == "::" && parent.is_word() && parent.text != "use");
-        !is_nested
+    find_tokens(file, &["_proto"], problem, |source, index| {
+        ["tercet_proto", "redpacket_proto"].contains(&source.tokens[index].text.as_str())
             && !SHARED_PROTO_MODULES.iter().any(|module| source.matches(index + 2, &[module]))
     })
 }
@@ -114,7 +109,7 @@ fn detects_an_engine_outside_replica() {
     assert_lines(
         check_engines,
         &[
-            ("replica/src/log/rocks.rs", "use rocksdb::DB;", &[]),
+            ("crates/replica/src/log/rocks.rs", "use rocksdb::DB;", &[]),
             (main, "//! Not rocksdb.\nuse replica::Node;\nconst A: &str = \"rocksdb\";", &[]),
             (main, "fn a() {\n    openraft::run();\n}", &[2]),
             (main, "select! { _ = openraft_rt_tokio::run() => {} }", &[1]),
@@ -125,7 +120,7 @@ fn detects_an_engine_outside_replica() {
 
 #[test]
 fn detects_protobuf_outside_the_api_modules() {
-    let (node, import) = ("queue-server/src/node.rs", "use proto::queue::v1::Queue;");
+    let (node, import) = ("queue-server/src/node.rs", "use tercet_proto::queue::v1::Queue;");
     assert_lines(
         check_protobuf,
         &[
@@ -133,12 +128,19 @@ fn detects_protobuf_outside_the_api_modules() {
             ("queue-server/src/api.rs", import, &[]),
             ("redpacket-app/src/packet/convert_claim.rs", import, &[]),
             ("queue-client/src/lib.rs", import, &[]),
-            (node, "//! proto::A\nuse crate::proto::A;\nfn a(proto: u8) -> u8 { proto }", &[]),
-            (node, "use proto::A;\nuse proto as wire;\nfn a(b: ::proto::B) {}", &[1, 2, 3]),
-            (node, "use ::proto::A;\nfn a() { b(::proto::A) }", &[1, 2]),
-            (node, "use proto::placement::REPLICAS;\nuse proto::limits::A;", &[2]),
-            ("redpacket-app/src/main.rs", "m! { proto::A }", &[1]),
-            ("redpacket-app/src/main.rs", "use proto::traces;\nuse proto::{A, traces};", &[2]),
+            (
+                node,
+                "use tercet_proto::A;\nuse tercet_proto as wire;\nfn a(b: ::tercet_proto::B) {}",
+                &[1, 2, 3],
+            ),
+            (node, "use ::tercet_proto::A;\nfn a() { b(::tercet_proto::A) }", &[1, 2]),
+            (node, "use tercet_proto::traces::run;\nuse tercet_proto::limits::A;", &[2]),
+            ("redpacket-app/src/main.rs", "m! { tercet_proto::A }", &[1]),
+            (
+                "redpacket-app/src/main.rs",
+                "use tercet_proto::traces;\nuse tercet_proto::{A, traces};",
+                &[2],
+            ),
         ],
     );
 }
@@ -151,9 +153,9 @@ fn detects_the_wall_clock_in_a_server() {
         check_wall_clock,
         &[
             (CLOCK_FILE, source_text, &[]),
-            ("cluster/src/demo.rs", source_text, &[]),
+            ("cluster/cli/src/demo.rs", source_text, &[]),
             ("tests/src/local.rs", source_text, &[]),
-            ("replica/src/group/proposer.rs", source_text, &[2, 3]),
+            ("crates/replica/src/group/proposer.rs", source_text, &[2, 3]),
             ("queue-server/src/api/sqs/sns.rs", "fn a() { format(UNIX_EPOCH + b) }", &[]),
         ],
     );

@@ -1,9 +1,9 @@
 //! The table of limits in docs/promises.md has the values of the constants in the code.
 
-use machine::limits::{MAX_SESSIONS, SESSION_IDLE_MS};
-use proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
-use queue_core::limits::*;
 use regex_lite::Regex;
+use tercet_machine::limits::{MAX_SESSIONS, SESSION_IDLE_MS};
+use tercet_proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
+use tercet_queue_core::limits::*;
 
 use crate::assert_no_violations;
 
@@ -92,7 +92,10 @@ fn check_limits(page: &str, expected: &[ExpectedRow]) -> Vec<String> {
 
 #[test]
 fn table_of_limits_matches_the_constants() {
-    assert_no_violations(&check_limits(&tests::repository::read(PAGE_PATH), &expected_rows()));
+    assert_no_violations(&check_limits(
+        &tercet_tests::repository::read(PAGE_PATH),
+        &expected_rows(),
+    ));
 }
 
 #[test]

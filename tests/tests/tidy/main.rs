@@ -1,12 +1,12 @@
-//! Checks of the repository itself: its dependencies, layers, documents and language.
+//! Checks of the repository itself: its dependencies, layers and documents.
 //!
 //! Each rule is a function that returns its violations as `path:line: problem`. One test applies
 //! the rule to the repository. Another applies it to samples with planted violations, to show that
 //! it detects them.
 
+mod contracts;
 mod dependencies;
 mod docs;
-mod language;
 mod layers;
 mod limits;
 mod pure_crates;

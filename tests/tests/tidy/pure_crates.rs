@@ -7,8 +7,9 @@
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};
 
-const PURE_CRATES: [&str; 4] = ["machine", "queue-core", "ledger", "packets"];
-const PURE_DEPENDENCIES: [&str; 4] = ["bytes", "machine", "bilrost", "sha2"];
+const PURE_CRATES: [&str; 4] =
+    ["tercet-machine", "tercet-queue-core", "redpacket-ledger", "redpacket-packets"];
+const PURE_DEPENDENCIES: [&str; 4] = ["bytes", "tercet-machine", "bilrost", "sha2"];
 const FORBIDDEN_WORDS: [&str; 9] =
     ["async", "await", "SystemTime", "Instant", "HashMap", "HashSet", "RandomState", "f32", "f64"];
 const FORBIDDEN_STD_MODULES: [&str; 8] =
@@ -93,11 +94,18 @@ fn pure_crates_are_deterministic() {
 #[test]
 fn detects_an_impure_dependency() {
     let crates = [
-        WorkspaceCrate::sample("ledger", &["machine", "bytes", "sha2"], &["proptest"]),
-        WorkspaceCrate::sample("packets", &["machine", "tokio"], &[]),
+        WorkspaceCrate::sample(
+            "redpacket-ledger",
+            &["tercet-machine", "bytes", "sha2"],
+            &["proptest"],
+        ),
+        WorkspaceCrate::sample("redpacket-packets", &["tercet-machine", "tokio"], &[]),
         WorkspaceCrate::sample("replica", &["tokio"], &[]),
     ];
-    assert_eq!(check_dependencies(&crates), ["packets/Cargo.toml: a pure crate depends on tokio"]);
+    assert_eq!(
+        check_dependencies(&crates),
+        ["redpacket-packets/Cargo.toml: a pure crate depends on tokio"]
+    );
 }
 
 #[test]
@@ -105,33 +113,37 @@ fn detects_impure_code() {
     let impure_code = "use std::collections::BTreeMap;\nuse std::{cmp, fs};\n\
                    fn a() { std::time::now() }\nasync fn b(x: f64) {}";
     let files = samples(&[
-        ("ledger/src/hold.rs", impure_code),
-        ("ledger/src/time.rs", "/// No `SystemTime` here.\nfn time(io: u8) -> u8 { io }"),
-        ("ledger/tests/golden.rs", "use std::fs;"),
-        ("replica/src/disk.rs", "use std::fs;"),
+        ("redpacket-ledger/src/hold.rs", impure_code),
+        ("redpacket-ledger/src/time.rs", "/// No `SystemTime` here.\nfn time(io: u8) -> u8 { io }"),
+        ("redpacket-ledger/tests/golden.rs", "use std::fs;"),
+        ("crates/replica/src/disk.rs", "use std::fs;"),
     ]);
     let expected = [
-        "ledger/src/hold.rs:2: a pure crate uses fs",
-        "ledger/src/hold.rs:3: a pure crate uses time",
-        "ledger/src/hold.rs:4: a pure crate uses async",
-        "ledger/src/hold.rs:4: a pure crate uses f64",
+        "redpacket-ledger/src/hold.rs:2: a pure crate uses fs",
+        "redpacket-ledger/src/hold.rs:3: a pure crate uses time",
+        "redpacket-ledger/src/hold.rs:4: a pure crate uses async",
+        "redpacket-ledger/src/hold.rs:4: a pure crate uses f64",
     ];
-    assert_eq!(check_sources(&[WorkspaceCrate::sample("ledger", &[], &[])], &files), expected);
+    assert_eq!(
+        check_sources(&[WorkspaceCrate::sample("redpacket-ledger", &[], &[])], &files),
+        expected
+    );
 }
 
 #[test]
 fn detects_a_missing_lint_and_a_different_clippy_config() {
     let deny = |lints: &[&str]| format!("#![deny(clippy::{})]", lints.join(", clippy::"));
     let files = samples(&[
-        ("ledger/src/lib.rs", &deny(&DENIED_LINTS)),
-        ("ledger/clippy.toml", "a"),
-        ("packets/src/lib.rs", &deny(&DENIED_LINTS[..3])),
-        ("packets/clippy.toml", "b"),
+        ("redpacket-ledger/src/lib.rs", &deny(&DENIED_LINTS)),
+        ("redpacket-ledger/clippy.toml", "a"),
+        ("redpacket-packets/src/lib.rs", &deny(&DENIED_LINTS[..3])),
+        ("redpacket-packets/clippy.toml", "b"),
     ]);
-    let crates = ["ledger", "packets"].map(|name| WorkspaceCrate::sample(name, &[], &[]));
+    let crates = ["redpacket-ledger", "redpacket-packets"]
+        .map(|name| WorkspaceCrate::sample(name, &[], &[]));
     let expected = [
-        "packets/src/lib.rs:1: clippy::iter_over_hash_type is not denied",
-        "packets/clippy.toml: must be equal in all pure crates",
+        "redpacket-packets/src/lib.rs:1: clippy::iter_over_hash_type is not denied",
+        "redpacket-packets/clippy.toml: must be equal in all pure crates",
     ];
     assert_eq!(check_lints(&crates, &files), expected);
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use tests::repository::root;
+use tercet_tests::repository::root;
 
 use crate::rust_source::RustSource;
 
@@ -172,7 +172,7 @@ fn all_files_and_crates_are_read() {
         let manifest = format!("{}/Cargo.toml", member.directory);
         assert!(find(&files, &manifest).is_some(), "{manifest} is not read");
     }
-    let ledger = crates.iter().find(|member| member.name == "ledger").expect("a member");
+    let ledger = crates.iter().find(|member| member.name == "redpacket-ledger").expect("a member");
     assert_eq!(ledger.directory, "redpacket-app/ledger");
     assert!(ledger.dependencies.contains("machine") && !ledger.dependencies.contains("proptest"));
     assert!(ledger.dev_dependencies.contains("proptest"));
@@ -181,7 +181,7 @@ fn all_files_and_crates_are_read() {
 #[test]
 fn paths_are_matched_by_whole_names() {
     for (path, is_test) in [
-        ("replica/src/clock.rs", false),
+        ("crates/replica/src/clock.rs", false),
         ("tests/tests/deploy.rs", true),
         ("ledger/src/hold/tests.rs", true),
         ("ledger/src/hold_tests.rs", true),

@@ -15,12 +15,7 @@ pub(crate) struct Token {
     depth: usize,
 }
 
-impl Token {
-    /// Whether this is an identifier or a keyword.
-    pub(crate) fn is_word(&self) -> bool {
-        self.text.chars().all(|character| character.is_alphanumeric() || character == '_')
-    }
-}
+impl Token {}
 
 #[derive(Default)]
 pub(crate) struct RustSource {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use clap::ValueEnum;
 use rustix::process::Signal;
 use serde::Serialize;
-use tercet::admin;
-use tercet::cluster_dir::{ClusterDir, NodeKind};
-use tercet::error::Error;
-use tercet::local;
+use tercet_cli::admin;
+use tercet_cli::cluster_dir::{ClusterDir, NodeKind};
+use tercet_cli::error::Error;
+use tercet_cli::local;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::FIRST_GROUP;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tercet::cluster_dir::{NodeEntry, NodeKind};
+use tercet_cli::cluster_dir::{NodeEntry, NodeKind};
 
 use super::faults::FaultRecord;
 

@@ -13,11 +13,11 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::{Value, json};
-use tercet::cluster_dir::ClusterFile;
-use tercet::error::Error;
 use tercet_bench::deliveries::{DeliveryChecker, DeliverySummary, ObservedDelivery};
 use tercet_bench::recorder::Recorder;
 use tercet_bench::sqs::{IncomingMessage, OutgoingMessage, SqsCallError, SqsClient, queue_arn};
+use tercet_cli::cluster_dir::ClusterFile;
+use tercet_cli::error::Error;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 

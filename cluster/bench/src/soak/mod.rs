@@ -23,13 +23,13 @@ use futures::FutureExt as _;
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use serde::Serialize;
 use serde_json::Value;
-use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
-use tercet::error::Error;
-use tercet::local::{LocalClusterOptions, ServerFlags};
-use tercet::output;
 use tercet_bench::load::{LoadShape, open_loop};
 use tercet_bench::process::ProcessUsage;
 use tercet_bench::recorder::Recorder;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
+use tercet_cli::error::Error;
+use tercet_cli::local::{LocalClusterOptions, ServerFlags};
+use tercet_cli::output;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
-use tercet::cluster_dir::ClusterFile;
-use tercet::error::Error;
 use tercet_bench::recorder::Recorder;
+use tercet_cli::cluster_dir::ClusterFile;
+use tercet_cli::error::Error;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! Maps the service's errors to CMQ's error codes.
 
-use queue_core::{NameKind, Refusal};
+use tercet_queue_core::{NameKind, Refusal};
 
 use super::errors::{CmqCode, CmqError, codes};
 use crate::service::{ServiceError, ServiceRefusal};

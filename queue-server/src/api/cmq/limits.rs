@@ -71,4 +71,4 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_900);
 
 const _: () = assert!(MAX_PARAMS * MAX_PARAM_NAME_BYTES <= MAX_REQUEST_BYTES);
 const _: () = assert!(MAX_BATCH_BYTES < MAX_REQUEST_BYTES);
-const _: () = assert!(MAX_BATCH <= proto::limits::MAX_MESSAGES_PER_CALL);
+const _: () = assert!(MAX_BATCH <= tercet_proto::limits::MAX_MESSAGES_PER_CALL);

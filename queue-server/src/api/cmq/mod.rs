@@ -12,8 +12,10 @@ mod limits;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::queue::v1::*;
-use queue_core::{NameKind, Refusal, is_queue_name, partition_address, split_partition_name};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
+    NameKind, Refusal, is_queue_name, partition_address, split_partition_name,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -2,9 +2,9 @@
 //!
 //! Names are case-insensitive: a Java SDK sends `ClearSUbscriptionFIlterTags`.
 
-use proto::queue::v1::ListSubscriptionsRequest;
-use queue_core::limits::MAX_SUBSCRIPTIONS_PER_TOPIC;
-use queue_core::{NameKind, Permission};
+use tercet_proto::queue::v1::ListSubscriptionsRequest;
+use tercet_queue_core::limits::MAX_SUBSCRIPTIONS_PER_TOPIC;
+use tercet_queue_core::{NameKind, Permission};
 
 use super::form::Parameter;
 use super::params::Params;

@@ -5,8 +5,8 @@
 //! are extensions of this server.
 
 use bytes::Bytes;
-use proto::queue::v1::ExplainRequest;
-use queue_core::NameKind;
+use tercet_proto::queue::v1::ExplainRequest;
+use tercet_queue_core::NameKind;
 
 use super::actions::ActionCall;
 use super::responses::{self, Fields};

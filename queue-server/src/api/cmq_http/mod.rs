@@ -30,9 +30,9 @@ use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
-use proto::credentials::Credentials;
-use proto::traces;
-use tls::{Budget, BudgetPermit};
+use tercet_net::{Budget, BudgetPermit};
+use tercet_proto::credentials::Credentials;
+use tercet_proto::traces;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
@@ -217,7 +217,7 @@ fn check_time(timestamp_s: u64) -> CmqResult<()> {
 
 /// The node's clock, in Unix seconds.
 fn now_s() -> u64 {
-    replica::system_wall_nanos() / 1_000_000_000
+    tercet_replica::system_wall_nanos() / 1_000_000_000
 }
 
 /// Waits for the response to a running request. Returns `None` if the request ends without a
@@ -246,7 +246,7 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
         Ok(call) => {
             protect_connection(&parts.extensions);
             let traceparent = traces::header(&parts.headers);
-            let span = proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
+            let span = tercet_proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
             let budget = api.budgets.responses(&call.caller);
             let response = api.run(call, request_id.clone()).instrument(span).await;
             response_body(response, &budget, &request_id, slot)

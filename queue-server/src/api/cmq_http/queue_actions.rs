@@ -4,8 +4,8 @@
 //! traces are taken from CMQ's API 3.0, and spelled in lower camel case
 //! (`docs/decisions/cmq-protocol.md`). The state machine chooses the defaults.
 
-use proto::queue::v1::*;
-use queue_core::{NameKind, matches_search};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, matches_search};
 
 use super::actions::ActionCall;
 use super::params::PageParameters;

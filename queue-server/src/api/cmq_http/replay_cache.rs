@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use queue_core::limits::IDEMPOTENCY_WINDOW_S;
 use sha2::{Digest as _, Sha256};
+use tercet_queue_core::limits::IDEMPOTENCY_WINDOW_S;
 use tokio::sync::watch;
 
 /// How much a request's `Timestamp` may differ from the node's clock. Unit: seconds.

@@ -4,9 +4,9 @@
 //! sizes and seconds are numbers. Some fields appear twice, because clients disagree about their
 //! spelling: `docs/decisions/cmq-protocol.md` lists which client reads which.
 
-use proto::queue::v1::subscription::Endpoint;
-use proto::queue::v1::*;
 use serde_json::{Map, Value, json};
+use tercet_proto::queue::v1::subscription::Endpoint;
+use tercet_proto::queue::v1::*;
 
 use crate::api::cmq::{CmqError, DueTransactionCheck};
 

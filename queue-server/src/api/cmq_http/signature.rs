@@ -9,9 +9,9 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac as _};
-use queue_core::Secret;
 use sha1::Sha1;
 use sha2::Sha256;
+use tercet_queue_core::Secret;
 
 use super::form::Parameter;
 

@@ -11,10 +11,10 @@ use futures::StreamExt as _;
 use hmac::{Hmac, Mac as _};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
-use queue_core::Grant;
 use serde_json::{Value, json};
 use sha1::Sha1;
-use tls::Budget;
+use tercet_net::Budget;
+use tercet_queue_core::Grant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
@@ -702,9 +702,9 @@ async fn post(router: &axum::Router, body: &str, reads: ClientReads) -> String {
     let (mut client, server) = tokio::io::duplex(64);
     let served = tokio::spawn(serve_connection(
         server,
-        tls::PeerInfo::default(),
+        tercet_net::PeerInfo::default(),
         router.clone(),
-        tls::Shutdown::default(),
+        tercet_net::Shutdown::default(),
     ));
     let head = format!("POST / HTTP/1.1\r\nhost: {HOST}\r\ncontent-length: {}\r\n\r\n", body.len());
     client.write_all(format!("{head}{body}").as_bytes()).await.expect("the server reads");

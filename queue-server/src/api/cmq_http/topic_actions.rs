@@ -3,9 +3,9 @@
 //! Source: CMQ documentation 406/7405 to 7418; the deviations of the SDKs are in
 //! `docs/decisions/cmq-protocol.md`.
 
-use proto::queue::v1::subscription::Endpoint;
-use proto::queue::v1::*;
-use queue_core::{NameKind, is_queue_name};
+use tercet_proto::queue::v1::subscription::Endpoint;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, is_queue_name};
 
 use super::actions::ActionCall;
 use super::message_actions::checked_bodies;

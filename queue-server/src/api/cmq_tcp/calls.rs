@@ -3,8 +3,8 @@
 //! another envelope.
 
 use bytes::Bytes;
-use proto::queue::v1::Message;
-use queue_core::{NameKind, Permission, is_queue_name};
+use tercet_proto::queue::v1::Message;
+use tercet_queue_core::{NameKind, Permission, is_queue_name};
 
 use super::wire::{self, Envelope};
 use super::{cmd, result};

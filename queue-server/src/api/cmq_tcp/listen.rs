@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tls::{Acceptor, ConnectionLimiter, Incoming};
+use tercet_net::{Acceptor, ConnectionLimiter, Incoming};
 use tokio::net::TcpListener;
 
 use super::connection::serve;

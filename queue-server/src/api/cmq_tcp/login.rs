@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use proto::credentials::Credentials;
+use tercet_proto::credentials::Credentials;
 
 use super::wire::Auth;
 use crate::api::cmq::{CmqError, CmqResult, codes, key_error};

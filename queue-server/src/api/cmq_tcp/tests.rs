@@ -7,9 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
-use proto::queue::v1::*;
-use queue_core::Grant;
 use sha1::Sha1;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::Grant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::connection::serve;
@@ -96,7 +96,7 @@ impl Client {
         let (stream, server_stream) = tokio::io::duplex(64 * 1024);
         tokio::spawn(serve(
             server_stream,
-            tls::Protection::default(),
+            tercet_net::Protection::default(),
             cmq,
             Arc::new(keys),
             budgets,

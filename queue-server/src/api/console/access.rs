@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use proto::credentials::Credentials;
-use queue_core::Permission;
+use tercet_proto::credentials::Credentials;
+use tercet_queue_core::Permission;
 
 use super::error::ConsoleError;
 use crate::service::{Caller, KeyRing, RequiredPermission, ServiceError, ServiceRefusal};
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use crate::service::pair;
     use crate::service::test_node::TestNode;
-    use queue_core::Grant;
+    use tercet_queue_core::Grant;
 
     fn keys() -> Arc<KeyRing> {
         let partial_grants =

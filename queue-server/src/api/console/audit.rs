@@ -1,16 +1,11 @@
-//! The console's audit page. It checks whether the replicas of every group have the same content,
-//! and whether the payment app's ledger balances.
+//! The console's audit page. It checks whether the replicas of every group have the same content.
 
 use std::collections::BTreeMap;
 
 use axum::{Extension, Json};
-use futures::future::join;
-use proto::admin::v1::admin_client::AdminClient;
-use proto::admin::v1::{AuditReply, AuditRequest};
-use proto::backup::to_hex;
-use proto::replica_check::{self, GroupHashes, ReplicaHash};
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tercet_admin::backup::to_hex;
+use tercet_admin::replica_check::{self, GroupHashes, ReplicaHash};
 
 use super::error::ConsoleError;
 use super::limits::AUDIT_TIMEOUT;
@@ -33,8 +28,8 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
         .audit
         .try_lock()
         .map_err(|_| ConsoleError::unavailable("an audit is running; try again later"))?;
-    let (groups, money) = join(compare_replicas(&console), audit_ledger(&console)).await;
-    Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "groups": groups, "money": money})))
+    let groups = compare_replicas(&console).await;
+    Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "groups": groups})))
 }
 
 /// Compares the replicas of every Raft group by their hashes. The result is empty if the comparison
@@ -67,57 +62,6 @@ fn group_json(group: u32, hashes: &GroupHashes) -> Value {
     json!({"group": group, "result": comparison_result(hashes), "replicas": replicas})
 }
 
-/// The ledger audit from the first app node that responds, or the last error if none does. It is
-/// null if no app node is configured.
-async fn audit_ledger(console: &ConsoleRequest) -> Value {
-    let mut last_error = Value::Null;
-    for address in &console.apps {
-        let mut job = 0;
-        let call = async {
-            let channel = console.connections.connect(address, console.credentials.as_ref())?;
-            let mut client = AdminClient::new(channel);
-            loop {
-                let reply = client.audit(AuditRequest { full: false, job }).await?;
-                job = reply.get_ref().job;
-                if job == 0 {
-                    return Ok::<_, tonic::Status>(reply);
-                }
-            }
-        };
-        let result = timeout(AUDIT_TIMEOUT, call).await;
-        match result {
-            Ok(Ok(reply)) => return money_json(&reply.into_inner()),
-            Ok(Err(status)) => last_error = json!({"error": status.message()}),
-            Err(_) => {
-                let seconds = AUDIT_TIMEOUT.as_secs();
-                let advice = "run: tercet audit";
-                last_error = json!({"error": format!("no result within {seconds} s; {advice}")});
-                // A node that is auditing keeps its job. One that hangs is skipped.
-                if job != 0 {
-                    break;
-                }
-            }
-        }
-    }
-    last_error
-}
-
-fn money_json(reply: &AuditReply) -> Value {
-    let items = reply.items.iter();
-    let items =
-        items.map(|item| json!({"name": item.name, "is_ok": item.ok, "detail": item.detail}));
-    json!({
-        "is_ok": proto::health::audit_passed(reply),
-        "items": items.collect::<Vec<_>>(),
-        "packets": reply.packets,
-        "fen_in": reply.fen_in,
-        "fen_out": reply.fen_out,
-        "credits_now": reply.credits_now,
-        "credits_queued": reply.credits_queued,
-        "longest_wait_ms": reply.longest_wait_ms,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,10 +83,5 @@ mod tests {
             let json = group_json(3, &GroupHashes { index: 7, replicas: answers });
             assert_eq!((&json["group"], &json["result"]), (&json!(3), &json!(expected)), "{json}");
         }
-    }
-
-    #[test]
-    fn an_audit_without_items_does_not_pass() {
-        assert_eq!(money_json(&AuditReply { ok: true, ..AuditReply::default() })["is_ok"], false);
     }
 }

@@ -4,10 +4,10 @@
 use std::time::Instant;
 
 use axum::{Extension, Json};
-use proto::admin::v1::{OutboxBacklog, QueueOverview};
-use proto::health::disk_problem;
-use proto::partitions::sum_partitions;
 use serde_json::{Value, json};
+use tercet_admin::health::disk_problem;
+use tercet_proto::admin::v1::{OutboxBacklog, QueueOverview};
+use tercet_proto::partitions::sum_partitions;
 
 use super::convert::{kind_name, role_name};
 use super::limits::{PEER_TIMEOUT, SNAPSHOT_TTL};
@@ -46,7 +46,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     let now = directory.and_then(|directory| directory.current_time().ok());
-    now.map_or_else(|| replica::system_wall_nanos() / 1_000_000, |now| now.0)
+    now.map_or_else(|| tercet_replica::system_wall_nanos() / 1_000_000, |now| now.0)
 }
 
 fn node_json(view: &NodeView) -> Value {

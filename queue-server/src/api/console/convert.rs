@@ -3,14 +3,14 @@
 //! Ids are strings, because JavaScript's numbers are exact only up to 53 bits. Receipts are
 //! omitted, because a receipt is enough to acknowledge a message.
 
-use proto::admin::v1::{GroupKind, QueueOverview, Role};
-use proto::backup::to_hex;
-use proto::queue::v1::{
+use serde_json::{Value, json};
+use tercet_admin::backup::to_hex;
+use tercet_proto::admin::v1::{GroupKind, QueueOverview, Role};
+use tercet_proto::queue::v1::{
     DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
     MessageState, Origin, PeekedMessage, QueueAttributes, QueueCounters, TopicName,
     subscription::Endpoint,
 };
-use serde_json::{Value, json};
 
 pub(super) const fn role_name(role: Role) -> &'static str {
     match role {
@@ -265,7 +265,7 @@ pub(super) fn subscription(name: &str, reply: &GetSubscriptionReply) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::queue::v1::Message;
+    use tercet_proto::queue::v1::Message;
 
     #[test]
     fn a_body_is_shown_as_text_or_as_hex_and_never_cut_within_a_character() {

@@ -4,8 +4,8 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use proto::outcome::{Outcome, outcome_of};
 use serde_json::json;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::{Code, Status};
 
 use crate::service::ServiceError;
@@ -75,7 +75,7 @@ impl IntoResponse for ConsoleError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::outcome::{Hint, not_applied, refused, unknown};
+    use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
 
     #[test]
     fn an_error_has_the_outcome_of_the_call() {

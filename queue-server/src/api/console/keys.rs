@@ -3,12 +3,12 @@
 
 use axum::extract::Query;
 use axum::{Extension, Json};
-use proto::admin::v1::{
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tercet_proto::admin::v1::{
     CreateKeyRequest, GrantKeyRequest, Key, KeyGrant, ListKeysRequest, RevokeKeyRequest,
     RotateKeyRequest,
 };
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::limits::MAX_ROWS;
 use super::request::{Authenticated, JsonResult};

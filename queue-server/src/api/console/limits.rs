@@ -8,7 +8,7 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) const SNAPSHOT_TTL: Duration = Duration::from_millis(200);
 /// Timeout of a call to the queue service.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(11);
-/// How long the console waits for the ledger audit, and for the comparison of replicas.
+/// How long the console waits for the comparison of replicas.
 pub(super) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most rows in a list of queues, topics, subscriptions or keys.
 pub(super) const MAX_ROWS: u32 = 200;

@@ -4,13 +4,13 @@
 use axum::extract::Query;
 use axum::{Extension, Json};
 use bytes::Bytes;
-use proto::backup::{from_hex, to_hex};
-use proto::queue::v1::{
+use serde::Deserialize;
+use serde_json::json;
+use tercet_admin::backup::{from_hex, to_hex};
+use tercet_proto::queue::v1::{
     AckRequest, ExplainRequest, MessageFilter, MessageState, NewMessage, PeekedMessage,
     ReceiptResult, ReceiveRequest, ReleaseRequest, SearchRequest, SendRequest,
 };
-use serde::Deserialize;
-use serde_json::json;
 
 use super::cluster::now_ms;
 use super::convert;

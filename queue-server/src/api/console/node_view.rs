@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::admin::v1::{GroupStatus, StatusReply};
-use proto::health::{self, HealthReport};
+use tercet_admin::health::{self, HealthReport};
+use tercet_proto::admin::v1::{GroupStatus, StatusReply};
 
 use crate::service::QueueService;
 
@@ -33,7 +33,7 @@ pub(super) async fn poll_nodes(service: &QueueService, time_limit: Duration) -> 
 
 /// The health of the cluster, as this node sees it.
 pub(crate) async fn cluster_health(service: &QueueService) -> HealthReport {
-    health_report(&poll_nodes(service, proto::limits::HEALTH_STATUS_TIMEOUT).await)
+    health_report(&poll_nodes(service, tercet_proto::limits::HEALTH_STATUS_TIMEOUT).await)
 }
 
 /// The groups of which at least one node has a replica.
@@ -74,7 +74,7 @@ pub(super) fn health_report(views: &[NodeView]) -> HealthReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::admin::v1::{Member, Role};
+    use tercet_proto::admin::v1::{Member, Role};
 
     fn replica(role: Role, term: u64, leader: &str, index: u64) -> GroupStatus {
         let member =

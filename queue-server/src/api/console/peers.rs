@@ -1,12 +1,11 @@
-//! Connections to nodes for calls that the service does not forward: comparing replicas, and the
-//! ledger audit, which runs on the payment app's nodes.
+//! Connections to nodes for calls that the service does not forward: comparing replicas.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use proto::credentials::{Authorized, CallCredentials, Credentials};
-use proto::outcome::{Hint, not_applied};
-use tls::Connector;
+use tercet_net::Connector;
+use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
+use tercet_proto::outcome::{Hint, not_applied};
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};

@@ -2,12 +2,12 @@
 
 use axum::extract::Query;
 use axum::{Extension, Json};
-use proto::queue::v1::{
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tercet_proto::queue::v1::{
     DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
     ListDeadLetterSourcesRequest, PurgeQueueRequest,
 };
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::cluster::{self, now_ms};
 use super::convert;

@@ -2,9 +2,9 @@
 //! back to their source queues, or messages to a given queue.
 
 use axum::{Extension, Json};
-use proto::queue::v1::{StartRedriveRequest, StopRedriveRequest};
 use serde::Deserialize;
 use serde_json::json;
+use tercet_proto::queue::v1::{StartRedriveRequest, StopRedriveRequest};
 
 use super::messages::FilterForm;
 use super::queues::QueueForm;

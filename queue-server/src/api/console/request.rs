@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::{Extension, Json};
-use proto::credentials::Credentials;
 use serde_json::Value;
+use tercet_proto::credentials::Credentials;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -31,8 +31,6 @@ pub(crate) struct Console {
     keys: Arc<KeyRing>,
     pub(super) buffers: BodyBuffers,
     pub(super) connections: NodeConnections,
-    /// Addresses of the payment app's nodes, for the ledger audit.
-    pub(super) apps: Vec<String>,
     /// The cached response of `/console/api/cluster`, and when it was computed.
     pub(super) snapshot: Mutex<Option<(Instant, Value)>>,
     /// Held while an audit runs. Only one may run at a time, because it reads every row.
@@ -68,7 +66,6 @@ impl Console {
             keys,
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             connections,
-            apps: config.apps.clone(),
             snapshot: Mutex::default(),
             audit: Mutex::default(),
         }

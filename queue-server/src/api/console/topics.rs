@@ -3,14 +3,14 @@
 use axum::extract::Query;
 use axum::{Extension, Json};
 use futures::future::join_all;
-use proto::queue::v1::subscription::Endpoint;
-use proto::queue::v1::{
+use serde::Deserialize;
+use serde_json::json;
+use tercet_proto::queue::v1::subscription::Endpoint;
+use tercet_proto::queue::v1::{
     CreateTopicRequest, DeleteTopicRequest, GetSubscriptionRequest, GetTopicRequest,
     ListSubscriptionsRequest, ListTopicsRequest, NewPublication, PublishRequest, SubscribeRequest,
     Subscription, UnsubscribeRequest,
 };
-use serde::Deserialize;
-use serde_json::json;
 
 use super::convert;
 use super::limits::MAX_ROWS;

@@ -9,10 +9,10 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderMap;
-use proto::credentials::{AUTHORIZATION, Credentials};
-use proto::limits::MAX_WIRE_BYTES;
-use proto::traces;
-use tls::{BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget};
+use tercet_net::{BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget};
+use tercet_proto::credentials::{AUTHORIZATION, Credentials};
+use tercet_proto::limits::MAX_WIRE_BYTES;
+use tercet_proto::traces;
 use tonic::{Request, Status};
 use tracing::Instrument as _;
 
@@ -81,7 +81,7 @@ async fn run_unary(request: HttpRequest, next: Next, responses: &Budget) -> Resp
         Ok(permit) => permit,
         Err(status) => return status.into_http(),
     };
-    let span = proto::remote_span!(
+    let span = tercet_proto::remote_span!(
         traces::header(request.headers()),
         "queue.call",
         otel.name = request.uri().path().trim_start_matches('/'),
@@ -159,7 +159,7 @@ mod tests {
     use axum::middleware::from_fn_with_state;
     use hyper::service::Service as _;
     use hyper_util::service::TowerToHyperService;
-    use proto::outcome::{Outcome, outcome_of};
+    use tercet_proto::outcome::{Outcome, outcome_of};
 
     use super::*;
     use crate::api::limits::MIN_COUNTED_RESPONSE_BYTES;
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn a_caller_without_a_key_pair_is_named_by_its_certificate() {
         let keyless = CallAuthentication::new(Arc::new(KeyRing::of(Vec::new())), true);
-        let names = [tls::CertName::Client("ops".to_owned())].into();
+        let names = [tercet_net::CertName::Client("ops".to_owned())].into();
         for (connection, expected) in [
             (PeerInfo { names, ..PeerInfo::default() }, "certificate client ops"),
             (PeerInfo::default(), "loopback"),

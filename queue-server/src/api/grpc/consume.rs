@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use proto::limits::MAX_MESSAGES_PER_CALL;
-use proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
-use queue_core::Permission;
-use tls::Budget;
+use tercet_net::Budget;
+use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
+use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
+use tercet_queue_core::Permission;
 use tonic::{Status, Streaming};
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};

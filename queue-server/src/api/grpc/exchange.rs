@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
-use proto::outcome::{self, Hint, failure_of};
-use proto::queue::v1::exchange_reply::Outcome;
-use proto::queue::v1::exchange_request::Call;
-use proto::queue::v1::{ExchangeReply, ExchangeRequest};
-use tls::{Budget, PeerInfo};
+use tercet_net::{Budget, PeerInfo};
+use tercet_proto::outcome::{self, Hint, failure_of};
+use tercet_proto::queue::v1::exchange_reply::Outcome;
+use tercet_proto::queue::v1::exchange_request::Call;
+use tercet_proto::queue::v1::{ExchangeReply, ExchangeRequest};
 use tonic::{Code, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
@@ -111,7 +111,12 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
         // Sends and receives join the traces of their messages.
         Some(Call::Send(_) | Call::Receive(_)) | None => return Span::none(),
     };
-    proto::remote_span!(Some(traceparent), "queue.call", otel.name = name, otel.kind = "server")
+    tercet_proto::remote_span!(
+        Some(traceparent),
+        "queue.call",
+        otel.name = name,
+        otel.kind = "server"
+    )
 }
 
 async fn handle_call(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
@@ -146,7 +151,7 @@ async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outco
 
 #[cfg(test)]
 mod tests {
-    use proto::queue::v1::{Message, MessageAttribute, ReceiveReply};
+    use tercet_proto::queue::v1::{Message, MessageAttribute, ReceiveReply};
 
     use super::*;
 

@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 use futures::stream::unfold;
-use proto::admin::v1::admin_server::AdminServer;
-use proto::admin::v1::backups_server::BackupsServer;
-use proto::admin::v1::keys_server::KeysServer;
-use proto::admin::v1::members_server::MembersServer;
-use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
-use proto::queue::v1::history_server::HistoryServer;
-use proto::queue::v1::migrations_server::MigrationsServer;
-use proto::queue::v1::partitions_server::PartitionsServer;
-use proto::queue::v1::queue_server::QueueServer;
-use proto::queue::v1::topics_server::TopicsServer;
-use tls::{ConnectionLimiter, Incoming};
+use tercet_net::{ConnectionLimiter, Incoming};
+use tercet_proto::admin::v1::admin_server::AdminServer;
+use tercet_proto::admin::v1::backups_server::BackupsServer;
+use tercet_proto::admin::v1::keys_server::KeysServer;
+use tercet_proto::admin::v1::members_server::MembersServer;
+use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
+use tercet_proto::queue::v1::history_server::HistoryServer;
+use tercet_proto::queue::v1::migrations_server::MigrationsServer;
+use tercet_proto::queue::v1::partitions_server::PartitionsServer;
+use tercet_proto::queue::v1::queue_server::QueueServer;
+use tercet_proto::queue::v1::topics_server::TopicsServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -55,7 +55,7 @@ pub(crate) async fn serve_grpc(
         health.set_not_serving::<HistoryServer<GrpcServices>>().await;
     });
     let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tercet_proto::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| error.to_string())?;
     let services = authenticated_services(GrpcServices::new(service.clone()))

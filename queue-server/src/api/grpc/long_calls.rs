@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::outcome::{Hint, not_applied};
-use tls::PeerInfo;
+use tercet_net::PeerInfo;
+use tercet_proto::outcome::{Hint, not_applied};
 use tonic::Status;
 
 /// Time after which a refused call may be repeated.

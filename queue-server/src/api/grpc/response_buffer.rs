@@ -15,9 +15,9 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;
-use proto::outcome::{Hint, unknown};
-use proto::queue::v1::Message;
-use tls::{Budget, BudgetPermit};
+use tercet_net::{Budget, BudgetPermit};
+use tercet_proto::outcome::{Hint, unknown};
+use tercet_proto::queue::v1::Message;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
@@ -210,7 +210,7 @@ impl<T> ReplySender<T> {
 
 #[cfg(test)]
 mod tests {
-    use proto::outcome::{Outcome, outcome_of};
+    use tercet_proto::outcome::{Outcome, outcome_of};
 
     use super::*;
 

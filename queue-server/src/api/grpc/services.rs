@@ -2,17 +2,17 @@
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use proto::admin::v1::admin_server::Admin;
-use proto::admin::v1::backups_server::Backups;
-use proto::admin::v1::keys_server::Keys;
-use proto::admin::v1::members_server::Members;
-use proto::admin::v1::*;
-use proto::queue::v1::history_server::History;
-use proto::queue::v1::migrations_server::Migrations;
-use proto::queue::v1::partitions_server::Partitions;
-use proto::queue::v1::queue_server::Queue;
-use proto::queue::v1::topics_server::Topics;
-use proto::queue::v1::*;
+use tercet_proto::admin::v1::admin_server::Admin;
+use tercet_proto::admin::v1::backups_server::Backups;
+use tercet_proto::admin::v1::keys_server::Keys;
+use tercet_proto::admin::v1::members_server::Members;
+use tercet_proto::admin::v1::*;
+use tercet_proto::queue::v1::history_server::History;
+use tercet_proto::queue::v1::migrations_server::Migrations;
+use tercet_proto::queue::v1::partitions_server::Partitions;
+use tercet_proto::queue::v1::queue_server::Queue;
+use tercet_proto::queue::v1::topics_server::Topics;
+use tercet_proto::queue::v1::*;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authentication::{caller_of, response_budget};
@@ -187,7 +187,6 @@ rpcs! { Admin
     call {
         status(StatusRequest) -> StatusReply;
         transfer_leader(TransferLeaderRequest) -> TransferLeaderReply;
-        audit(AuditRequest) -> AuditReply;
         state_hash(StateHashRequest) -> StateHashReply;
         outbox_status(OutboxStatusRequest) -> OutboxStatusReply;
         queues(QueuesRequest) -> QueuesReply;

@@ -76,7 +76,7 @@ mod tests {
     use futures::FutureExt as _;
     use http_body_util::BodyExt as _;
     use hyper_util::rt::TokioIo;
-    use tls::Budget;
+    use tercet_net::Budget;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex};
 
     use super::HttpStream;

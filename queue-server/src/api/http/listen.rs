@@ -4,19 +4,13 @@
 //! a response was written.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::pin::pin;
 
 use axum::Router;
 use axum::http::Extensions;
 use axum::http::request::Parts;
-use futures::TryFutureExt as _;
-use hyper::Request;
-use hyper::body::Incoming as Body;
-use hyper::server::conn::http1;
-use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::TokioTimer;
-use hyper_util::service::TowerToHyperService;
-use tls::{Acceptor, ConnectionLimiter, Incoming, PeerInfo, Shutdown};
+use tercet_net::{
+    Acceptor, ConnectionLimiter, HttpLimits, Incoming, PeerInfo, Shutdown, serve_http_connection,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
@@ -60,30 +54,11 @@ pub(crate) async fn serve(
     shutdown: Shutdown,
 ) {
     let slot = ResponseSlot::default();
-    let service = TowerToHyperService::new(router);
-    let (connection_slot, closing) = (slot.clone(), shutdown.closing());
-    let with_slot = service_fn(move |mut request: Request<Body>| {
-        request.extensions_mut().insert(connection_slot.clone());
-        request.extensions_mut().insert(peer.clone());
-        let shutdown = shutdown.clone();
-        service.call(request).map_ok(move |response| shutdown.mark_response(response))
-    });
-    let mut connection = pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HTTP_HEADER_TIMEOUT)
-            .max_buf_size(MAX_HTTP_HEADER_BYTES)
-            .serve_connection(HttpStream::new(stream, slot), with_slot)
-    );
-    let served = tokio::select! {
-        biased;
-        () = closing => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-        served = &mut connection => served,
-    };
-    if let Err(error) = served {
-        tracing::trace!(%error, "a connection to the HTTP address ended early");
-    }
+    let mut extensions = Extensions::new();
+    extensions.insert(slot.clone());
+    extensions.insert(peer);
+    let limits =
+        HttpLimits { header_timeout: HTTP_HEADER_TIMEOUT, max_header_bytes: MAX_HTTP_HEADER_BYTES };
+    serve_http_connection(HttpStream::new(stream, slot), extensions, router, limits, shutdown)
+        .await;
 }

@@ -2,14 +2,14 @@
 //!
 //! The number of series is bounded by the limits on queues and topics.
 
-use machine::GroupId;
-use queue_core::limits::MAX_NAMES;
-use queue_core::{
+use tercet_machine::GroupId;
+use tercet_queue_core::limits::MAX_NAMES;
+use tercet_queue_core::{
     DirectoryMachine, QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus,
     split_partition_name,
 };
-use replica::Group;
-use telemetry::{Labels, MetricsPage, group_label, seconds};
+use tercet_replica::Group;
+use tercet_telemetry::{Labels, MetricsPage, group_label, seconds};
 
 use crate::api::console::cluster_health;
 use crate::node::Node;
@@ -171,7 +171,7 @@ fn add_blocked(page: &mut MetricsPage, groups: &[Group<QueueMachine>]) {
 mod tests {
     use std::time::Duration;
 
-    use proto::queue::v1::*;
+    use tercet_proto::queue::v1::*;
     use tokio::time::{Instant, sleep};
 
     use super::render;
@@ -238,14 +238,15 @@ mod tests {
         }
 
         // The status names the same queues, but only to a key pair that manages all of them.
-        for (grants, lines) in [(vec![queue_core::Grant::everything()], 2), (Vec::new(), 0)] {
+        for (grants, lines) in [(vec![tercet_queue_core::Grant::everything()], 2), (Vec::new(), 0)]
+        {
             let keys =
                 crate::service::KeyRing::of(vec![crate::service::pair("AKIDx", "s", grants)]);
-            let credentials = proto::credentials::Credentials::new("AKIDx", "s");
+            let credentials = tercet_proto::credentials::Credentials::new("AKIDx", "s");
             let caller = Caller::with_key(&std::sync::Arc::new(keys), credentials)
                 .expect("the pair is valid");
             let status =
-                node.service.call(&caller, proto::admin::v1::StatusRequest::default()).await;
+                node.service.call(&caller, tercet_proto::admin::v1::StatusRequest::default()).await;
             assert_eq!(status.map(|status| status.blocked.len()), Ok(lines));
         }
     }

@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use telemetry::MetricsAccess;
+use tercet_telemetry::MetricsAccess;
 
 #[cfg(test)]
 pub(crate) use self::listen::serve as serve_connection;
@@ -34,9 +34,11 @@ pub(crate) fn http_router(service: QueueService, access: MetricsAccess) -> Route
 
 /// Refuses cross-site browser requests to a loopback address, for all protocols.
 pub(crate) fn refuse_cross_site(router: Router) -> Router {
-    router.layer(from_fn(async |request: Request, next: Next| match tls::cross_site(&request) {
-        Some(reason) => (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response(),
-        None => next.run(request).await,
+    router.layer(from_fn(async |request: Request, next: Next| {
+        match tercet_net::cross_site(&request) {
+            Some(reason) => (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response(),
+            None => next.run(request).await,
+        }
     }))
 }
 
@@ -62,5 +64,6 @@ async fn metrics(
     {
         return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], text).into_response();
     }
-    ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service).await).into_response()
+    ([(CONTENT_TYPE, tercet_telemetry::CONTENT_TYPE)], metrics::render(&service).await)
+        .into_response()
 }

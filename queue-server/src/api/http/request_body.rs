@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
-use tls::{BudgetPermit, SharedBudget};
+use tercet_net::{BudgetPermit, SharedBudget};
 use tokio::time::timeout;
 
 /// Timeout for reading a whole body.

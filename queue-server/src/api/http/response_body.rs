@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
-use tls::BudgetPermit;
+use tercet_net::BudgetPermit;
 
 /// Holds the permit of the response that a connection is writing. hyper drops a body before its
 /// bytes are written, so the body moves its permit here.

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use proto::queue::v1::QueueAttributes;
-use queue_core::{Permission, is_queue_name};
 use serde_json::Value;
+use tercet_proto::queue::v1::QueueAttributes;
+use tercet_queue_core::{Permission, is_queue_name};
 use tokio::time::timeout;
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult};

@@ -5,7 +5,7 @@
 use std::fmt::Display;
 
 use axum::http::StatusCode;
-use queue_core::Refusal;
+use tercet_queue_core::Refusal;
 
 use crate::service::{ServiceError, ServiceRefusal};
 

@@ -3,10 +3,10 @@
 
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
-use machine::key_hash;
 use md5::{Digest as _, Md5};
-use queue_core::is_queue_name;
 use serde_json::{Value, json};
+use tercet_machine::key_hash;
+use tercet_queue_core::is_queue_name;
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 

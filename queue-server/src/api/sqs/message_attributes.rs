@@ -4,8 +4,8 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest as _, Md5};
-use proto::queue::v1::MessageAttribute;
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::MessageAttribute;
 
 use super::errors::{SqsError, SqsResult, echo};
 use super::request::SqsParams;

@@ -43,10 +43,10 @@ use axum::http::{HeaderValue, Method};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use futures::FutureExt as _;
-use proto::credentials::Credentials;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use tls::Budget;
+use tercet_net::Budget;
+use tercet_proto::credentials::Credentials;
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
@@ -229,8 +229,8 @@ impl Sqs {
             trace_header: header(parts, "x-amzn-trace-id"),
             idempotency_key: &idempotency_key(parts, &caller, &body_hash),
         };
-        let traceparent = proto::traces::header(&parts.headers);
-        let span = proto::remote_span!(traceparent, "sqs.call", otel.kind = "server");
+        let traceparent = tercet_proto::traces::header(&parts.headers);
+        let span = tercet_proto::remote_span!(traceparent, "sqs.call", otel.kind = "server");
         if format.protocol == SqsProtocol::Sns {
             call.run_sns().boxed().instrument(span).await
         } else {
@@ -260,7 +260,7 @@ impl Sqs {
         }
         let signature = claimed?;
         self.keys.with_pair(signature.key_id, |_, _| ()).ok_or_else(|| self.unknown_key())?;
-        signature.check_claims(parts, replica::system_wall_nanos() / 1_000_000_000)?;
+        signature.check_claims(parts, tercet_replica::system_wall_nanos() / 1_000_000_000)?;
         Ok(Some(signature))
     }
 

@@ -3,9 +3,9 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use proto::queue::v1::*;
-use queue_core::{Permission, Refusal, is_fifo};
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Permission, Refusal, is_fifo};
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};

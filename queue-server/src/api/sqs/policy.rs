@@ -1,9 +1,9 @@
 //! AddPermission and RemovePermission, which edit the attribute `Policy`. The policy is stored and
 //! returned, not enforced: access depends on the grants of key pairs alone.
 
-use proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
-use queue_core::Refusal;
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
+use tercet_queue_core::Refusal;
 
 use super::actions::{SqsCall, is_label};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};

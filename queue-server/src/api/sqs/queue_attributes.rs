@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use proto::queue::v1::*;
-use queue_core::{Permission, is_fifo};
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Permission, is_fifo};
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};

@@ -1,8 +1,8 @@
 //! The SQS actions that create, look up, list, purge and delete queues.
 
-use proto::queue::v1::*;
-use queue_core::{Permission, is_fifo, is_queue_name};
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Permission, is_fifo, is_queue_name};
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use proto::limits::MAX_WAIT_MS;
-use proto::queue::v1::{Message, ReceiveRequest};
-use queue_core::{Refusal, is_fifo, split_partition_name};
 use serde_json::{Value, json};
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::queue::v1::{Message, ReceiveRequest};
+use tercet_queue_core::{Refusal, is_fifo, split_partition_name};
 use tokio::time::{Instant, sleep};
 
 use super::actions::{CALL_TIMEOUT, SqsCall, with_timeout};

@@ -2,10 +2,10 @@
 //! service.
 
 use bytes::Bytes;
-use proto::queue::v1::{NewMessage, SendRequest};
-use queue_core::{Refusal, is_fifo};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tercet_proto::queue::v1::{NewMessage, SendRequest};
+use tercet_queue_core::{Refusal, is_fifo};
 
 use super::actions::SqsCall;
 use super::batch::{SqsBatch, check_batch_bytes, merge_results};
@@ -155,7 +155,7 @@ impl SqsCall<'_> {
         let mut message = NewMessage { body, attributes, ..NewMessage::default() };
         let trace = trace.map(|trace| String::from_utf8_lossy(&trace.value).into_owned());
         let trace = trace.unwrap_or_else(|| self.trace_header.to_owned());
-        if trace.len() > queue_core::limits::MAX_HEADER_VALUE_BYTES {
+        if trace.len() > tercet_queue_core::limits::MAX_HEADER_VALUE_BYTES {
             return Err(SqsError::invalid_value(TRACE_HEADER, trace, "It is too long."));
         }
         if !trace.is_empty() {

@@ -1,9 +1,9 @@
 //! DeleteMessage and ChangeMessageVisibility, and their batches. All four become the service's call
 //! `Settle`, which acknowledges received messages or changes their leases (visibility timeouts).
 
-use proto::queue::v1::{SettleAction, SettleRequest, Settlement};
-use queue_core::{Refusal, is_fifo};
 use serde_json::Value;
+use tercet_proto::queue::v1::{SettleAction, SettleRequest, Settlement};
+use tercet_queue_core::{Refusal, is_fifo};
 
 use super::actions::SqsCall;
 use super::batch::{SqsBatch, merge_results};

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use proto::queue::v1::subscription::Endpoint;
-use proto::queue::v1::*;
-use queue_core::{Permission, Refusal, is_fifo, is_queue_name};
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::subscription::Endpoint;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Permission, Refusal, is_fifo, is_queue_name};
 
 use super::actions::SqsCall;
 use super::batch::{SqsBatch, check_batch_bytes, merge_results};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
 use serde_json::{Value, json};
+use tercet_proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsResult};

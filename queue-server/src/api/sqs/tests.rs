@@ -11,10 +11,10 @@ use axum::http::{HeaderMap, Request};
 use axum::middleware::from_fn_with_state;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
-use queue_core::{Grant, Permission, Refusal};
-use replica::AdmissionController;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tercet_queue_core::{Grant, Permission, Refusal};
+use tercet_replica::AdmissionController;
 use tracing::field::Field;
 use tracing::{Event, Metadata, Subscriber, span};
 
@@ -113,7 +113,7 @@ fn json_request(action: &str, params: &Value) -> Request<String> {
 
 fn signed(request: Request<String>, (id, secret): (&str, &str)) -> Request<String> {
     let (mut parts, body) = request.into_parts();
-    let time = format_timestamp(replica::system_wall_nanos() / 1_000_000_000);
+    let time = format_timestamp(tercet_replica::system_wall_nanos() / 1_000_000_000);
     let target = if parts.headers.contains_key("x-amz-target") { ";x-amz-target" } else { "" };
     let unsigned = format!(
         "AWS4-HMAC-SHA256 Credential={id}/{}/eu-west-1/sqs/aws4_request, \

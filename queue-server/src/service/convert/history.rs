@@ -2,9 +2,9 @@
 //! redrive is a job that moves messages out of a dead-letter queue.
 
 use bytes::Bytes;
-use machine::{DecodeError, Layout as _, TimestampMs};
-use proto::queue::v1::{self as wire, MessageState};
-use queue_core::{
+use tercet_machine::{DecodeError, Layout as _, TimestampMs};
+use tercet_proto::queue::v1::{self as wire, MessageState};
+use tercet_queue_core::{
     EventKind, Header, PeekState, QueueAddress, QueueEvent, QueueId, QueueMachine, RedriveFilter,
     RedriveJob, RedriveOptions, RedriveState, Refusal, SearchCursor, SearchFilter,
 };
@@ -151,7 +151,7 @@ const fn kind_name(kind: EventKind) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use queue_core::{DeliveryNumber, MessageId};
+    use tercet_queue_core::{DeliveryNumber, MessageId};
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::queue::v1::{self as wire, MessageState, PeekedMessage};
-use queue_core::limits::PRIORITY_DEFAULT;
-use queue_core::{
+use tercet_proto::queue::v1::{self as wire, MessageState, PeekedMessage};
+use tercet_queue_core::limits::PRIORITY_DEFAULT;
+use tercet_queue_core::{
     AttributeChanges, Attributes, BlockedReason, DeadLetterCount, DeadLetterPolicy,
     DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
     MessageId, MessageRow, MessageView, NewMessage, NotifyFormat, PeekState, QueueTotals, Refusal,

@@ -1,11 +1,11 @@
 //! Converts topics and subscriptions between protobuf and the state machine's types.
 
-use machine::GroupId;
-use proto::queue::v1::subscription::Endpoint as WireEndpoint;
-use proto::queue::v1::{
+use tercet_machine::GroupId;
+use tercet_proto::queue::v1::subscription::Endpoint as WireEndpoint;
+use tercet_proto::queue::v1::{
     self as wire, ContentFormat, FilterKind as WireFilter, RetryStrategy as WireStrategy,
 };
-use queue_core::{
+use tercet_queue_core::{
     FilterKind, Header, NotifyFormat, Publication, QueueAddress, Refusal, RetryStrategy, Secret,
     SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, SubscriptionStatus,
     TopicChanges, TopicStatus,

@@ -4,7 +4,7 @@
 //! other subtracts, so it must end at zero. This detects bugs and corruption; the hash chain of the
 //! journal detects tampering.
 
-use machine::mix_bits;
+use tercet_machine::mix_bits;
 
 /// `value` times an odd hash of `id`, modulo 2^128.
 pub(super) fn weighted(id: u128, value: i128) -> u128 {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use super::{Auditor, checksum, increment, tail_of};
 use crate::account::{Account, AccountBody, AccountKey};

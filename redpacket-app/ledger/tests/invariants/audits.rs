@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::limits::{AUDIT_STATEMENT_LINES, STATEMENT_TAIL_LINES};
-use ledger::{
+use proptest::prelude::*;
+use redpacket_ledger::limits::{AUDIT_STATEMENT_LINES, STATEMENT_TAIL_LINES};
+use redpacket_ledger::{
     Account, AccountKey, AuditCheckpoint, Currency, Discrepancy, Fen, HashedPage, IdempotencyKey,
     JournalEntry, JournalNumber, LedgerView, TransferId,
 };
-use machine::{Key, Layout};
-use proptest::prelude::*;
+use tercet_machine::{Key, Layout};
 
 use crate::buckets;
 use crate::shard::{
@@ -86,7 +86,7 @@ fn change_entry(rows: &mut Rows, number: JournalNumber, change: impl FnOnce(&mut
 }
 
 fn customer(account: u128) -> AccountKey {
-    AccountKey::Customer(ledger::AccountId(account))
+    AccountKey::Customer(redpacket_ledger::AccountId(account))
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_removed_entry_is_found() {
 fn a_changed_hash_breaks_the_chain() {
     let reported = audit_after(|rows| {
         change_row::<HashedPage>(rows, &row_key(tags::JOURNAL, &JournalNumber(3)), |page| {
-            page.hash = ledger::ChainHash([9; 32]);
+            page.hash = redpacket_ledger::ChainHash([9; 32]);
         });
     });
     // Neither this page's link to the previous page nor the next page's link to it is valid.
@@ -184,7 +184,8 @@ fn a_closed_account_with_money_is_found() {
         });
     });
     assert!(
-        reported.contains(&Discrepancy::ClosedNotEmpty { account: ledger::AccountId(EVE) }),
+        reported
+            .contains(&Discrepancy::ClosedNotEmpty { account: redpacket_ledger::AccountId(EVE) }),
         "{reported:?}"
     );
 }
@@ -231,15 +232,18 @@ fn lost_rows_of_an_account_are_found() {
     let reported = audit_after(|rows| drop(rows.remove(&deadline_key(rows))));
     assert_eq!(describe(&reported), ["hold 3 has no deadline", "deadlines"]);
     let reported = audit_after(|rows| drop(rows.remove(&statement_key(rows))));
-    let first =
-        Discrepancy::StatementDiffers { account: ledger::AccountId(ANN), number: JournalNumber(1) };
+    let first = Discrepancy::StatementDiffers {
+        account: redpacket_ledger::AccountId(ANN),
+        number: JournalNumber(1),
+    };
     assert_eq!(reported, [first, Discrepancy::ChecksumDiffers { what: "statements" }]);
     let reported = audit_after(|rows| {
         drop(rows.remove(&row_key(tags::PENDING_CREDIT, &pending_key(BEN, THERE, share(9, 1)))));
     });
     assert_eq!(describe(&reported), ["numbers of pending credits", "pending credits"]);
-    let reported =
-        audit_after(|rows| drop(rows.remove(&row_key(tags::PAID_PACKET, &ledger::PacketId(1)))));
+    let reported = audit_after(|rows| {
+        drop(rows.remove(&row_key(tags::PAID_PACKET, &redpacket_ledger::PacketId(1))));
+    });
     assert_eq!(describe(&reported), ["escrows", "paid packets", "packets"]);
     let reported =
         audit_after(|rows| drop(rows.remove(&row_key(tags::SUSPENSE_ITEM, &JournalNumber(5)))));
@@ -303,7 +307,7 @@ fn a_damaged_row_is_an_error_and_not_a_discrepancy() {
 
 #[test]
 fn a_changed_escrow_or_running_balance_is_found() {
-    let escrow = row_key(tags::ACCOUNT, &AccountKey::Escrow(ledger::PacketId(1)));
+    let escrow = row_key(tags::ACCOUNT, &AccountKey::Escrow(redpacket_ledger::PacketId(1)));
     let reported =
         audit_after(|rows| change_row::<Account>(rows, &escrow, |row| row.balance = Fen(201)));
     assert_eq!(reported[0], Discrepancy::ChecksumDiffers { what: "escrows" });

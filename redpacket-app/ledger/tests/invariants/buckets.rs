@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::{Effect, StoredResult};
-use machine::{Key, Layout, Reader, Writer};
+use redpacket_ledger::{Effect, StoredResult};
+use tercet_machine::{Key, Layout, Reader, Writer};
 
 use crate::shard::{ANN, BEN, HERE, Shard, hex_of, hold, post, tags, transfer};
 

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
-use ledger::{
+use proptest::prelude::*;
+use redpacket_ledger::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
+use redpacket_ledger::{
     AccountId, AccountKey, AuditCheckpoint, Currency, Effect, Fen, IdempotencyKey, JournalEntry,
     JournalNumber, LedgerRecord, Operation, PaymentId, PostHold, Refusal, StatementQuery,
     TransferId, VoidHold,
 };
-use machine::{DeliveryReply, GroupId, Layout, OutboxStream, SystemCommand};
-use proptest::prelude::*;
+use tercet_machine::{DeliveryReply, GroupId, Layout, OutboxStream, SystemCommand};
 
 use crate::shard::{
     ANN, BEN, DAN, EVE, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, add_pending, booked,
@@ -48,7 +48,7 @@ impl ShardPair {
         number: u32,
         account: u128,
         fen: i64,
-    ) -> ledger::OperationResult {
+    ) -> redpacket_ledger::OperationResult {
         let target = other(source);
         self.at(source).apply(credit(
             share(u128::from(source.0), number),
@@ -245,9 +245,9 @@ fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
     let forged = LedgerRecord::Payment {
         source: GroupId(9),
         payment_id: PaymentId::Share(share(1, 2)),
-        from: ledger::AccountId(ANN),
-        account: ledger::AccountId(BEN),
-        money: ledger::Money::cny(5),
+        from: redpacket_ledger::AccountId(ANN),
+        account: redpacket_ledger::AccountId(BEN),
+        money: redpacket_ledger::Money::cny(5),
         code: 0,
         memo: 0,
         serial: 2,
@@ -274,7 +274,7 @@ fn a_payment_that_differs_from_the_sent_one_is_found() {
     let entry = pair.shards[&THERE].view().entry_of(key(1)).expect("rows decode").expect("booked");
     for (received, is_sent) in [
         (entry, true),
-        (JournalEntry { money: ledger::Money::cny(11), ..entry }, false),
+        (JournalEntry { money: redpacket_ledger::Money::cny(11), ..entry }, false),
         (JournalEntry { serial: 2, ..entry }, false),
         (JournalEntry { key: key(2), ..entry }, false),
     ] {
@@ -305,7 +305,7 @@ fn a_cross_shard_transfer_is_applied_once_and_is_in_both_statements() {
     // The change, the balance and the code of the newest line of a statement.
     let line = |pair: &mut ShardPair, group, account| {
         let page = pair.at(group).view().statement(
-            ledger::AccountId(account),
+            redpacket_ledger::AccountId(account),
             &StatementQuery { limit: 1, ..StatementQuery::default() },
         );
         page.expect("statement rows decode")
@@ -344,7 +344,7 @@ fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
         (0, 0)
     );
     let statement = pair.at(HERE).view().statement(
-        ledger::AccountId(ANN),
+        redpacket_ledger::AccountId(ANN),
         &StatementQuery { limit: 4, ..StatementQuery::default() },
     );
     let codes: Vec<u16> = statement
@@ -365,14 +365,17 @@ fn a_reversal_to_a_closed_account_becomes_a_suspense_item() {
     pair.at(HERE).apply(fund(30, SHOP, 10)).expect("funded");
     pair.at(HERE).apply(cross_shard_transfer(20, SHOP, NOBODY, THERE, 10)).expect("sent");
     pair.at(HERE)
-        .apply(ledger::Operation::CloseAccount(ledger::AccountId(SHOP)))
+        .apply(redpacket_ledger::Operation::CloseAccount(redpacket_ledger::AccountId(SHOP)))
         .expect("the empty account is closed");
     pair.deliver_all();
     let suspended =
         pair.at(HERE).view().suspense_items(JournalNumber(0), 10).expect("suspense rows decode");
     let actual: Vec<_> =
         suspended.iter().map(|(_, credit)| (credit.payment_id, credit.reason)).collect();
-    assert_eq!(actual, [(PaymentId::Reversal(ledger::TransferId(20)), Refusal::CreditClosed)]);
+    assert_eq!(
+        actual,
+        [(PaymentId::Reversal(redpacket_ledger::TransferId(20)), Refusal::CreditClosed)]
+    );
     pair.check();
     let number = suspended[0].0.0;
     pair.at(HERE).apply(retry(31, number, BEN)).expect("the retry credits the account");

@@ -4,11 +4,11 @@
 //! that is not booked yet. A suspense item is money that could not be credited.
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     AccountId, Effect, Fen, IdempotencyKey, JournalNumber, LedgerRecord, Operation, OrderId,
     PacketId, PaidPacket, Refusal,
 };
-use machine::{GroupId, Layout, TimestampMs};
+use tercet_machine::{GroupId, Layout, TimestampMs};
 
 use crate::shard::{
     ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, add_pending, booked, credit, open, pay, pending_key,
@@ -183,7 +183,7 @@ fn a_suspense_item_can_be_retried_once() {
     assert_eq!(shard.host.machine().counts().suspense_items, 2);
     shard.check();
     assert_eq!(shard.apply(retry(20, 3, NOBODY)), refused(Refusal::CreditUnknown));
-    shard.apply(open(NOBODY, ledger::Currency::CNY)).expect("the account is opened");
+    shard.apply(open(NOBODY, redpacket_ledger::Currency::CNY)).expect("the account is opened");
     assert_eq!(shard.apply(retry(20, 3, NOBODY)), booked(5));
     assert_eq!(shard.apply(retry(20, 3, NOBODY)), booked(5));
     assert_eq!(shard.apply(retry(21, 3, NOBODY)), refused(Refusal::SuspenseItemUnknown));

@@ -2,11 +2,11 @@
 //! `golden_bytes.rs`, so that no stored format changes by accident.
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     BatchItem, Command, DueHold, Effect, JournalNumber, LedgerRecord, Operation, PaymentId,
     Refusal, Reply, ReplyBody, TransferId,
 };
-use machine::{DenseKeyRange, Layout, Machine as _, TimestampMs};
+use tercet_machine::{DenseKeyRange, Layout, Machine as _, TimestampMs};
 
 use crate::golden_bytes::{COMMANDS, RECORDS, REPLIES, ROWS};
 use crate::shard::{
@@ -18,7 +18,7 @@ use crate::shard::{
 fn commands() -> Vec<Command> {
     let operations = [
         open(ANN, USD),
-        Operation::CloseAccount(ledger::AccountId(ANN)),
+        Operation::CloseAccount(redpacket_ledger::AccountId(ANN)),
         fund(1, ANN, 1_000),
         withdraw(2, ANN, 10),
         transfer(3, ANN, BEN, 20),
@@ -39,8 +39,8 @@ fn commands() -> Vec<Command> {
         |is_linked, operation| BatchItem { is_linked, is_first_attempt: !is_linked, operation };
     let due = DueHold {
         hold: TransferId(4),
-        debit: ledger::AccountId(ANN),
-        credit: ledger::AccountKey::Customer(ledger::AccountId(BEN)),
+        debit: redpacket_ledger::AccountId(ANN),
+        credit: redpacket_ledger::AccountKey::Customer(redpacket_ledger::AccountId(BEN)),
     };
     let others = [
         Command::Batch(vec![item(true, settle(1)), item(false, settle(2))]),
@@ -99,9 +99,9 @@ fn payment(payment_id: PaymentId) -> LedgerRecord {
     LedgerRecord::Payment {
         source: HERE,
         payment_id,
-        from: ledger::AccountId(ANN),
-        account: ledger::AccountId(BEN),
-        money: ledger::Money::cny(100),
+        from: redpacket_ledger::AccountId(ANN),
+        account: redpacket_ledger::AccountId(BEN),
+        money: redpacket_ledger::Money::cny(100),
         code: 7,
         memo: 5,
         serial: 300,
@@ -112,7 +112,7 @@ fn payment(payment_id: PaymentId) -> LedgerRecord {
 #[test]
 fn outbox_records_have_golden_bytes() {
     let records = [
-        LedgerRecord::PacketPaid { group: HERE, packet: ledger::PacketId(8) },
+        LedgerRecord::PacketPaid { group: HERE, packet: redpacket_ledger::PacketId(8) },
         payment(PaymentId::Share(share(8, 1))),
         payment(PaymentId::Transfer(TransferId(9))),
         payment(PaymentId::Reversal(TransferId(9))),
@@ -128,8 +128,8 @@ fn outbox_records_have_golden_bytes() {
 fn rows_have_golden_bytes() {
     let mut shard = Shard::empty(HERE);
     for operation in [
-        open(ANN, ledger::Currency::CNY),
-        open(BEN, ledger::Currency::CNY),
+        open(ANN, redpacket_ledger::Currency::CNY),
+        open(BEN, redpacket_ledger::Currency::CNY),
         fund(1, ANN, 1_000),
         hold(4, ANN, BEN, 30, 60_000),
         hold_for(12, ANN, (BEN, THERE), 30, 60_000),
@@ -185,7 +185,7 @@ fn refusal_numbers_never_change() {
 
 #[test]
 fn entry_kind_numbers_never_change() {
-    use ledger::EntryKind as K;
+    use redpacket_ledger::EntryKind as K;
     let golden = [
         K::Funded,
         K::Withdrawn,
@@ -203,7 +203,7 @@ fn entry_kind_numbers_never_change() {
 #[test]
 fn dense_key_range_never_changes() {
     assert_eq!(
-        ledger::LedgerMachine::DENSE_KEYS,
+        redpacket_ledger::LedgerMachine::DENSE_KEYS,
         Some(DenseKeyRange { first_byte: 0x14, key_bytes: 9, is_append_only: true })
     );
 }

@@ -1,7 +1,7 @@
 //! Tests of holds and of frozen accounts. A hold reserves money until it is posted (paid), voided
 //! (cancelled) or expired. A `Tick` command releases the money of expired holds.
 
-use ledger::{
+use redpacket_ledger::{
     AccountId, AccountKey, AccountStatus, Effect, Fen, IdempotencyKey, JournalNumber, Operation,
     Refusal, RestrictAccount, SetSpendingLimit, TransferId,
 };
@@ -147,7 +147,7 @@ fn a_hold_expires_at_its_deadline_and_a_tick_releases_the_money() {
 
 #[test]
 fn a_tick_skips_holds_that_have_not_expired() {
-    use ledger::{Command, DueHold, ReplyBody};
+    use redpacket_ledger::{Command, DueHold, ReplyBody};
     let mut shard = Shard::with_accounts(HERE);
     shard.apply(hold(2, ANN, BEN, 800, 1_000)).expect("held");
     let due = |hold, debit, credit| DueHold {

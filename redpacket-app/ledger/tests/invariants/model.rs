@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{
+use redpacket_ledger::{
     AccountId, AccountKey, CreditShare, CrossShardTransfer, Effect, ExternalTransfer, Fen, Hold,
     IdempotencyKey, Operation, PayPacket, PostHold, RefundPacket, Refusal, RestrictAccount,
     VoidHold,
 };
-use machine::GroupId;
+use tercet_machine::GroupId;
 
 type ModelResult = Result<&'static str, Refusal>;
 

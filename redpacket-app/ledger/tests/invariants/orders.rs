@@ -1,17 +1,17 @@
 //! Orders of merchants: placed, paid, closed and refunded.
 
 use bytes::Bytes;
-use ledger::limits::{
+use proptest::prelude::*;
+use redpacket_ledger::limits::{
     MAX_AMOUNT_FEN, MAX_CODE, MAX_ORDER_LIFETIME_MS, MAX_ORDER_NUMBER_BYTES,
     MAX_PASSWORD_HASH_BYTES,
 };
-use ledger::{
+use redpacket_ledger::{
     AccountId, Command, Currency, Effect, EntryKind, Fen, JournalNumber, LedgerRecord, Money,
     ORDER_EVENTS, Operation, OperationResult, Order, OrderId, OrderPayment, OrderState,
     PAYMENT_CODE, PasswordHash, Refusal, SetPasswordHash, StatementQuery,
 };
-use machine::{Destination, GroupId, Layout, OutboxStream, TimestampMs};
-use proptest::prelude::*;
+use tercet_machine::{Destination, GroupId, Layout, OutboxStream, TimestampMs};
 
 use crate::cross_shard::ShardPair;
 use crate::shard::{
@@ -51,9 +51,9 @@ fn shard() -> Shard {
         place(2, SHOP, 200),
         place(3, SHOP, 200),
         close_order(3, SHOP),
-        Operation::OpenAccount(ledger::OpenAccount {
+        Operation::OpenAccount(redpacket_ledger::OpenAccount {
             account: AccountId(KIOSK),
-            kind: ledger::CustomerKind::Merchant,
+            kind: redpacket_ledger::CustomerKind::Merchant,
             currency: Currency::CNY,
         }),
         fund(13, BEN, 500),
@@ -109,7 +109,7 @@ fn with_reserved_code(operation: Operation) -> Operation {
 fn password_hash(account: u128, previous: &str, password_hash: &'static str) -> Operation {
     let previous_hash = PasswordHash(Bytes::copy_from_slice(previous.as_bytes()));
     let previous = if previous.is_empty() {
-        ledger::Fingerprint::default()
+        redpacket_ledger::Fingerprint::default()
     } else {
         previous_hash.fingerprint()
     };
@@ -414,7 +414,7 @@ fn a_password_hash_is_replaced_only_with_the_fingerprint_of_the_previous_one() {
     assert_eq!(stored_hash(&shard), None);
     let long = SetPasswordHash {
         account: AccountId(ANN),
-        previous: ledger::Fingerprint::default(),
+        previous: redpacket_ledger::Fingerprint::default(),
         hash: Bytes::from(vec![0; MAX_PASSWORD_HASH_BYTES + 1]),
     };
     let table = [

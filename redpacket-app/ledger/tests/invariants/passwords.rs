@@ -1,8 +1,8 @@
 //! The counters that limit attempts at payment passwords. A counter for an unknown username takes
 //! one of a fixed number of slots, and evicts the previous counter in that slot.
 
-use ledger::limits::{PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
-use ledger::{AccountId, Effect, Operation, OperationResult, PasswordCheck, Refusal};
+use redpacket_ledger::limits::{PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
+use redpacket_ledger::{AccountId, Effect, Operation, OperationResult, PasswordCheck, Refusal};
 
 use crate::shard::{ANN, BEN, HERE, Shard, UNLINKED, hex, refused};
 

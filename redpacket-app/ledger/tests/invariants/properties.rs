@@ -1,15 +1,15 @@
 //! Property tests with random operations. The state machine must match the reference model in
 //! `model.rs`, and every audit must succeed.
 
-use ledger::limits::MAX_KEYS_PER_OPERATION;
-use ledger::{
+use proptest::prelude::*;
+use redpacket_ledger::limits::MAX_KEYS_PER_OPERATION;
+use redpacket_ledger::{
     BatchItem, Command, Currency, Effect, LedgerMachine, Operation, OperationResult, Reply,
 };
-use machine::{
+use tercet_machine::{
     Answer as HostAnswer, EntryWriter, GroupId, Host, Layout, LogIndex, Machine as _, MemoryStore,
     RequestId, TimestampMs,
 };
-use proptest::prelude::*;
 
 use crate::model::{Model, effect_name};
 use crate::shard::{
@@ -249,7 +249,7 @@ fn apply_in_batches(
     let (mut pending, mut answers) = (Vec::new(), Vec::new());
     for (position, command) in commands.iter().enumerate() {
         let mut entry = EntryWriter::default();
-        entry.push(RequestId::NONE, &machine::Command::Machine(command.to_bytes()));
+        entry.push(RequestId::NONE, &tercet_machine::Command::Machine(command.to_bytes()));
         let at = position as u64 + 1;
         pending.push((LogIndex(at), entry.finish(TimestampMs(at * 10), at)));
         if ends_batch(position) || position + 1 == commands.len() {

@@ -2,15 +2,15 @@
 //! orders and passwords are tested in `orders.rs` and `passwords.rs`.
 
 use bytes::Bytes;
-use ledger::limits::{
+use redpacket_ledger::limits::{
     MAX_AMOUNT_FEN, MAX_BALANCE_FEN, MAX_BATCH_ITEMS, MAX_CURRENCIES, MAX_DETAILS_BYTES,
     MAX_HOLD_MS, MAX_PENDING_CREDITS_PER_ACCOUNT, MAX_TICK_HOLDS,
 };
-use ledger::{
+use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Command, Currency, DueHold, Money, Operation,
     OperationResult, Refusal, ReplyBody, TransferId,
 };
-use machine::{GroupId, Layout};
+use tercet_machine::{GroupId, Layout};
 
 use crate::shard::{
     ANN, BEN, DAN, EVE, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, USD,
@@ -269,8 +269,8 @@ fn an_account_can_be_closed_only_when_it_is_empty() {
             refused(Refusal::HasLivePackets),
         ),
         (vec![refund(3, BEN, 10)], refused(Refusal::BalanceNotZero)),
-        (vec![withdraw(24, BEN, 10)], Ok(ledger::Effect::Closed)),
-        (vec![], Ok(ledger::Effect::Closed)),
+        (vec![withdraw(24, BEN, 10)], Ok(redpacket_ledger::Effect::Closed)),
+        (vec![], Ok(redpacket_ledger::Effect::Closed)),
     ];
     for (setup, expected) in table {
         for operation in setup {
@@ -286,10 +286,13 @@ fn currencies_and_pending_credits_are_limited() {
     let mut shard = Shard::empty(HERE);
     for number in 0..MAX_CURRENCIES {
         let code = u16::try_from(number).expect("few currencies");
-        assert_eq!(shard.apply(open(number as u128, Currency(code))), Ok(ledger::Effect::Opened));
+        assert_eq!(
+            shard.apply(open(number as u128, Currency(code))),
+            Ok(redpacket_ledger::Effect::Opened)
+        );
     }
     assert_eq!(shard.apply(open(99, Currency(999))), refused(Refusal::TooManyCurrencies));
-    assert_eq!(shard.apply(open(99, Currency(3))), Ok(ledger::Effect::Opened));
+    assert_eq!(shard.apply(open(99, Currency(3))), Ok(redpacket_ledger::Effect::Opened));
 
     let mut shard = Shard::with_accounts(HERE);
     let credits: Vec<_> = (0..MAX_PENDING_CREDITS_PER_ACCOUNT)
@@ -304,7 +307,7 @@ fn currencies_and_pending_credits_are_limited() {
     shard
         .apply(Operation::RemovePendingCredit(crate::shard::pending_key(BEN, THERE, share(7, 0))))
         .expect("the pending credit is removed");
-    assert_eq!(shard.apply(one_more), Ok(ledger::Effect::PendingCreditAdded));
+    assert_eq!(shard.apply(one_more), Ok(redpacket_ledger::Effect::PendingCreditAdded));
     shard.check();
 }
 

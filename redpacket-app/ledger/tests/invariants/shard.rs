@@ -2,7 +2,7 @@
 //! constructors for operations.
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     Account, AccountId, AccountKey, AddPendingCredit, BatchItem, CloseOrder, Command, CreditShare,
     CrossShardTransfer, Currency, CustomerKind, Effect, ExternalTransfer, Fen, Hold, JournalNumber,
     LedgerMachine, LedgerView, Money, OpenAccount, Operation, OperationResult, OrderId, PacketId,
@@ -10,7 +10,7 @@ use ledger::{
     Refusal, Reply, ReplyBody, RestrictAccount, RetrySuspenseItem, SetSpendingLimit, ShardAudit,
     ShareId, Transfer, TransferId, VoidHold,
 };
-use machine::{
+use tercet_machine::{
     Answer as HostAnswer, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex,
     MemoryStore, RequestId, SystemCommand, TimestampMs,
 };
@@ -113,7 +113,7 @@ impl Shard {
     pub(crate) fn system(&mut self, system: SystemCommand) -> Bytes {
         self.index += 1;
         let mut entry = EntryWriter::default();
-        entry.push(RequestId::NONE, &machine::Command::System(system));
+        entry.push(RequestId::NONE, &tercet_machine::Command::System(system));
         let entry = (LogIndex(self.index), entry.finish(TimestampMs(self.now), 0));
         let outcome = self.host.apply(&[entry], &self.store).expect("rows in memory can be read");
         self.store.commit(&outcome.rows);
@@ -125,7 +125,7 @@ impl Shard {
 
     /// Applies a `Tick` for the expired holds, as the leader does. Returns how many holds it ended.
     pub(crate) fn tick(&mut self) -> u32 {
-        use machine::Machine as _;
+        use tercet_machine::Machine as _;
         let due = self
             .host
             .machine()

@@ -1,8 +1,10 @@
 //! Spending limits: how much an account may pay for packets and orders, per payment and per day.
 
-use ledger::{AccountId, Command, Effect, Fen, Operation, RefundPacket, Refusal, SpendingLimit};
-use machine::{Layout, TimestampMs};
 use proptest::prelude::*;
+use redpacket_ledger::{
+    AccountId, Command, Effect, Fen, Operation, RefundPacket, Refusal, SpendingLimit,
+};
+use tercet_machine::{Layout, TimestampMs};
 
 use crate::cross_shard::ShardPair;
 use crate::shard::{

@@ -1,11 +1,13 @@
 //! Account statements and reads of the journal.
 
-use ledger::limits::{MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES};
-use ledger::{
+use proptest::prelude::*;
+use redpacket_ledger::limits::{
+    MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES,
+};
+use redpacket_ledger::{
     AccountId, Command, EntryKind, Fen, JournalNumber, ReplyBody, StatementOrder, StatementQuery,
 };
-use machine::TimestampMs;
-use proptest::prelude::*;
+use tercet_machine::TimestampMs;
 
 use crate::shard::{
     ANN, BEN, HERE, SHOP, Shard, UNLINKED, credit, fund, open, pay, refund, share, tags, transfer,
@@ -170,7 +172,7 @@ fn account_rows_and_memory_do_not_grow_with_transfers_or_accounts() {
     let max_account_bytes = largest_row(&shard, tags::ACCOUNT) + STATEMENT_TAIL_BYTES;
     let state_bytes = largest_row(&shard, tags::STATE);
     for id in 1_000..1_200 {
-        shard.apply(open(id, ledger::Currency::CNY)).expect("the account is new");
+        shard.apply(open(id, redpacket_ledger::Currency::CNY)).expect("the account is new");
         shard.apply(transfer(id, ANN, id, 1)).expect("the balance is sufficient");
     }
     assert!(largest_row(&shard, tags::ACCOUNT) <= max_account_bytes);

@@ -1,13 +1,13 @@
 //! Transfers, batches and chains. A chain consists of linked items of a batch, which are applied as
 //! a whole or not at all.
 
-use ledger::limits::MAX_JOURNAL_PAGE_ENTRIES;
-use ledger::{
+use redpacket_ledger::limits::MAX_JOURNAL_PAGE_ENTRIES;
+use redpacket_ledger::{
     AccountKey, BatchItem, ChainHash, Command, Currency, Effect, Fen, HashedPage, JournalNumber,
     Refusal, ReplyBody, shard_for,
 };
-use machine::{EntryWriter, GroupId, Layout, LogIndex, RequestId, TimestampMs};
 use sha2::{Digest, Sha256};
+use tercet_machine::{EntryWriter, GroupId, Layout, LogIndex, RequestId, TimestampMs};
 
 use crate::shard::{
     ANN, BEN, HERE, LINKED, NOBODY, SHOP, Shard, THERE, UNLINKED, add_pending, booked,
@@ -194,7 +194,7 @@ fn commands_of_a_log_entry_share_journal_pages() {
     let mut entry = EntryWriter::default();
     for id in [2, 3] {
         let command = Command::Single(transfer(id, ANN, BEN, 4));
-        entry.push(RequestId::NONE, &machine::Command::Machine(command.to_bytes()));
+        entry.push(RequestId::NONE, &tercet_machine::Command::Machine(command.to_bytes()));
     }
     let entries = [(LogIndex(90), entry.finish(TimestampMs(5_000), 0))];
     let outcome = shard.host.apply(&entries, &shard.store).expect("rows in memory can be read");
@@ -237,15 +237,15 @@ fn accounts_move_only_to_a_new_shard() {
     let groups = [GroupId(1), GroupId(2), GroupId(3)];
     let extended_groups = [GroupId(4), GroupId(3), GroupId(2), GroupId(1)];
     let mut counts = [0_u32; 5];
-    for account in (0..4_000_u128).map(|n| ledger::AccountId(n << 64 | n)) {
+    for account in (0..4_000_u128).map(|n| redpacket_ledger::AccountId(n << 64 | n)) {
         let (before, after) = (shard_for(account, &groups), shard_for(account, &extended_groups));
         assert!(after == before || after == GroupId(4));
         counts[usize::try_from(after.0).expect("few groups")] += 1;
     }
     assert!(counts[1..].iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
-    assert_eq!(shard_for(ledger::AccountId(1), &[]), GroupId::DIRECTORY);
+    assert_eq!(shard_for(redpacket_ledger::AccountId(1), &[]), GroupId::DIRECTORY);
     let golden_groups: Vec<u32> =
-        (0..12).map(|n| shard_for(ledger::AccountId(n), &groups).0).collect();
+        (0..12).map(|n| shard_for(redpacket_ledger::AccountId(n), &groups).0).collect();
     assert_eq!(golden_groups, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
 }
 

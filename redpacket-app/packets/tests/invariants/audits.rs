@@ -5,8 +5,8 @@ use bilrost::{Message as _, OwnedMessage as _};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use machine::MemoryStore;
-use packets::{Command, PacketTerms, UserId, audit};
+use redpacket_packets::{Command, PacketTerms, UserId, audit};
+use tercet_machine::MemoryStore;
 
 use crate::group::{TestGroup, direct, exclusive, lucky, register};
 

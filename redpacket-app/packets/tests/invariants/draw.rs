@@ -1,8 +1,8 @@
 //! How a packet's money is divided into shares: the limits and the fairness of the random amounts.
 
-use packets::limits::{MAX_SHARE_FEN, MAX_SHARES};
-use packets::{Fen, bounds, draw_equal, draw_lucky};
 use proptest::prelude::*;
+use redpacket_packets::limits::{MAX_SHARE_FEN, MAX_SHARES};
+use redpacket_packets::{Fen, bounds, draw_equal, draw_lucky};
 
 /// Draws all shares of a packet.
 fn draw_all(total: i64, shares: u16, seed: u64) -> Vec<i64> {

@@ -1,9 +1,11 @@
 //! Expiry and refunds of packets. The leader proposes a `Tick`, which closes expired packets.
 
-use machine::{Machine, TimestampMs};
-use packets::limits::{DEFAULT_LIFETIME_MS, MAX_TICK_PACKETS};
-use packets::lists::ListCursor;
-use packets::{Command, Fen, PacketId, PacketPhase, Refund, Refusal, Reply, audit, read, sweep};
+use redpacket_packets::limits::{DEFAULT_LIFETIME_MS, MAX_TICK_PACKETS};
+use redpacket_packets::lists::ListCursor;
+use redpacket_packets::{
+    Command, Fen, PacketId, PacketPhase, Refund, Refusal, Reply, audit, read, sweep,
+};
+use tercet_machine::{Machine, TimestampMs};
 
 use crate::group::{SENDER, START, TestGroup, account, lucky};
 

@@ -3,12 +3,12 @@
 
 use std::fmt::Write as _;
 
-use machine::{GroupId, Layout, Machine as _, TimestampMs};
-use packets::retention::SettledPacket;
-use packets::{
+use redpacket_packets::retention::SettledPacket;
+use redpacket_packets::{
     AccountId, ChatId, Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, Refund, Refusal,
     Reply, UserId,
 };
+use tercet_machine::{GroupId, Layout, Machine as _, TimestampMs};
 
 use crate::group::{
     CHAT, TestGroup, direct, exclusive, login, lucky, open, orphaned_payment, password, put_login,
@@ -207,5 +207,5 @@ fn refusal_numbers_never_change() {
 
 #[test]
 fn dense_key_range_never_changes() {
-    assert_eq!(packets::PacketsMachine::DENSE_KEYS, None);
+    assert_eq!(redpacket_packets::PacketsMachine::DENSE_KEYS, None);
 }

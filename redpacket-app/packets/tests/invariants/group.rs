@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
-use packets::limits::DEFAULT_LIFETIME_MS;
-use packets::{
+use redpacket_packets::limits::DEFAULT_LIFETIME_MS;
+use redpacket_packets::{
     AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
     OrphanedPayment, PacketId, PacketPasswordHash, PacketTerms, PacketType, PacketsMachine,
     Passkey, Refusal, Reply, UserId, audit, audit_since, retention,
 };
+use tercet_machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 pub(crate) const CHAT: ChatId = ChatId(0xc0);

@@ -1,8 +1,8 @@
 //! The transfer ids that are derived from a packet id, and the assignment of packets to Raft
 //! groups.
 
-use machine::GroupId;
-use packets::{OrderId, PacketId, TransferId, credit_id, group_for, refund_id};
+use redpacket_packets::{OrderId, PacketId, TransferId, credit_id, group_for, refund_id};
+use tercet_machine::GroupId;
 
 fn packet(number: u128) -> PacketId {
     PacketId::of_order(OrderId(number << 8))

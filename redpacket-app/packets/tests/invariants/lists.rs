@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use machine::MemoryStore;
-use packets::limits::{DEFAULT_LIFETIME_MS, MAX_PAGE_ITEMS};
-use packets::lists::{self, ListCursor, ListPage};
-use packets::read;
-use packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
+use redpacket_packets::limits::{DEFAULT_LIFETIME_MS, MAX_PAGE_ITEMS};
+use redpacket_packets::lists::{self, ListCursor, ListPage};
+use redpacket_packets::read;
+use redpacket_packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
+use tercet_machine::MemoryStore;
 
 use crate::group::{CHAT, SENDER, TestGroup, direct, lucky, order};
 

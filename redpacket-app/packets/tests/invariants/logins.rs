@@ -1,7 +1,7 @@
 //! A login (a user's credentials and sessions) is replaced only by its next revision, and usernames
 //! are unique.
 
-use packets::{Login, Refusal, Reply, UserId, read};
+use redpacket_packets::{Login, Refusal, Reply, UserId, read};
 
 use crate::group::{TestGroup, login, put_login};
 

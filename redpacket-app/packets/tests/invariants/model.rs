@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use machine::TimestampMs;
-use packets::{
+use redpacket_packets::{
     Command, Fen, OrphanedPayment, PacketId, PacketTerms, PacketType, Refund, Refusal, Reply,
     UserId, bounds, check_terms,
 };
+use tercet_machine::TimestampMs;
 
 #[derive(Debug)]
 struct ModelClaim {

@@ -2,9 +2,9 @@
 //! the transfer of a claimed share to its user's account. The luckiest user of a packet is the one
 //! with the largest random share.
 
-use packets::limits::CREDIT_RETRY_MS;
-use packets::read::{self, GrabResult};
-use packets::{
+use redpacket_packets::limits::CREDIT_RETRY_MS;
+use redpacket_packets::read::{self, GrabResult};
+use redpacket_packets::{
     Command, Credit, CreditState, Fen, PacketPhase, PacketTerms, PacketType, Reply, UserId, sweep,
 };
 
@@ -29,7 +29,9 @@ fn exactly_one_hundred_of_fifty_thousand_opens_get_a_share() {
                     "a repeated open returns the same share"
                 );
             }
-            Err(refusal) => assert_eq!((refusal, opened), (packets::Refusal::SoldOut, 100)),
+            Err(refusal) => {
+                assert_eq!((refusal, opened), (redpacket_packets::Refusal::SoldOut, 100));
+            }
         }
     }
     assert_eq!((opened, sum), (100, Fen(1_000_000)));
@@ -46,7 +48,7 @@ fn a_repeated_open_always_returns_the_same_share() {
     assert!(group.open(packet, 3).is_ok());
     assert_eq!(group.run(&open(packet, 2)), first, "the share is kept after the packet sold out");
     assert_eq!(group.run(&Command::MarkCredited { packet, share: 1 }), Reply::Done);
-    group.advance(2 * packets::limits::MAX_LIFETIME_MS);
+    group.advance(2 * redpacket_packets::limits::MAX_LIFETIME_MS);
     assert_eq!(group.run(&open(packet, 2)), first, "the share is kept after the expiry");
     group.check();
 }
@@ -88,8 +90,8 @@ fn a_packet_with_a_single_share_has_no_luckiest_user() {
 fn only_named_users_can_open_an_exclusive_packet() {
     let mut group = TestGroup::with_users(4);
     let packet = group.send(exclusive(1, &[2, 3], 200));
-    assert_eq!(group.open(packet, 4), Err(packets::Refusal::NotRecipient));
-    assert_eq!(group.open(packet, 1), Err(packets::Refusal::NotRecipient));
+    assert_eq!(group.open(packet, 4), Err(redpacket_packets::Refusal::NotRecipient));
+    assert_eq!(group.open(packet, 1), Err(redpacket_packets::Refusal::NotRecipient));
     assert_eq!(group.open(packet, 3).map(|credit| credit.fen), Ok(Fen(100)));
     assert_eq!(group.open(packet, 2).map(|credit| credit.fen), Ok(Fen(100)));
     group.check();
@@ -142,8 +144,8 @@ fn a_grab_predicts_the_result_of_an_open_and_changes_nothing() {
     assert_eq!(group.store, rows_before);
     let credit = group.open(packet, 2).expect("a share is left");
     assert_eq!(grab(&group, 2), GrabResult::Claimed(credit));
-    assert_eq!(grab(&group, 3), GrabResult::Refused(packets::Refusal::SoldOut));
-    assert_eq!(grab(&group, 9), GrabResult::Refused(packets::Refusal::UserUnknown));
+    assert_eq!(grab(&group, 3), GrabResult::Refused(redpacket_packets::Refusal::SoldOut));
+    assert_eq!(grab(&group, 9), GrabResult::Refused(redpacket_packets::Refusal::UserUnknown));
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Refunds of orphaned payments. A payment is orphaned if its packet was never created, because
 //! the outbox record for it was lost. `RefundOrphanedPayment` then creates a closed packet instead.
 
-use machine::Machine;
-use packets::limits::DEFAULT_LIFETIME_MS;
-use packets::{Command, Fen, PacketId, Refund, Refusal, Reply, read, sweep};
+use redpacket_packets::limits::DEFAULT_LIFETIME_MS;
+use redpacket_packets::{Command, Fen, PacketId, Refund, Refusal, Reply, read, sweep};
+use tercet_machine::Machine;
 
 use crate::group::{SENDER, TestGroup, account, lucky, orphaned_payment};
 

@@ -2,12 +2,14 @@
 //! audit must be clean, and the result must not depend on batches or restarts.
 
 use bytes::Bytes;
-use machine::{
+use proptest::prelude::*;
+use redpacket_packets::{
+    Command, OpenPacket, PacketId, PacketTerms, PacketType, PacketsMachine, UserId,
+};
+use tercet_machine::{
     Answer, Command as EntryCommand, EntryWriter, Host, Layout, LogIndex, MemoryStore, RequestId,
     TimestampMs,
 };
-use packets::{Command, OpenPacket, PacketId, PacketTerms, PacketType, PacketsMachine, UserId};
-use proptest::prelude::*;
 
 use crate::group::{
     CHAT, GROUP, START, TestGroup, direct, exclusive, lucky, order, orphaned_payment, terms,

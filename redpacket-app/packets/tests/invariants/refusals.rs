@@ -1,10 +1,10 @@
 //! Every refusal, and the commands that cause it.
 
-use packets::limits::{
+use redpacket_packets::limits::{
     DEFAULT_LIFETIME_MS, MAX_CHAT_MEMBERS, MAX_COVER_BYTES, MAX_GREETING_BYTES, MAX_LIFETIME_MS,
     MAX_NAME_BYTES, MAX_TOTAL_FEN,
 };
-use packets::{
+use redpacket_packets::{
     AccountId, ChatId, Command, Fen, OpenPacket, OrphanedPayment, PacketId, PacketTerms,
     PacketType, Refusal, Reply, UserId,
 };

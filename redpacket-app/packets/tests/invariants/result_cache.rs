@@ -1,6 +1,6 @@
 //! The cache for those results of opening a packet that can never change.
 
-use packets::{CachedResult, PacketId, Refusal, ResultCache, UserId, read};
+use redpacket_packets::{CachedResult, PacketId, Refusal, ResultCache, UserId, read};
 
 use crate::group::{TestGroup, lucky};
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use packets::limits::MAX_DROP_PACKETS;
-use packets::retention::{self, SettledPacket};
-use packets::{Command, PacketTerms, Refusal, Reply, UserId, read};
+use redpacket_packets::limits::MAX_DROP_PACKETS;
+use redpacket_packets::retention::{self, SettledPacket};
+use redpacket_packets::{Command, PacketTerms, Refusal, Reply, UserId, read};
 
 use crate::group::{TestGroup, lucky, open, orphaned_payment};
 
-fn drop_anyway(packet: packets::PacketId, taken: u16) -> Command {
+fn drop_anyway(packet: redpacket_packets::PacketId, taken: u16) -> Command {
     let packets = vec![SettledPacket { packet, taken, luckiest: None }];
     Command::DropPackets { packets, audited: BTreeMap::new() }
 }

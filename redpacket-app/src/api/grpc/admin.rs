@@ -1,24 +1,22 @@
-//! The gRPC service `Admin`, with which operators read a node's status, transfer leadership, run
-//! audits and compare replicas.
+//! The gRPC service `Admin`, with which operators read a node's status, transfer leadership and
+//! compare replicas.
 
 use std::time::Duration;
 
-use machine::GroupId;
-use proto::admin::v1::admin_server::Admin;
-use proto::admin::v1::{
-    AuditItem, AuditReply, AuditRequest, GroupHash, OutboxBacklog, OutboxStatusReply,
-    OutboxStatusRequest, QueuesReply, QueuesRequest, StateHashReply, StateHashRequest, StatusReply,
-    StatusRequest, TransferLeaderReply, TransferLeaderRequest,
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::admin_server::Admin;
+use tercet_proto::admin::v1::{
+    GroupHash, OutboxBacklog, OutboxStatusReply, OutboxStatusRequest, QueuesReply, QueuesRequest,
+    StateHashReply, StateHashRequest, StatusReply, StatusRequest, TransferLeaderReply,
+    TransferLeaderRequest,
 };
-use proto::outcome::{Hint, not_applied, refused, unknown};
+use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
-use super::convert::packet_status;
 use super::service::ApiService;
 use crate::api::health::{self, node_name};
 use crate::app::App;
-use crate::audit::JobState;
 use crate::failure::RequestError;
 
 /// Longest wait for a new leader.
@@ -43,12 +41,6 @@ impl Admin for ApiService {
         transferred.map_err(|reason| not_applied(&reason, Hint::default()))?;
         let leader = wait_for_new_leader(app, group).await?;
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
-    }
-
-    async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
-        let AuditRequest { full, job } = request.into_inner();
-        let state = self.app()?.auditor.request(job, full).await.map_err(packet_status)?;
-        Ok(Response::new(audit_reply(state)))
     }
 
     async fn state_hash(
@@ -108,37 +100,6 @@ impl Admin for ApiService {
     }
 }
 
-pub(super) fn audit_reply(state: JobState) -> AuditReply {
-    let report = match state {
-        JobState::Running { job, progress } => {
-            return AuditReply { job, progress, ..AuditReply::default() };
-        }
-        JobState::Done(report) => report,
-    };
-    let ok = report.is_ok();
-    let items = report.items.into_iter().map(|item| AuditItem {
-        number: item.number,
-        name: item.name.to_owned(),
-        ok: item.violations == 0,
-        detail: if item.violations == 0 {
-            item.details.join("; ")
-        } else {
-            format!("{} differences: {}", item.violations, item.details.join("; "))
-        },
-    });
-    let mut reply = AuditReply { ok, items: items.collect(), ..AuditReply::default() };
-    for counts in report.counts {
-        let credited = counts.claims.saturating_sub(counts.uncredited);
-        reply.packets += counts.packets;
-        reply.fen_in += counts.fen.sent.0;
-        reply.fen_out += counts.fen.claimed.0 + counts.fen.refunded.0;
-        reply.credits_now += credited.saturating_sub(counts.credited_from_queue);
-        reply.credits_queued += counts.credited_from_queue;
-        reply.longest_wait_ms = reply.longest_wait_ms.max(counts.longest_wait_ms);
-    }
-    reply
-}
-
 /// Waits until another node leads `group`.
 async fn wait_for_new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
     let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
@@ -157,7 +118,7 @@ async fn wait_for_new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
 fn bad_node() -> Status {
     refused(
         Code::InvalidArgument,
-        proto::outcome::API_REFUSALS + RequestError::BadField as u16,
+        tercet_proto::outcome::API_REFUSALS + RequestError::BadField as u16,
         "unknown node",
     )
 }

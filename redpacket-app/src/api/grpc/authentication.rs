@@ -23,14 +23,14 @@ use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::middleware::Next;
 use axum::response::Response;
-use proto::credentials::AUTHORIZATION;
-use proto::ledger::v1::ledger_server;
-use proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused};
-use proto::packet::v1::red_packet_server;
-use proto::pay::v1::{merchants_server, wallet_server};
-use tls::{
+use redpacket_proto::ledger::v1::ledger_server;
+use redpacket_proto::packet::v1::red_packet_server;
+use redpacket_proto::pay::v1::{merchants_server, wallet_server};
+use tercet_net::{
     BodyError, BodyLimits, Budget, CertName, LimitedBody, PeerInfo, SharedBudget, is_loopback,
 };
+use tercet_proto::credentials::AUTHORIZATION;
+use tercet_proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused};
 use tonic::{Code, Status};
 
 use super::convert::{bearer, packet_status};
@@ -43,7 +43,7 @@ use crate::limits::{
 };
 
 // One caller can send two of the largest requests at a time.
-const _: () = assert!(MAX_GRPC_CALLER_HELD_BYTES > 2 * proto::limits::MAX_WIRE_BYTES);
+const _: () = assert!(MAX_GRPC_CALLER_HELD_BYTES > 2 * tercet_proto::limits::MAX_WIRE_BYTES);
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,14 +56,12 @@ pub(in crate::api) enum Access {
     Merchant,
     /// Programs.
     Program,
-    /// Operators and queue nodes.
-    Auditor,
     /// Operators.
     Operator,
 }
 
 impl Access {
-    /// The access that a call requires, by its path, such as `/tercet.ledger.v1.Ledger/Transfer`.
+    /// The access that a call requires, by its path, such as `/redpacket.ledger.v1.Ledger/Transfer`.
     fn of(path: &str) -> Self {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         match (service, method) {
@@ -74,7 +72,6 @@ impl Access {
             | (merchants_server::SERVICE_NAME, "RegisterMerchant") => Self::Program,
             (red_packet_server::SERVICE_NAME | wallet_server::SERVICE_NAME, _) => Self::User,
             (merchants_server::SERVICE_NAME, _) => Self::Merchant,
-            ("tercet.admin.v1.Admin", "Audit") => Self::Auditor,
             _ => Self::Operator,
         }
     }
@@ -137,10 +134,8 @@ impl Authentication {
             Access::Program => {
                 self.api.app()?.sessions.check_program(token).map(|_| ()).map_err(Failure::from)
             }
-            Access::Auditor | Access::Operator if may_operate(access, peer, self.is_plain) => {
-                Ok(())
-            }
-            Access::Auditor | Access::Operator => {
+            Access::Operator if may_operate(peer, self.is_plain) => Ok(()),
+            Access::Operator => {
                 return Err(refused(
                     Code::PermissionDenied,
                     PERMISSION_DENIED,
@@ -164,7 +159,7 @@ impl Authentication {
         let bodies = match access {
             Access::Open => &self.open_bodies,
             Access::User | Access::Merchant => &self.customer_bodies,
-            Access::Program | Access::Auditor | Access::Operator => &self.trusted_bodies,
+            Access::Program | Access::Operator => &self.trusted_bodies,
         };
         match name {
             Some(name) => bodies.of(&name.to_string()),
@@ -177,11 +172,11 @@ impl Authentication {
 }
 
 /// Whether the client may make an operator's call.
-fn may_operate(access: Access, peer: &PeerInfo, is_plain: bool) -> bool {
+fn may_operate(peer: &PeerInfo, is_plain: bool) -> bool {
     let is_local = peer.address.is_some_and(|address| is_loopback(address.ip()));
     let is_allowed = |name: &CertName| match name {
         // An app node has full access through replication anyway.
-        CertName::Node { service, .. } => service == "app" || access == Access::Auditor,
+        CertName::Node { service, .. } => service == "app",
         CertName::Client(_) => name.is_operator(),
     };
     peer.names.iter().any(is_allowed) || (is_plain && is_local)
@@ -229,19 +224,19 @@ mod tests {
     fn unlisted_calls_require_an_operator() {
         for (path, expected) in [
             ("/tercet.admin.v1.Admin/Status", Access::Open),
-            ("/tercet.admin.v1.Admin/Audit", Access::Auditor),
+            ("/redpacket.admin.v1.Audits/Audit", Access::Operator),
             ("/tercet.admin.v1.Admin/TransferLeader", Access::Operator),
             ("/tercet.admin.v1.Admin/Added/Status", Access::Operator),
             ("/tercet.admin.v1.Admin/", Access::Operator),
             ("/tercet.admin.v1.Backups/Backup", Access::Operator),
-            ("/tercet.admin.v1.Degradation/Degrade", Access::Operator),
+            ("/redpacket.admin.v1.Degradation/Degrade", Access::Operator),
             ("/tercet.admin.v1.Added/Status", Access::Operator),
-            ("/tercet.ledger.v1.Ledger/Fund", Access::Program),
-            ("/tercet.packet.v1.RedPacket/Open", Access::User),
-            ("/tercet.packet.v1.RedPacket/RegisterUser", Access::Program),
-            ("/tercet.pay.v1.Wallet/PayOrder", Access::User),
-            ("/tercet.pay.v1.Merchants/PlaceOrder", Access::Merchant),
-            ("/tercet.pay.v1.Merchants/RegisterMerchant", Access::Program),
+            ("/redpacket.ledger.v1.Ledger/Fund", Access::Program),
+            ("/redpacket.packet.v1.RedPacket/Open", Access::User),
+            ("/redpacket.packet.v1.RedPacket/RegisterUser", Access::Program),
+            ("/redpacket.pay.v1.Wallet/PayOrder", Access::User),
+            ("/redpacket.pay.v1.Merchants/PlaceOrder", Access::Merchant),
+            ("/redpacket.pay.v1.Merchants/RegisterMerchant", Access::Program),
             ("/grpc.health.v1.Health/Check", Access::Open),
             ("/", Access::Operator),
             ("", Access::Operator),
@@ -251,20 +246,18 @@ mod tests {
     }
 
     #[test]
-    fn only_operators_and_app_nodes_may_operate_and_queue_nodes_may_audit() {
+    fn only_operators_and_app_nodes_may_operate() {
         let client = |name: &str| CertName::Client(name.to_owned());
         for (name, expected) in [
-            // The expected values are `[may operate, may audit]`.
-            (client("operator"), [true, true]),
-            (client("operator-ann"), [true, true]),
-            (client("operators"), [false, false]),
-            (client("shop-operator"), [false, false]),
-            (CertName::node("app", 1), [true, true]),
-            (CertName::node("queue", 1), [false, true]),
+            (client("operator"), true),
+            (client("operator-ann"), true),
+            (client("operators"), false),
+            (client("shop-operator"), false),
+            (CertName::node("app", 1), true),
+            (CertName::node("queue", 1), false),
         ] {
             let peer = PeerInfo { names: [name].into(), ..PeerInfo::default() };
-            let allowed =
-                [Access::Operator, Access::Auditor].map(|access| may_operate(access, &peer, false));
+            let allowed = may_operate(&peer, false);
             assert_eq!(allowed, expected, "{:?}", peer.names);
         }
     }
@@ -278,7 +271,7 @@ mod tests {
             ("unknown", true, false),
         ] {
             let peer = PeerInfo { address: address.parse().ok(), ..PeerInfo::default() };
-            assert_eq!(may_operate(Access::Operator, &peer, is_plain), expected, "{address}");
+            assert_eq!(may_operate(&peer, is_plain), expected, "{address}");
         }
     }
 }

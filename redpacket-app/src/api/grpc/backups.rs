@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use machine::GroupId;
-use proto::admin::v1::backups_server::Backups;
-use proto::admin::v1::{
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::backups_server::Backups;
+use tercet_proto::admin::v1::{
     BackupPart, BackupRequest, PauseWritesReply, PauseWritesRequest, ResumeWritesReply,
     ResumeWritesRequest,
 };
-use proto::outcome::{Hint, not_applied};
-use replica::ExportPart;
+use tercet_proto::outcome::{Hint, not_applied};
+use tercet_replica::ExportPart;
 use tonic::{Request, Response, Status};
 
 use super::service::ApiService;

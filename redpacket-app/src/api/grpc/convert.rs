@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use machine::Layout as _;
-use packets::UserId;
-use packets::lists::ListCursor;
-use proto::outcome::{self, API_REFUSALS, Hint};
+use redpacket_packets::UserId;
+use redpacket_packets::lists::ListCursor;
+use tercet_machine::Layout as _;
+use tercet_proto::outcome::{self, API_REFUSALS, Hint};
 use tonic::{Code, Request, Response, Status};
 
 use super::decode;
@@ -60,7 +60,7 @@ pub(super) type Reply<T> = Result<Response<T>, Status>;
 
 /// Logs an administrative call under the log target `audit`. `failure` is its status if it failed.
 pub(super) fn log_audit(caller: &str, operation: &str, subject: &str, failure: Option<&Status>) {
-    let outcome = failure.map_or("done", |status| proto::outcome::outcome_of(status).name());
+    let outcome = failure.map_or("done", |status| tercet_proto::outcome::outcome_of(status).name());
     let error = failure.map(Status::message);
     tracing::info!(target: "audit", caller, operation, subject, outcome, error);
 }
@@ -80,8 +80,8 @@ fn refusal_number(refusal: Refusal, service: ServiceKind) -> u16 {
 }
 
 fn grpc_code(refusal: Refusal) -> Code {
-    use ledger::Refusal as L;
-    use packets::Refusal as P;
+    use redpacket_ledger::Refusal as L;
+    use redpacket_packets::Refusal as P;
     match refusal {
         Refusal::Packets(P::PacketUnknown | P::ClaimUnknown | P::UserUnknown | P::ChatUnknown) => {
             Code::NotFound
@@ -137,7 +137,7 @@ pub(in crate::api) fn wire_id(id: u128) -> Bytes {
 
 /// Decodes the cursor and the size of a page. Refuses: `BadField`.
 pub(in crate::api) fn page(cursor: &Bytes, limit: u32) -> Result<PageRequest, Failure> {
-    let limit = decode::limit(limit, packets::limits::MAX_PAGE_ITEMS)?;
+    let limit = decode::limit(limit, redpacket_packets::limits::MAX_PAGE_ITEMS)?;
     Ok(PageRequest { after: decode::cursor(cursor)?, limit })
 }
 
@@ -166,7 +166,7 @@ pub(super) fn address<T>(app: &App, request: &Request<T>) -> Option<IpAddr> {
     if let Some(CheckedAddress(address)) = request.extensions().get() {
         return Some(*address);
     }
-    let peer = request.extensions().get::<tls::PeerInfo>()?.address?.ip();
+    let peer = request.extensions().get::<tercet_net::PeerInfo>()?.address?.ip();
     Some(app.admission.client_address(peer, request.metadata().as_ref()))
 }
 

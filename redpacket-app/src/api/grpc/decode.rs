@@ -6,17 +6,21 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ledger::limits::{MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
-use ledger::{
+use redpacket_ledger::limits::{MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
+use redpacket_ledger::{
     AccountId, Currency, CustomerKind, EntryKind, Money, OrderId, PlaceOrder, Transfer, TransferId,
 };
-use machine::Layout as _;
-use packets::lists::ListCursor;
-use packets::{ChatId, Fen, PacketId, PacketPasswordHash, PacketTerms, PacketType, UserId};
-use proto::ledger::v1::{self as wire, AccountKind, BatchRequest, BatchTransfer, TransferRequest};
-use proto::packet::v1::{PacketKind, SendPacketRequest};
-use proto::pay::v1::PlaceOrderRequest;
+use redpacket_packets::lists::ListCursor;
+use redpacket_packets::{
+    ChatId, Fen, PacketId, PacketPasswordHash, PacketTerms, PacketType, UserId,
+};
+use redpacket_proto::ledger::v1::{
+    self as wire, AccountKind, BatchRequest, BatchTransfer, TransferRequest,
+};
+use redpacket_proto::packet::v1::{PacketKind, SendPacketRequest};
+use redpacket_proto::pay::v1::PlaceOrderRequest;
 use sha2::{Digest as _, Sha256};
+use tercet_machine::Layout as _;
 
 use crate::failure::RequestError;
 use crate::ids::wallet_of;
@@ -91,7 +95,7 @@ pub(crate) const fn currency(number: u16) -> Currency {
 
 /// An amount in the currency with this number. Refuses: `BadField`.
 pub(crate) fn money(fen: i64, number: u32) -> Decoded<Money> {
-    Ok(Money { amount: ledger::Fen(fen), currency: currency(u16_field(number)?) })
+    Ok(Money { amount: redpacket_ledger::Fen(fen), currency: currency(u16_field(number)?) })
 }
 
 /// Refuses: `BadId`, `BadField`.
@@ -142,9 +146,9 @@ pub(crate) const fn wire_line_kind(kind: EntryKind) -> wire::StatementLineKind {
 pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
     let sender = user(&request.sender)?;
     Ok(PacketTerms {
-        order: packets::OrderId(id(&request.order)?),
+        order: redpacket_packets::OrderId(id(&request.order)?),
         sender,
-        payer: packets::AccountId(wallet_of(sender).0),
+        payer: redpacket_packets::AccountId(wallet_of(sender).0),
         kind: packet_kind(&request)?,
         total: Fen(request.total_fen),
         shares: u16_field(request.shares)?,
@@ -152,7 +156,7 @@ pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
         cover: request.cover,
         password: password(&request.password),
         lifetime_ms: if request.lifetime_ms == 0 {
-            packets::limits::DEFAULT_LIFETIME_MS
+            redpacket_packets::limits::DEFAULT_LIFETIME_MS
         } else {
             request.lifetime_ms
         },

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use proto::admin::v1::degradation_server::Degradation;
-use proto::admin::v1::{DegradeReply, DegradeRequest};
-use proto::outcome::{API_REFUSALS, Hint, refused, unknown};
-use tls::PeerInfo;
+use redpacket_proto::admin::v1::degradation_server::Degradation;
+use redpacket_proto::admin::v1::{DegradeReply, DegradeRequest};
+use tercet_net::PeerInfo;
+use tercet_proto::outcome::{API_REFUSALS, Hint, refused, unknown};
 use tonic::{Code, Request, Response, Status};
 
 use super::convert::{Reply, log_audit};
@@ -47,7 +47,7 @@ fn to_status(error: &DegradationError) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use proto::outcome::{Outcome, outcome_of};
+    use tercet_proto::outcome::{Outcome, outcome_of};
 
     use super::*;
 

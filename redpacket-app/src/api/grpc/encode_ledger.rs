@@ -1,14 +1,14 @@
 //! Encodes accounts, transfers and journal entries of the ledger as protobuf messages.
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     AccountKey, ChainHash, CrossShardTransfer, Currency, CustomerKind, Effect, JournalEntry,
     JournalNumber, Operation, OperationResult,
 };
-use machine::{GroupId, TimestampMs};
-use proto::ledger::v1::{
+use redpacket_proto::ledger::v1::{
     AccountKind, Posting, StatementLine, SuspenseItem, TransferRequest, TransferResult,
 };
+use tercet_machine::{GroupId, TimestampMs};
 
 use super::convert::wire_id;
 use super::decode::wire_line_kind;
@@ -30,7 +30,7 @@ pub(super) const fn account_kind(kind: CustomerKind) -> AccountKind {
 pub(super) fn transfer_operation(
     shards: &ShardMap,
     from: GroupId,
-    transfer: ledger::Transfer,
+    transfer: redpacket_ledger::Transfer,
 ) -> Operation {
     let to_group = shards.ledger_group(transfer.credit);
     if to_group == from {
@@ -59,7 +59,10 @@ pub(super) fn transfer_result((answer, at): &TimedResult) -> TransferResult {
 
 /// A credit that its account could not take, and that waits in the suspense account for an
 /// operator.
-pub(super) fn suspense_item(number: JournalNumber, credit: &ledger::SuspenseItem) -> SuspenseItem {
+pub(super) fn suspense_item(
+    number: JournalNumber,
+    credit: &redpacket_ledger::SuspenseItem,
+) -> SuspenseItem {
     SuspenseItem {
         number: number.0,
         account: wire_id(credit.account.0),
@@ -74,8 +77,8 @@ pub(super) fn suspense_item(number: JournalNumber, credit: &ledger::SuspenseItem
 }
 
 pub(super) fn statement_line(
-    account: ledger::AccountId,
-    line: &ledger::StatementLine,
+    account: redpacket_ledger::AccountId,
+    line: &redpacket_ledger::StatementLine,
 ) -> StatementLine {
     let entry = &line.entry;
     let counterparty =

@@ -3,19 +3,19 @@
 //! never encoded.
 
 use bytes::Bytes;
-use ledger::{IdempotencyKey, StatementLine as LedgerLine};
-use machine::Layout as _;
-use packets::lists::{PacketItem, ReceivedItem};
-use packets::read::{PacketView, YearView};
-use packets::{
+use redpacket_ledger::{IdempotencyKey, StatementLine as LedgerLine};
+use redpacket_packets::lists::{PacketItem, ReceivedItem};
+use redpacket_packets::read::{PacketView, YearView};
+use redpacket_packets::{
     Credit, CreditState as StoredCreditState, Packet as StoredPacket, PacketId, PacketPhase,
     PacketProgress, PacketType, Share,
 };
-use proto::packet::v1 as wire;
-use proto::packet::v1::{
+use redpacket_proto::packet::v1 as wire;
+use redpacket_proto::packet::v1::{
     Claim, CreditState, GetPacketReply, OrderReply, OrderState, Packet, PacketKind, PacketState,
     Received, StatementLine, StatementLineKind, StatementReply, YearTotals,
 };
+use tercet_machine::Layout as _;
 
 use super::convert::wire_id;
 use crate::packet::details::PacketDetails;
@@ -59,7 +59,7 @@ fn share(packet: PacketId, number: u16, share: &Share, name: &str) -> Claim {
         fen: share.fen.0,
         claimed_ms: share.claimed.0,
         credit: credit.into(),
-        credit_id: wire_id(packets::credit_id(packet, number).0),
+        credit_id: wire_id(redpacket_packets::credit_id(packet, number).0),
     }
 }
 
@@ -176,7 +176,7 @@ pub(super) fn order(status: &PacketOrderStatus) -> OrderReply {
     }
 }
 
-pub(super) fn statement(page: &ledger::StatementPage) -> StatementReply {
+pub(super) fn statement(page: &redpacket_ledger::StatementPage) -> StatementReply {
     StatementReply {
         lines: page.lines.iter().map(statement_line).collect(),
         next: page.next.map_or(0, |number| number.0),
@@ -190,7 +190,7 @@ fn statement_line(line: &LedgerLine) -> StatementLine {
             (StatementLineKind::ShareReceived, Some(share.packet))
         }
         IdempotencyKey::Refund(packet) => (StatementLineKind::PacketRefunded, Some(packet)),
-        _ if line.kind == ledger::EntryKind::Payment => (payment_kind(line), None),
+        _ if line.kind == redpacket_ledger::EntryKind::Payment => (payment_kind(line), None),
         IdempotencyKey::Client(_) => (client_transfer_kind(line), None),
         IdempotencyKey::IncomingTransfer(..)
         | IdempotencyKey::Reversal(..)
@@ -208,12 +208,16 @@ fn statement_line(line: &LedgerLine) -> StatementLine {
 }
 
 /// The packet that the line pays for. The payment is credited to that packet's escrow account.
-fn paid_packet_of(line: &LedgerLine) -> Option<ledger::PacketId> {
-    if let ledger::AccountKey::Escrow(packet) = line.entry.credit { Some(packet) } else { None }
+fn paid_packet_of(line: &LedgerLine) -> Option<redpacket_ledger::PacketId> {
+    if let redpacket_ledger::AccountKey::Escrow(packet) = line.entry.credit {
+        Some(packet)
+    } else {
+        None
+    }
 }
 
 const fn payment_kind(line: &LedgerLine) -> StatementLineKind {
-    if line.entry.code == ledger::REFUND_CODE {
+    if line.entry.code == redpacket_ledger::REFUND_CODE {
         StatementLineKind::OrderRefunded
     } else {
         StatementLineKind::OrderPaid
@@ -222,11 +226,11 @@ const fn payment_kind(line: &LedgerLine) -> StatementLineKind {
 
 const fn client_transfer_kind(line: &LedgerLine) -> StatementLineKind {
     match (line.entry.debit, line.entry.credit) {
-        (ledger::AccountKey::Issue(_), _) => StatementLineKind::Funded,
-        (_, ledger::AccountKey::Issue(_)) => StatementLineKind::Withdrawn,
+        (redpacket_ledger::AccountKey::Issue(_), _) => StatementLineKind::Funded,
+        (_, redpacket_ledger::AccountKey::Issue(_)) => StatementLineKind::Withdrawn,
         (
-            ledger::AccountKey::Customer(_),
-            ledger::AccountKey::Customer(_) | ledger::AccountKey::Clearing(..),
+            redpacket_ledger::AccountKey::Customer(_),
+            redpacket_ledger::AccountKey::Customer(_) | redpacket_ledger::AccountKey::Clearing(..),
         ) => StatementLineKind::Transfer,
         _ => StatementLineKind::Unspecified,
     }
@@ -242,9 +246,11 @@ pub(in crate::api) fn transfer_id(key: IdempotencyKey) -> Bytes {
         IdempotencyKey::Order(order) => wire_id(order.0),
         IdempotencyKey::Credit(share) | IdempotencyKey::IncomingShare(_, share) => {
             let number = u16::try_from(share.share).unwrap_or(u16::MAX);
-            packets::credit_id(PacketId::new(share.packet.0), number).to_bytes()
+            redpacket_packets::credit_id(PacketId::new(share.packet.0), number).to_bytes()
         }
-        IdempotencyKey::Refund(packet) => packets::refund_id(PacketId::new(packet.0)).to_bytes(),
+        IdempotencyKey::Refund(packet) => {
+            redpacket_packets::refund_id(PacketId::new(packet.0)).to_bytes()
+        }
     }
 }
 

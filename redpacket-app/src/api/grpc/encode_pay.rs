@@ -1,9 +1,9 @@
 //! Encodes merchants' orders and refunds as protobuf messages.
 
 use bytes::Bytes;
-use ledger::{OrderId, OrderPayment, OrderState};
-use proto::pay::v1 as wire;
-use proto::pay::v1::MoneyState;
+use redpacket_ledger::{OrderId, OrderPayment, OrderState};
+use redpacket_proto::pay::v1 as wire;
+use redpacket_proto::pay::v1::MoneyState;
 
 use super::convert::wire_id;
 use crate::pay::merchant_orders::OrderView;

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use ledger::{
+use redpacket_ledger::{
     AccountStatus, Effect, JournalNumber, LedgerView, OpenAccount, Operation, RestrictAccount,
     StatementOrder, StatementQuery,
 };
-use machine::TimestampMs;
-use proto::ledger::v1::{
+use redpacket_proto::ledger::v1::{
     BalanceAtReply, BalanceAtRequest, CloseAccountReply, CloseAccountRequest, GetAccountReply,
     GetAccountRequest, OpenAccountReply, OpenAccountRequest, RestrictAccountReply,
     RestrictAccountRequest, StatementReply, StatementRequest,
 };
+use tercet_machine::TimestampMs;
 
 use super::decode;
 use super::encode_ledger as encode;
@@ -39,7 +39,7 @@ pub(super) async fn restrict(
     let account = decode::account(&request.account)?;
     let restrict = RestrictAccount {
         account,
-        max_balance: request.ceiling_fen.map(ledger::Fen),
+        max_balance: request.ceiling_fen.map(redpacket_ledger::Fen),
         is_frozen: request.frozen,
     };
     let operation = Operation::RestrictAccount(restrict);
@@ -70,7 +70,7 @@ pub(super) async fn get(
             .unwrap_or_default()
             .into(),
         currency: u32::from(view.account.currency.0),
-        is_open: customer.is_some_and(ledger::Customer::is_open),
+        is_open: customer.is_some_and(redpacket_ledger::Customer::is_open),
         balance_fen: view.balance.booked,
         held_fen: view.balance.held,
         pending_fen: view.balance.pending,
@@ -91,14 +91,14 @@ pub(super) async fn balance_at(
     let account = decode::account(&request.account)?;
     let read = app.shards.ledger_for(account).read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
-        let row = view.account(ledger::AccountKey::Customer(account))?;
-        Ok::<_, machine::LoadError>((
+        let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
+        Ok::<_, tercet_machine::LoadError>((
             row,
             view.balance_at(account, TimestampMs(request.before_ms))?,
         ))
     });
     let (row, balance) = read.await??;
-    row.ok_or(ledger::Refusal::AccountUnknown)?;
+    row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     Ok(BalanceAtReply { balance_fen: balance.0 })
 }
 

@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use ledger::{AccountId, BatchItem, OperationResult, Refusal, Transfer};
-use machine::GroupId;
-use proto::ledger::v1::{BatchReply, BatchRequest};
+use redpacket_ledger::{AccountId, BatchItem, OperationResult, Refusal, Transfer};
+use redpacket_proto::ledger::v1::{BatchReply, BatchRequest};
+use tercet_machine::GroupId;
 use tokio::time::{Instant, timeout};
 
 use super::decode;
@@ -81,7 +81,7 @@ async fn execute(
 ) -> Result<Vec<TimedResult>, Failure> {
     let is_first_attempt = attempt == BatchAttempt::First;
     let count = transfers.len();
-    if count == 0 || count > ledger::limits::MAX_BATCH_ITEMS {
+    if count == 0 || count > redpacket_ledger::limits::MAX_BATCH_ITEMS {
         return Err(RequestError::BadField.into());
     }
     let mut batches: BTreeMap<GroupId, ShardBatch> = BTreeMap::new();
@@ -194,7 +194,7 @@ async fn book_pending(app: &App, owed: BTreeMap<AccountId, i64>) -> Result<(), F
 
 #[cfg(test)]
 mod tests {
-    use ledger::{Effect, JournalNumber, Money, TransferId};
+    use redpacket_ledger::{Effect, JournalNumber, Money, TransferId};
 
     use super::*;
 

@@ -5,14 +5,14 @@
 //! The accounts never change, so a possibly stale local read is enough to find them. The ledger
 //! checks the hold again when it applies the operation.
 
-use ledger::{
+use redpacket_ledger::{
     AccountId, AccountKey, Effect, Hold, IdempotencyKey, LedgerView, Operation, PostHold,
     TransferId, VoidHold,
 };
-use machine::LoadError;
-use proto::ledger::v1::{
+use redpacket_proto::ledger::v1::{
     HoldReply, HoldRequest, PostRequest, TransferReply, VoidReply, VoidRequest,
 };
+use tercet_machine::LoadError;
 
 use super::decode;
 use super::ledger_queries::find_in_any_shard;
@@ -23,10 +23,13 @@ use crate::failure::{Failure, RequestError, unexpected};
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
     let transfer =
         decode::transfer_request(request.transfer.as_ref().ok_or(RequestError::BadField)?)?;
-    let ledger::Transfer { id, debit, credit, money, code, memo } = transfer;
+    let redpacket_ledger::Transfer { id, debit, credit, money, code, memo } = transfer;
     // Every hold must expire, so a timeout of 0 means the maximum duration.
-    let hold_ms =
-        if request.timeout_ms == 0 { ledger::limits::MAX_HOLD_MS } else { request.timeout_ms };
+    let hold_ms = if request.timeout_ms == 0 {
+        redpacket_ledger::limits::MAX_HOLD_MS
+    } else {
+        request.timeout_ms
+    };
     let to_group = app.shards.ledger_group(credit);
     let operation =
         Operation::Hold(Hold { id, debit, credit, to_group, money, hold_ms, code, memo });
@@ -49,7 +52,7 @@ pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferRep
         // A repeated call: the hold is gone, and the accounts are in the journal entry.
         FoundHold::Ended { posting, .. } => posting.ok_or(RequestError::HoldEnded)?,
     };
-    let amount = (request.amount_fen != 0).then_some(ledger::Fen(request.amount_fen));
+    let amount = (request.amount_fen != 0).then_some(redpacket_ledger::Fen(request.amount_fen));
     book(
         app,
         app.shards.ledger_group(debit),

@@ -1,8 +1,8 @@
 //! Calls of the ledger service that set and read an account's spending limits: the largest payment,
 //! and the maximum sum of a day. The payer's shard enforces the limits when it books a payment.
 
-use ledger::{Effect, Fen, LedgerView, Operation, SetSpendingLimit};
-use proto::ledger::v1::{
+use redpacket_ledger::{Effect, Fen, LedgerView, Operation, SetSpendingLimit};
+use redpacket_proto::ledger::v1::{
     GetPaymentLimitsReply, GetPaymentLimitsRequest, LimitPaymentsReply, LimitPaymentsRequest,
 };
 
@@ -33,11 +33,11 @@ pub(super) async fn get(
     let account = decode::account(&request.account)?;
     let read = app.shards.ledger_for(account).read_linearizable_with_time(|state| {
         let view = LedgerView::over(state.rows);
-        let row = view.account(ledger::AccountKey::Customer(account))?;
-        Ok::<_, machine::LoadError>((row, view.spending_limit(account)?, state.now))
+        let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
+        Ok::<_, tercet_machine::LoadError>((row, view.spending_limit(account)?, state.now))
     });
     let (row, limit, now) = read.await??;
-    row.ok_or(ledger::Refusal::AccountUnknown)?;
+    row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     let limit = limit.unwrap_or_default();
     Ok(GetPaymentLimitsReply {
         max_payment_fen: limit.max_payment.0,

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
-use ledger::{AccountKey, Effect, IdempotencyKey, JournalNumber, JournalPage, LedgerView};
-use machine::GroupId;
-use proto::Message as _;
-use proto::ledger::v1::{
+use redpacket_ledger::{
+    AccountKey, Effect, IdempotencyKey, JournalNumber, JournalPage, LedgerView,
+};
+use redpacket_proto::ledger::v1::{
     FollowJournalRequest, GetTransferReply, GetTransferRequest, JournalReply, JournalRequest,
     ListSuspenseItemsReply, ListSuspenseItemsRequest, TransferRequest, TransferState,
     WatchAccountReply, WatchAccountRequest,
 };
+use tercet_machine::GroupId;
+use tercet_proto::Message as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
@@ -34,7 +36,7 @@ const DEFAULT_JOURNAL_PAGE: u32 = 100;
 /// Searches all shards of the ledger, with linearizable reads, and returns the first match.
 pub(super) async fn find_in_any_shard<T>(
     app: &App,
-    search: impl Fn(&LedgerView<'_>) -> Result<Option<T>, machine::LoadError>,
+    search: impl Fn(&LedgerView<'_>) -> Result<Option<T>, tercet_machine::LoadError>,
 ) -> Result<Option<T>, Failure> {
     for shard in app.shards.ledger_shards() {
         if let Some(result) =
@@ -56,7 +58,7 @@ pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<Journ
     let from = JournalNumber(request.from.max(1));
     let read = shard(app, request.group)?.read_linearizable(|state| {
         let page = LedgerView::over(state.rows).journal(from, limit)?;
-        Ok::<_, machine::LoadError>((page, state.machine.journal_end().0))
+        Ok::<_, tercet_machine::LoadError>((page, state.machine.journal_end().0))
     });
     let (page, last) = read.await??;
     Ok(journal_reply(&page, last))
@@ -69,7 +71,7 @@ pub(crate) fn encode_journal(page: &JournalPage, last: JournalNumber) -> Bytes {
 
 fn journal_reply(page: &JournalPage, last: JournalNumber) -> JournalReply {
     let mut links = page.hashes.iter().peekable();
-    let posting = |(number, entry): &(JournalNumber, ledger::JournalEntry)| {
+    let posting = |(number, entry): &(JournalNumber, redpacket_ledger::JournalEntry)| {
         let link = links.next_if(|(end, _)| end == number).map(|(_, link)| link);
         encode::posting(*number, entry, link)
     };
@@ -108,10 +110,10 @@ pub(super) async fn watch_account(
     let permit = stream_permit(app)?;
     let read = shard.read_linearizable(|state| {
         let row = LedgerView::over(state.rows).account(AccountKey::Customer(account))?;
-        Ok::<_, machine::LoadError>((row, state.machine.journal_end().0))
+        Ok::<_, tercet_machine::LoadError>((row, state.machine.journal_end().0))
     });
     let (row, last) = read.await??;
-    row.ok_or(ledger::Refusal::AccountUnknown)?;
+    row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     let after = if request.after == 0 { last } else { JournalNumber(request.after) };
     let cursor = JournalCursor::new(Arc::clone(&shard), after.next());
     let lines = unfold(Some((shard, cursor, permit)), move |state| async move {
@@ -175,10 +177,10 @@ pub(super) async fn get_transfer(
         let reversal = reversal.and_then(|reversal| reversal.effect.journal_number());
         let reversal = reversal.map(|number| view.journal_entry(number)).transpose()?.flatten();
         let payer = view.account(AccountKey::Customer(account))?;
-        Ok::<_, machine::LoadError>((stored, entry, view.hold(id)?, reversal, payer))
+        Ok::<_, tercet_machine::LoadError>((stored, entry, view.hold(id)?, reversal, payer))
     });
     let (stored, entry, active_hold, reversal, payer) = read.await??;
-    payer.ok_or(ledger::Refusal::AccountUnknown)?;
+    payer.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     let state = match stored.map(|stored| stored.effect) {
         None => TransferState::Absent,
         // The payer was debited even if the money went to the suspense account.

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use ledger::Operation;
-use proto::ledger::v1::ledger_server::Ledger;
-use proto::ledger::v1::{
+use redpacket_ledger::Operation;
+use redpacket_proto::ledger::v1::ledger_server::Ledger;
+use redpacket_proto::ledger::v1::{
     BalanceAtReply, BalanceAtRequest, BatchReply, BatchRequest, CloseAccountReply,
     CloseAccountRequest, FollowJournalRequest, FundRequest, GetAccountReply, GetAccountRequest,
     GetPaymentLimitsReply, GetPaymentLimitsRequest, GetTransferReply, GetTransferRequest,

@@ -1,13 +1,13 @@
 //! Calls of the ledger service that book one transfer.
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Currency, Effect, ExternalTransfer, IdempotencyKey,
     LedgerView, Operation, PaymentId, RetrySuspenseItem,
 };
-use machine::{GroupId, TimestampMs};
-use packets::PacketId;
-use proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
+use redpacket_packets::PacketId;
+use redpacket_proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
+use tercet_machine::{GroupId, TimestampMs};
 
 use super::decode;
 use super::encode_ledger as encode;
@@ -56,14 +56,17 @@ pub(super) async fn retry_suspense_item(
 ) -> Result<TransferReply, Failure> {
     let group = GroupId(request.group);
     let (id, item_number) =
-        (decode::transfer_id(&request.id)?, ledger::JournalNumber(request.number));
+        (decode::transfer_id(&request.id)?, redpacket_ledger::JournalNumber(request.number));
     let shard = app.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
-        let before = ledger::JournalNumber(item_number.0.saturating_sub(1));
+        let before = redpacket_ledger::JournalNumber(item_number.0.saturating_sub(1));
         let item =
             view.suspense_items(before, 1)?.into_iter().find(|(number, _)| *number == item_number);
-        Ok::<_, machine::LoadError>((item.map(|(_, credit)| credit), find_booked(&view, id)?))
+        Ok::<_, tercet_machine::LoadError>((
+            item.map(|(_, credit)| credit),
+            find_booked(&view, id)?,
+        ))
     });
     let (item, booked) = read.await??;
     // On a retry the suspense item is already gone, so the account comes from the journal entry.
@@ -72,7 +75,7 @@ pub(super) async fn retry_suspense_item(
     let account = match (request.account.is_empty(), original_target) {
         (false, _) => decode::account(&request.account)?,
         (true, Some((Some(account), _))) => account,
-        (true, _) => return Err(ledger::Refusal::SuspenseItemUnknown.into()),
+        (true, _) => return Err(redpacket_ledger::Refusal::SuspenseItemUnknown.into()),
     };
     let currency = original_target.map_or(Currency::CNY, |(_, currency)| currency);
     let to_group = app.shards.ledger_group(account);
@@ -92,8 +95,8 @@ pub(super) async fn retry_suspense_item(
 /// account is `None` if it belongs to another shard.
 fn find_booked(
     view: &LedgerView<'_>,
-    id: ledger::TransferId,
-) -> Result<Option<(Option<AccountId>, Currency)>, machine::LoadError> {
+    id: redpacket_ledger::TransferId,
+) -> Result<Option<(Option<AccountId>, Currency)>, tercet_machine::LoadError> {
     let stored = view.transfer(IdempotencyKey::Client(id))?;
     let Some(number) = stored.and_then(|stored| stored.effect.journal_number()) else {
         return Ok(None);

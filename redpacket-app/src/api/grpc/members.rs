@@ -2,14 +2,14 @@
 //! Each such call changes one group and must reach that group's leader. The service can also
 //! *drain* a node so that it leads no groups.
 
-use machine::GroupId;
-use proto::admin::v1::members_server::Members;
-use proto::admin::v1::{
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::members_server::Members;
+use tercet_proto::admin::v1::{
     AddMemberReply, AddMemberRequest, DrainReply, DrainRequest, PromoteMemberReply,
     PromoteMemberRequest, RemoveMemberReply, RemoveMemberRequest,
 };
-use proto::outcome::{Hint, not_applied, refused, unknown};
-use replica::{MemberChange, MemberError, RaftNode};
+use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
+use tercet_replica::{MemberChange, MemberError, RaftNode};
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
@@ -43,7 +43,7 @@ fn to_status(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status 
 fn refusal(reason: &str) -> Status {
     refused(
         Code::InvalidArgument,
-        proto::outcome::API_REFUSALS + RequestError::MembershipChangeRefused as u16,
+        tercet_proto::outcome::API_REFUSALS + RequestError::MembershipChangeRefused as u16,
         reason,
     )
 }

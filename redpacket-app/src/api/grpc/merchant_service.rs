@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ledger::{AccountId, Money, OrderId};
-use proto::pay::v1::merchants_server::Merchants;
-use proto::pay::v1::{
+use redpacket_ledger::{AccountId, Money, OrderId};
+use redpacket_proto::pay::v1::merchants_server::Merchants;
+use redpacket_proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, Order, PlaceOrderRequest, Refund,
     RefundOrderRequest, RegisterMerchantReply, RegisterMerchantRequest,
 };

@@ -8,6 +8,7 @@
 //! ```
 
 mod admin;
+mod audits;
 pub(super) mod authentication;
 mod backups;
 pub(super) mod convert;
@@ -27,7 +28,6 @@ mod members;
 mod merchant_service;
 mod packed_batch;
 mod packet_service;
-mod recovery;
 mod risk_client;
 mod service;
 mod wallet_service;
@@ -42,18 +42,19 @@ use authentication::{Authentication, authenticate};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
-use proto::FILE_DESCRIPTOR_SET;
-use proto::admin::v1::degradation_server::DegradationServer;
-use proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
-use proto::admin::v1::{members_server::MembersServer, recovery_server::RecoveryServer};
-use proto::ledger::v1::ledger_server::LedgerServer;
-use proto::limits::{MAX_DEGRADE_REQUEST_BYTES, MAX_FRAME_BYTES, MAX_WIRE_BYTES};
-use proto::outcome::{Hint, not_applied, unknown};
-use proto::packet::v1::red_packet_server::RedPacketServer;
-use proto::pay::v1::{merchants_server::MerchantsServer, wallet_server::WalletServer};
-use proto::traces;
-use replica::ReplicationService;
-use tls::{ConnectionLimiter, Incoming, Shutdown};
+use redpacket_proto::admin::v1::audits_server::AuditsServer;
+use redpacket_proto::admin::v1::degradation_server::DegradationServer;
+use redpacket_proto::ledger::v1::ledger_server::LedgerServer;
+use redpacket_proto::packet::v1::red_packet_server::RedPacketServer;
+use redpacket_proto::pay::v1::{merchants_server::MerchantsServer, wallet_server::WalletServer};
+use tercet_net::{ConnectionLimiter, Incoming, Shutdown};
+use tercet_proto::FILE_DESCRIPTOR_SET;
+use tercet_proto::admin::v1::members_server::MembersServer;
+use tercet_proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
+use tercet_proto::limits::{MAX_DEGRADE_REQUEST_BYTES, MAX_FRAME_BYTES, MAX_WIRE_BYTES};
+use tercet_proto::outcome::{Hint, not_applied, unknown};
+use tercet_proto::traces;
+use tercet_replica::ReplicationService;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::service::Routes;
@@ -70,13 +71,14 @@ use crate::limits::{
 
 /// Runs the gRPC server. Returns only if it fails.
 pub(crate) async fn serve(
-    (listener, acceptor): (TcpListener, tls::Acceptor),
+    (listener, acceptor): (TcpListener, tercet_net::Acceptor),
     (limiter, shutdown): (ConnectionLimiter, Shutdown),
     replication: ReplicationService,
     app_cell: AppCell,
 ) -> Result<(), String> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(redpacket_proto::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| error.to_string())?;
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -106,12 +108,13 @@ pub(crate) async fn serve(
         .add_service(merchants)
         .add_service(wallet);
     let routes = routes.into_axum_router().layer(from_fn_with_state(shutdown, with_timeout));
-    let routes = if telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
+    let routes =
+        if tercet_telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
     let routes = Routes::from(routes)
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
         .add_service(degradation)
-        .add_service(RecoveryServer::new(api.clone()))
+        .add_service(AuditsServer::new(api.clone()))
         .add_service(BackupsServer::new(api).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
         .add_service(reflection.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
@@ -146,7 +149,7 @@ async fn with_timeout(State(shutdown): State<Shutdown>, request: Request, next: 
 /// Middleware that continues the trace of the request, or begins a new trace.
 async fn traced(request: Request, next: Next) -> Response {
     let name = request.uri().path().trim_start_matches('/');
-    let span = proto::request_span!(
+    let span = tercet_proto::request_span!(
         traces::header(request.headers()),
         "request",
         otel.name = name,

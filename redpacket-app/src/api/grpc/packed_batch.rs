@@ -9,8 +9,8 @@
 //! Unknown flags are refused, so that they stay available for future use.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use ledger::{AccountId, Effect, Fen, Money, OperationResult, Transfer, TransferId};
-use machine::{DecodeError, Layout as _, Reader};
+use redpacket_ledger::{AccountId, Effect, Fen, Money, OperationResult, Transfer, TransferId};
+use tercet_machine::{DecodeError, Layout as _, Reader};
 
 use super::decode::currency;
 use crate::failure::RequestError;
@@ -58,7 +58,7 @@ pub(crate) fn write(answers: impl ExactSizeIterator<Item = OperationResult>) -> 
     for answer in answers {
         let number = answer.ok().and_then(Effect::journal_number).map_or(0, |number| number.0);
         packed.put_u64(number);
-        packed.put_u16(answer.err().map_or(0, ledger::Refusal::number));
+        packed.put_u16(answer.err().map_or(0, redpacket_ledger::Refusal::number));
         packed.put_u16(if matches!(answer, Ok(Effect::Sent(_))) { IN_TRANSIT } else { 0 });
         packed.put_u32(0);
     }
@@ -67,7 +67,7 @@ pub(crate) fn write(answers: impl ExactSizeIterator<Item = OperationResult>) -> 
 
 #[cfg(test)]
 mod tests {
-    use ledger::{Currency, JournalNumber, Refusal};
+    use redpacket_ledger::{Currency, JournalNumber, Refusal};
 
     use super::*;
 

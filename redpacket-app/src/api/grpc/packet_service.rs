@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
-use packets::{ChatId, OrderId, UserId};
-use proto::packet::v1::red_packet_server::RedPacket;
-use proto::packet::v1::{
+use redpacket_packets::{ChatId, OrderId, UserId};
+use redpacket_proto::packet::v1::red_packet_server::RedPacket;
+use redpacket_proto::packet::v1::{
     BalanceReply, BalanceRequest, CreateChatReply, CreateChatRequest, GetPacketReply,
     GetPacketRequest, GrabReply, GrabRequest, JoinChatReply, JoinChatRequest, ListChatReply,
     ListChatRequest, ListReceivedReply, ListReceivedRequest, ListSentReply, ListSentRequest,
     OpenReply, OpenRequest, OrderReply, OrderRequest, RegisterUserReply, RegisterUserRequest,
     SendPacketReply, SendPacketRequest, StatementReply, StatementRequest,
 };
-use proto::traces;
+use tercet_proto::traces;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -74,7 +74,7 @@ impl RedPacket for ApiService {
         let mut request = request.into_inner();
         let password = std::mem::take(&mut request.pay_password);
         let terms = decode::terms(request).map_err(packet_status)?;
-        let span = proto::child_span!("pay.send");
+        let span = tercet_proto::child_span!("pay.send");
         let sent = traces::run(span, app.send_packet(terms, &password, admitted.level)).await;
         reply(sent.map(|sent| SendPacketReply {
             packet: wire_id(sent.packet.bits()),
@@ -88,7 +88,7 @@ impl RedPacket for ApiService {
         let (admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Grab).await?;
         let packet = decode::packet(&request.get_ref().packet).map_err(packet_status)?;
-        let span = proto::child_span!("packet.grab");
+        let span = tercet_proto::child_span!("packet.grab");
         let result = traces::run(span, app.packet_opener.grab(packet, user, admitted.level)).await;
         reply(result.map(|result| match result {
             Grabbed::Available { shares, needs_password } => GrabReply {
@@ -117,10 +117,10 @@ impl RedPacket for ApiService {
             app.guesses.count(user, Instant::now());
         }
         let attempt = OpenAttempt { packet, user, level: admitted.level };
-        let span = proto::child_span!("packet.open");
+        let span = tercet_proto::child_span!("packet.open");
         let opened =
             traces::run(span, app.packet_opener.open(attempt, decode::password(&password))).await;
-        let wrong_password = packets::Refusal::WrongPassword.into();
+        let wrong_password = redpacket_packets::Refusal::WrongPassword.into();
         let is_wrong = opened.as_ref().is_err_and(|failure| *failure == wrong_password);
         if !password.is_empty() && !is_wrong {
             app.guesses.uncount(&user);
@@ -207,9 +207,14 @@ impl RedPacket for ApiService {
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
         let StatementRequest { cursor, limit, .. } = request.into_inner();
-        let limit = decode::limit(limit, packets::limits::MAX_PAGE_ITEMS).map_err(packet_status)?;
-        let cursor = (cursor > 0).then_some(ledger::JournalNumber(cursor));
-        let query = ledger::StatementQuery { cursor, limit, ..ledger::StatementQuery::default() };
+        let limit = decode::limit(limit, redpacket_packets::limits::MAX_PAGE_ITEMS)
+            .map_err(packet_status)?;
+        let cursor = (cursor > 0).then_some(redpacket_ledger::JournalNumber(cursor));
+        let query = redpacket_ledger::StatementQuery {
+            cursor,
+            limit,
+            ..redpacket_ledger::StatementQuery::default()
+        };
         let page = app.accounts.statement(wallet_of(user), &query, Duration::ZERO).await;
         reply(page.map(|page| encode::statement(&page)))
     }

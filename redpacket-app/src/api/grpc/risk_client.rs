@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use proto::pay::v1::AssessRequest;
-use proto::pay::v1::risk_client::RiskClient as GrpcClient;
-use proto::traces;
-use tls::Connector;
+use redpacket_proto::pay::v1::AssessRequest;
+use redpacket_proto::pay::v1::risk_client::RiskClient as GrpcClient;
+use tercet_net::Connector;
+use tercet_proto::traces;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 

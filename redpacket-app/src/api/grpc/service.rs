@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use proto::outcome::{Hint, not_applied};
+use tercet_proto::outcome::{Hint, not_applied};
 use tonic::Status;
 
 use crate::app::{App, AppCell};

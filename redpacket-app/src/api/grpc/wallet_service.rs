@@ -2,10 +2,10 @@
 //! six-digit payment password.
 
 use bytes::Bytes;
-use ledger::{Effect, Money, Operation, OrderId, OrderState, TransferId};
-use packets::UserId;
-use proto::pay::v1::wallet_server::Wallet;
-use proto::pay::v1::{
+use redpacket_ledger::{Effect, Money, Operation, OrderId, OrderState, TransferId};
+use redpacket_packets::UserId;
+use redpacket_proto::pay::v1::wallet_server::Wallet;
+use redpacket_proto::pay::v1::{
     PayOrderReply, PayOrderRequest, SetPayPasswordReply, SetPayPasswordRequest, ShowOrderReply,
     ShowOrderRequest, TopUpReply, TopUpRequest, WithdrawReply, WithdrawRequest,
 };
@@ -77,7 +77,7 @@ async fn show_order(app: &App, user: UserId, order: &Bytes) -> Result<ShowOrderR
         OrderState::Closed(_) => false,
     };
     if !is_visible {
-        return Err(ledger::Refusal::OrderUnknown.into());
+        return Err(redpacket_ledger::Refusal::OrderUnknown.into());
     }
     let has_password = app.passwords.is_set(user).await?;
     Ok(ShowOrderReply { order: Some(encode::order(&order)), has_password })
@@ -130,9 +130,9 @@ fn wallet_transfer(
     user: UserId,
     idempotency_key: &Bytes,
     fen: i64,
-) -> Result<ledger::ExternalTransfer, Failure> {
+) -> Result<redpacket_ledger::ExternalTransfer, Failure> {
     let idempotency_key = decode::id(idempotency_key)?;
     let id = derive_id(&[b"wallet", &user.0.to_be_bytes(), &idempotency_key.to_be_bytes()]);
     let (id, account) = (TransferId(id), wallet_of(user));
-    Ok(ledger::ExternalTransfer { id, account, money: Money::cny(fen), memo: 0 })
+    Ok(redpacket_ledger::ExternalTransfer { id, account, money: Money::cny(fen), memo: 0 })
 }

@@ -19,11 +19,11 @@ use axum::Extension;
 use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
 use futures::{Stream, StreamExt as _};
-use packets::lists::PacketItem;
-use packets::{ChatId, UserId};
+use redpacket_packets::lists::PacketItem;
+use redpacket_packets::{ChatId, UserId};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use tls::Shutdown;
+use tercet_net::Shutdown;
 use tokio::time::{Instant, sleep_until};
 
 use super::json::{self, ErrorResponse, to_hex};

@@ -5,18 +5,18 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use packets::limits::MAX_PAGE_ITEMS;
-use packets::lists::{ListCursor, ListPage};
-use packets::{ChatId, UserId};
-use proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
-use proto::packet::v1::{
+use qrcode::QrCode;
+use qrcode::render::svg;
+use redpacket_packets::limits::MAX_PAGE_ITEMS;
+use redpacket_packets::lists::{ListCursor, ListPage};
+use redpacket_packets::{ChatId, UserId};
+use redpacket_proto::packet::v1::{
     Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet, PacketKind, PacketState,
     Received, YearTotals,
 };
-use proto::pay::v1::{Order, OrderState};
-use qrcode::QrCode;
-use qrcode::render::svg;
+use redpacket_proto::pay::v1::{Order, OrderState};
 use serde_json::{Value, json};
+use tercet_proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
 use tonic::{Code, Status};
 
 use crate::api::grpc::convert::{packet_status, wire_cursor};
@@ -258,7 +258,7 @@ pub(super) fn qr_svg(text: &str) -> Result<String, RequestError> {
     Ok(code.render::<svg::Color<'_>>().build())
 }
 
-pub(super) fn chat((id, chat): &(ChatId, packets::Chat)) -> Value {
+pub(super) fn chat((id, chat): &(ChatId, redpacket_packets::Chat)) -> Value {
     json!({ "chat": format!("{:032x}", id.0), "name": chat.name, "members": chat.members })
 }
 

@@ -9,16 +9,16 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use ledger::{AccountId, OrderId};
-use packets::limits::MAX_PAGE_ITEMS;
-use proto::pay::v1::merchants_server::Merchants as _;
-use proto::pay::v1::{
+use redpacket_ledger::{AccountId, OrderId};
+use redpacket_packets::limits::MAX_PAGE_ITEMS;
+use redpacket_proto::pay::v1::merchants_server::Merchants as _;
+use redpacket_proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, PlaceOrderRequest,
     Refund, RefundOrderRequest, RegisterMerchantRequest,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tls::SharedBudget;
+use tercet_net::SharedBudget;
 
 use super::json::{self, ErrorResponse, id, id_to_hex, to_hex};
 use super::phone_api::JsonReply;

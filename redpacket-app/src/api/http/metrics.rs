@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use machine::GroupId;
-use telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label};
+use tercet_machine::GroupId;
+use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label};
 
 use crate::app::{App, AppCell};
 

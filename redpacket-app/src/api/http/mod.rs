@@ -20,9 +20,9 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
-use proto::traces;
-use telemetry::MetricsAccess;
-use tls::{ConnectionLimiter, Shutdown};
+use tercet_net::{ConnectionLimiter, Shutdown};
+use tercet_proto::traces;
+use tercet_telemetry::MetricsAccess;
 use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
@@ -33,7 +33,7 @@ use crate::app::AppCell;
 /// Runs the HTTP server. If `is_local` is set, requests from web pages of other sites are refused.
 pub(crate) async fn serve(
     (listener, is_local): (TcpListener, bool),
-    acceptor: tls::Acceptor,
+    acceptor: tercet_net::Acceptor,
     (limiter, shutdown): (ConnectionLimiter, Shutdown),
     app_cell: AppCell,
     metrics_access: MetricsAccess,
@@ -45,7 +45,7 @@ pub(crate) async fn serve(
     let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
     let calls = calls.route_layer(from_fn_with_state(authentication, request::authenticate));
     // Add tracing before the fallback, so that unknown paths do not become names of spans.
-    let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
+    let calls = if tercet_telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
     let api_router = calls
         .fallback(request::unknown_call)
         .method_not_allowed_fallback(request::unknown_call)
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
 }
 
 async fn refuse_cross_site(request: Request, next: Next) -> Response {
-    match tls::cross_site(&request) {
+    match tercet_net::cross_site(&request) {
         Some(reason) => (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response(),
         None => next.run(request).await,
     }
@@ -132,7 +132,7 @@ async fn traced(request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
     let name = format!("{} {path}", request.method());
-    let span = proto::request_span!(
+    let span = tercet_proto::request_span!(
         traces::header(request.headers()),
         "request",
         otel.name = name,

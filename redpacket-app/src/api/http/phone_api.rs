@@ -2,9 +2,9 @@
 //! it, so both protocols share rules, sessions and admission control.
 
 use axum::Json;
-use packets::{ChatId, Refusal, UserId, read};
-use proto::packet::v1::red_packet_server::RedPacket as _;
-use proto::packet::v1::{
+use redpacket_packets::{ChatId, Refusal, UserId, read};
+use redpacket_proto::packet::v1::red_packet_server::RedPacket as _;
+use redpacket_proto::packet::v1::{
     BalanceRequest, CreateChatRequest, GetPacketRequest, GrabRequest, JoinChatRequest,
     ListReceivedRequest, ListSentRequest, OpenRequest, OrderRequest, OrderState,
     RegisterUserRequest, SendPacketRequest,

@@ -12,10 +12,10 @@ use axum::http::{Extensions, HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use futures::StreamExt as _;
-use packets::UserId;
-use proto::outcome::{Hint, not_applied};
+use redpacket_packets::UserId;
 use serde::de::DeserializeOwned;
-use tls::{BudgetPermit, PeerInfo};
+use tercet_net::{BudgetPermit, PeerInfo};
+use tercet_proto::outcome::{Hint, not_applied};
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 
@@ -189,7 +189,7 @@ pub(super) async fn unknown_call() -> ErrorResponse {
 
 #[cfg(test)]
 mod tests {
-    use tls::Budget;
+    use tercet_net::Budget;
 
     use super::*;
 

@@ -2,23 +2,18 @@
 //! of connections, on the time for sending the headers, and on the time that a client may leave a
 //! response unread.
 
-use std::pin::pin;
-
 use axum::Router;
-use futures::TryFutureExt as _;
-use hyper::Request;
-use hyper::body::Incoming as Body;
-use hyper::server::conn::http1;
-use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use tls::{Acceptor, ConnectionLimiter, Incoming, ServerConnection, Shutdown};
+use hyper_util::rt::TokioIo;
+use tercet_net::{
+    Acceptor, ConnectionLimiter, HttpLimits, Incoming, ServerConnection, Shutdown,
+    serve_http_connection,
+};
 use tokio::net::TcpListener;
 
 use crate::limits::{HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 
 /// Accepts and serves connections until the shutdown. Each request has the [`Shutdown`] and its
-/// client's [`tls::PeerInfo`] as extensions.
+/// client's [`tercet_net::PeerInfo`] as extensions.
 pub(super) async fn serve(
     (listener, acceptor): (TcpListener, Acceptor),
     limiter: ConnectionLimiter,
@@ -32,39 +27,19 @@ pub(super) async fn serve(
 
 /// At the shutdown, a request in flight is still answered.
 async fn serve_connection(connection: ServerConnection, router: Router, shutdown: Shutdown) {
-    let (peer, closing) = (connection.peer().clone(), shutdown.closing());
-    let service = TowerToHyperService::new(router);
-    let with_peer = service_fn(move |mut request: Request<Body>| {
-        request.extensions_mut().insert(peer.clone());
-        request.extensions_mut().insert(shutdown.clone());
-        let shutdown = shutdown.clone();
-        service.call(request).map_ok(move |response| shutdown.mark_response(response))
-    });
-    let mut connection = pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HTTP_HEADER_TIMEOUT)
-            .max_buf_size(MAX_HTTP_HEADER_BYTES)
-            .serve_connection(TokioIo::new(connection), with_peer)
-    );
-    let served = tokio::select! {
-        biased;
-        () = closing => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-        served = &mut connection => served,
-    };
-    if let Err(error) = served {
-        tracing::trace!(%error, "an HTTP connection has failed");
-    }
+    let mut extensions = axum::http::Extensions::new();
+    extensions.insert(connection.peer().clone());
+    extensions.insert(shutdown.clone());
+    let limits =
+        HttpLimits { header_timeout: HTTP_HEADER_TIMEOUT, max_header_bytes: MAX_HTTP_HEADER_BYTES };
+    serve_http_connection(TokioIo::new(connection), extensions, router, limits, shutdown).await;
 }
 
 #[cfg(test)]
 mod tests {
     use axum::Extension;
     use axum::routing::get;
-    use tls::{PeerInfo, Protocol};
+    use tercet_net::{PeerInfo, Protocol};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
     use tokio::time::timeout;

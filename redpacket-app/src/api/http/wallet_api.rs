@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use axum::Json;
-use ledger::{EntryKind, JournalNumber, StatementQuery};
-use machine::TimestampMs;
-use packets::limits::MAX_PAGE_ITEMS;
-use proto::pay::v1::wallet_server::Wallet as _;
-use proto::pay::v1::{
+use redpacket_ledger::{EntryKind, JournalNumber, StatementQuery};
+use redpacket_packets::limits::MAX_PAGE_ITEMS;
+use redpacket_proto::pay::v1::wallet_server::Wallet as _;
+use redpacket_proto::pay::v1::{
     MoneyState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest, TopUpRequest,
     WithdrawRequest,
 };
 use serde::Deserialize;
 use serde_json::json;
+use tercet_machine::TimestampMs;
 
 use super::json::{id, id_to_hex, merchant_order, to_hex};
 use super::phone_api::JsonReply;

@@ -7,15 +7,17 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     CreditShare, Currency, CustomerKind, ExternalTransfer, LedgerMachine, Money, OpenAccount,
     Operation, PayPacket, RefundPacket,
 };
-use machine::{
+use redpacket_packets::{
+    ChatId, Command, Fen, OpenPacket, PacketTerms, PacketType, PacketsMachine, UserId,
+};
+use tercet_machine::{
     BodyRef, EntryWriter, LogIndex, Machine, MemoryStore, OutboxStream, RequestId, RowVisitor,
     ScanRange, StoreFailure, SystemCommand,
 };
-use packets::{ChatId, Command, Fen, OpenPacket, PacketTerms, PacketType, PacketsMachine, UserId};
 
 use super::*;
 
@@ -38,7 +40,8 @@ struct Cluster {
 
 /// The first user with a wallet in a shard, after `skip` others.
 fn user_in(group: GroupId, skip: usize) -> u128 {
-    let mut users = (1..).filter(|id| shard_for(ledger::AccountId(*id), &LEDGERS) == group);
+    let mut users =
+        (1..).filter(|id| shard_for(redpacket_ledger::AccountId(*id), &LEDGERS) == group);
     users.nth(skip).expect("there are many users")
 }
 
@@ -55,9 +58,9 @@ impl Cluster {
     fn new() -> Self {
         let mut cluster = Self { now: 1, ..Self::default() };
         for user in users() {
-            let (account, name) = (ledger::AccountId(user), "somebody".to_owned());
+            let (account, name) = (redpacket_ledger::AccountId(user), "somebody".to_owned());
             let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
-            let (id, money) = (ledger::TransferId(user), Money::cny(1_000_000));
+            let (id, money) = (redpacket_ledger::TransferId(user), Money::cny(1_000_000));
             cluster.book(user, Operation::OpenAccount(open));
             cluster.book(user, Operation::Fund(ExternalTransfer { id, account, money, memo: 0 }));
             let (user, account) = (UserId(user), AccountId(user));
@@ -80,21 +83,23 @@ impl Cluster {
     }
 
     fn book(&mut self, account: u128, operation: Operation) {
-        let group = shard_for(ledger::AccountId(account), &LEDGERS);
-        let reply = self.apply::<LedgerMachine>(group, &ledger::Command::Single(operation));
-        assert!(matches!(reply.body, ledger::ReplyBody::Single(Ok(_))), "{reply:?}");
+        let group = shard_for(redpacket_ledger::AccountId(account), &LEDGERS);
+        let reply =
+            self.apply::<LedgerMachine>(group, &redpacket_ledger::Command::Single(operation));
+        assert!(matches!(reply.body, redpacket_ledger::ReplyBody::Single(Ok(_))), "{reply:?}");
     }
 
     fn pay(&mut self, packet: u128, payer: u128, fen: i64) {
-        let (packet, order) = (ledger_packet(id(packet)), ledger::OrderId(packet << 8));
+        let (packet, order) = (ledger_packet(id(packet)), redpacket_ledger::OrderId(packet << 8));
         let (money, details) = (Money::cny(fen), Bytes::new());
-        let pay = PayPacket { order, packet, payer: ledger::AccountId(payer), money, details };
+        let pay =
+            PayPacket { order, packet, payer: redpacket_ledger::AccountId(payer), money, details };
         self.book(payer, Operation::PayPacket(pay));
     }
 
     fn create(&mut self, packet: u128) {
         let terms = PacketTerms {
-            order: packets::OrderId(packet << 8),
+            order: redpacket_packets::OrderId(packet << 8),
             sender: UserId(users()[0]),
             payer: AccountId(users()[0]),
             kind: PacketType::GroupEqual { chat: CHAT },
@@ -128,7 +133,8 @@ impl Cluster {
     }
 
     fn credit(&mut self, packet: u128, share: u32, payee: u128, fen: i64) {
-        let (payer, account) = (ledger::AccountId(users()[0]), ledger::AccountId(payee));
+        let (payer, account) =
+            (redpacket_ledger::AccountId(users()[0]), redpacket_ledger::AccountId(payee));
         let share = ShareId { packet: ledger_packet(id(packet)), share };
         let (to_group, money) = (shard_for(account, &LEDGERS), Money::cny(fen));
         let credit = CreditShare { share, payer, account, to_group, money };
@@ -137,8 +143,12 @@ impl Cluster {
 
     fn refund(&mut self, packet: u128, payer: u128, fen: i64) {
         let (packet, money) = (ledger_packet(id(packet)), Money::cny(fen));
-        let refund =
-            RefundPacket { packet, payer: ledger::AccountId(payer), money, is_undone: false };
+        let refund = RefundPacket {
+            packet,
+            payer: redpacket_ledger::AccountId(payer),
+            money,
+            is_undone: false,
+        };
         self.book(payer, Operation::RefundPacket(refund));
     }
 
@@ -157,7 +167,7 @@ impl Cluster {
         ] {
             let (store, mut entry) =
                 (self.stores.entry(group).or_default(), EntryWriter::default());
-            entry.push(RequestId::NONE, &machine::Command::System(command));
+            entry.push(RequestId::NONE, &tercet_machine::Command::System(command));
             self.index += 1;
             let entry = (LogIndex(self.index), entry.finish(TimestampMs(self.now), 0));
             let mut host = store.host::<LedgerMachine>(group).expect("the rows load");

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use machine::{FeatureLevel, GroupId};
-use packets::read::GrabResult;
-use packets::{AccountId, Fen, OrderId, PacketTerms, PacketType, Refusal};
-use replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
+use redpacket_packets::read::GrabResult;
+use redpacket_packets::{AccountId, Fen, OrderId, PacketTerms, PacketType, Refusal};
+use tercet_machine::{FeatureLevel, GroupId};
+use tercet_replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 
 use super::*;
 use crate::packet::details::read_details;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use machine::{FeatureLevel, GroupId};
-use packets::{
+use redpacket_packets::{
     AccountId, Command, Fen, OpenPacket, OrderId, OrphanedPayment, PacketId, PacketTerms,
     PacketType, UserId,
 };
-use replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 use tempfile::TempDir;
+use tercet_machine::{FeatureLevel, GroupId};
+use tercet_replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -84,7 +84,7 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
     let queue = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let queue_address = queue.local_addr().expect("a bound address").to_string();
     let healthy = shards.ledger_by_group(HEALTHY).expect("the group exists");
-    let tick = ledger::LedgerMachine::time_command();
+    let tick = redpacket_ledger::LedgerMachine::time_command();
     let idle_index = healthy.propose(&tick, DEADLINE).await.expect("it serves").receipt.index;
     let ledger_writer = LedgerWriter::start(Arc::clone(&shards)).for_workers();
     let sweep = ClaimSweep {

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use ledger::{Operation, OperationResult, ReplyBody};
-use machine::{GroupId, Machine, RequestId};
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use replica::ProposeError;
+use redpacket_ledger::{Operation, OperationResult, ReplyBody};
+use tercet_machine::{GroupId, Machine, RequestId};
+use tercet_replica::ProposeError;
 
 use super::environment::Environment;
 use crate::harness::{ClusterHarness, NODES};
@@ -86,7 +86,7 @@ impl AppClient {
         operation: Operation,
     ) -> Option<OperationResult> {
         env.history.lock().record_request(group, &operation);
-        let command = ledger::Command::Single(operation.clone());
+        let command = redpacket_ledger::Command::Single(operation.clone());
         let Some(response) = self.call(env, env.ledger(group), &command).await else {
             env.history.lock().record_unknown(group, &operation);
             return None;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ledger::AccountId;
-use machine::GroupId;
-use packets::{ChatId, UserId};
 use parking_lot::Mutex;
-use replica::simulation::OutboxNetwork;
+use redpacket_ledger::AccountId;
+use redpacket_packets::{ChatId, UserId};
+use tercet_machine::GroupId;
+use tercet_replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
 use super::history::AppHistory;

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledger::{Account, AccountKey, JournalEntry, JournalNumber, LedgerView};
-use machine::{GroupId, LoadError, Machine};
-use packets::PacketId;
-use packets::read::PacketView;
-use replica::View;
+use redpacket_ledger::{Account, AccountKey, JournalEntry, JournalNumber, LedgerView};
+use redpacket_packets::PacketId;
+use redpacket_packets::read::PacketView;
+use tercet_machine::{GroupId, LoadError, Machine};
+use tercet_replica::View;
 
 use super::environment::{Environment, LEDGERS};
 use crate::harness::ClusterHarness;
@@ -51,7 +51,7 @@ pub(crate) async fn is_idle(env: &Environment) -> bool {
         }
     }
     let counts = read_from_leader(&env.packets, |view| *view.machine.group().counts()).await;
-    let has_no_work = |counts: packets::PacketCounts| {
+    let has_no_work = |counts: redpacket_packets::PacketCounts| {
         counts.live == 0 && counts.uncredited == 0 && counts.fen.refunding.0 == 0
     };
     counts.is_some_and(has_no_work) && env.queues.are_empty().await
@@ -73,13 +73,13 @@ pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
     }
     let result = read_from_leader(&env.packets, |view| {
         let mut ids = Vec::new();
-        let report = packets::audit(view.rows, &mut |packet| {
+        let report = redpacket_packets::audit(view.rows, &mut |packet| {
             ids.push(packet.id);
             Ok(())
         })?;
         let views = ids
             .into_iter()
-            .map(|id| packets::read::packet(view.rows, id))
+            .map(|id| redpacket_packets::read::packet(view.rows, id))
             .collect::<Result<Vec<_>, _>>()?;
         Ok::<_, LoadError>((report, views))
     });

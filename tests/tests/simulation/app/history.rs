@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use ledger::{AccountKey, Currency, Effect, IdempotencyKey, Money, Operation, OperationResult};
-use machine::GroupId;
-use packets::{Credit, PacketId, UserId};
+use redpacket_ledger::{
+    AccountKey, Currency, Effect, IdempotencyKey, Money, Operation, OperationResult,
+};
+use redpacket_packets::{Credit, PacketId, UserId};
+use tercet_machine::GroupId;
 
 /// A movement of money from the `debit` to the `credit` account, in fen (1/100 yuan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

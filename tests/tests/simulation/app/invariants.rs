@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{AccountKey, Currency, IdempotencyKey, JournalEntry, PaymentId, ShareId};
-use machine::GroupId;
-use packets::PacketId;
-use packets::read::PacketView;
+use redpacket_ledger::{AccountKey, Currency, IdempotencyKey, JournalEntry, PaymentId, ShareId};
+use redpacket_packets::PacketId;
+use redpacket_packets::read::PacketView;
+use tercet_machine::GroupId;
 
 use super::environment::shard_of;
 use super::final_state::{FinalState, ShardState};
@@ -328,7 +328,7 @@ fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec
 
 /// The id and the amount in fen of each claimed share of a packet.
 fn shares(view: &PacketView) -> impl Iterator<Item = (ShareId, i64)> {
-    let packet = ledger::PacketId(view.id.bits());
+    let packet = redpacket_ledger::PacketId(view.id.bits());
     (1_u32..).zip(&view.shares).map(move |(share, row)| (ShareId { packet, share }, row.fen.0))
 }
 
@@ -340,7 +340,7 @@ fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<Str
     let mut credits: BTreeMap<(GroupId, ShareId), i64> = credits.collect();
     let mut violations = Vec::new();
     for view in final_state.packets.values() {
-        let group = shard_of(ledger::AccountId(view.packet.terms.payer.0));
+        let group = shard_of(redpacket_ledger::AccountId(view.packet.terms.payer.0));
         for (share, fen) in shares(view) {
             let credit = credits.remove(&(group, share));
             if credit != Some(fen) {

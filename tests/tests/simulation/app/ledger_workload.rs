@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use ledger::{
+use rand::Rng as _;
+use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Command, CrossShardTransfer, Effect, ExternalTransfer, Fen,
     Hold, LedgerView, Money, Operation, PostHold, ReplyBody, Transfer, TransferId, VoidHold,
 };
-use machine::GroupId;
-use rand::Rng as _;
+use tercet_machine::GroupId;
 
 use super::client::AppClient;
 use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, LEDGERS, account};

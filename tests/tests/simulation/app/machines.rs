@@ -5,15 +5,15 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use ledger::{
+use redpacket_ledger::{
     Account, AccountId, Effect, JournalNumber, LedgerMachine, Operation, Refusal, Reply, ReplyBody,
     Transfer,
 };
-use machine::{
+use redpacket_packets::{OpenPacket, PacketsMachine};
+use tercet_machine::{
     Context, GroupId, Key, Layout as _, LoadError, Machine, RowSource, Rows, StoreFailure,
     TimestampMs, Writer,
 };
-use packets::{OpenPacket, PacketsMachine};
 
 /// A bug that an invariant must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,10 +106,14 @@ impl LedgerUnderTest {
     }
 
     /// If the planted bug drops this command, returns the reply that pretends success.
-    fn fake_reply(&self, context: &Context, command: &ledger::Command) -> Option<Reply> {
+    fn fake_reply(&self, context: &Context, command: &redpacket_ledger::Command) -> Option<Reply> {
         let is_dropped = match command {
-            ledger::Command::Single(Operation::Transfer(_)) => is_planted(AppBug::LosesTransfers),
-            ledger::Command::Single(Operation::CreditShare(_)) => is_planted(AppBug::DropsCredits),
+            redpacket_ledger::Command::Single(Operation::Transfer(_)) => {
+                is_planted(AppBug::LosesTransfers)
+            }
+            redpacket_ledger::Command::Single(Operation::CreditShare(_)) => {
+                is_planted(AppBug::DropsCredits)
+            }
             _ => false,
         };
         let first = JournalNumber(self.0.journal_end().0.0 + 1);
@@ -130,8 +134,11 @@ impl LedgerUnderTest {
         let overdraft =
             if is_planted(AppBug::Overdraws) && is_triggered { transfer.money.amount.0 } else { 0 };
         add_to_balance(rows, transfer.debit, overdraft);
-        let reply =
-            self.0.apply(context, ledger::Command::Single(Operation::Transfer(transfer)), rows);
+        let reply = self.0.apply(
+            context,
+            redpacket_ledger::Command::Single(Operation::Transfer(transfer)),
+            rows,
+        );
         add_to_balance(rows, transfer.debit, -overdraft);
         if is_planted(AppBug::CreatesMoney)
             && is_triggered
@@ -144,7 +151,7 @@ impl LedgerUnderTest {
 }
 
 impl Machine for LedgerUnderTest {
-    type Command = ledger::Command;
+    type Command = redpacket_ledger::Command;
     type Reply = Reply;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
@@ -160,17 +167,17 @@ impl Machine for LedgerUnderTest {
             return fake_reply;
         }
         let reply = match command {
-            ledger::Command::Single(Operation::Transfer(transfer)) => {
+            redpacket_ledger::Command::Single(Operation::Transfer(transfer)) => {
                 self.transfer(context, transfer, rows)
             }
-            ledger::Command::Batch(items) if is_planted(AppBug::BooksPartialChains) => {
+            redpacket_ledger::Command::Batch(items) if is_planted(AppBug::BooksPartialChains) => {
                 let first = items.first().map(|item| item.operation.clone());
-                let reply = self.0.apply(context, ledger::Command::Batch(items), rows);
+                let reply = self.0.apply(context, redpacket_ledger::Command::Batch(items), rows);
                 let refusal = Err(Refusal::LinkedFailed);
                 let is_refused =
                     matches!(&reply.body, ReplyBody::Batch(results) if results.contains(&refusal));
                 if let Some(operation) = first.filter(|_| is_refused) {
-                    self.0.apply(context, ledger::Command::Single(operation), rows);
+                    self.0.apply(context, redpacket_ledger::Command::Single(operation), rows);
                 }
                 reply
             }
@@ -231,8 +238,8 @@ impl PacketsUnderTest {
 }
 
 impl Machine for PacketsUnderTest {
-    type Command = packets::Command;
-    type Reply = packets::Reply;
+    type Command = redpacket_packets::Command;
+    type Reply = redpacket_packets::Reply;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         PacketsMachine::load(rows).map(Self)
@@ -247,14 +254,14 @@ impl Machine for PacketsUnderTest {
         context: &Context,
         command: Self::Command,
         rows: &mut Rows,
-    ) -> packets::Reply {
-        if let packets::Command::OpenPacket(open) = &command
+    ) -> redpacket_packets::Reply {
+        if let redpacket_packets::Command::OpenPacket(open) = &command
             && is_planted(AppBug::GivesSecondShares)
         {
             rows.delete(claim_row_key(open));
         }
         let mut reply = self.0.apply(context, command, rows);
-        if let packets::Reply::Opened(credit) = &mut reply
+        if let redpacket_packets::Reply::Opened(credit) = &mut reply
             && is_planted(AppBug::OverstatesShares)
         {
             credit.fen.0 += 1;

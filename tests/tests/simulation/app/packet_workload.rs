@@ -8,13 +8,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ledger::{
+use rand::Rng as _;
+use redpacket_ledger::{
     CreditShare, Effect, IdempotencyKey, LedgerView, Money, Operation, OperationResult, OrderId,
     PayPacket, ReplyBody, ShareId,
 };
-use machine::Layout as _;
-use packets::{Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, PacketType, Reply, UserId};
-use rand::Rng as _;
+use redpacket_packets::{
+    Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, PacketType, Reply, UserId,
+};
+use tercet_machine::Layout as _;
 
 use super::client::AppClient;
 use super::environment::{CHAT, Environment, USERS, shard_of, wallet};
@@ -29,13 +31,14 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
     let mut count = 0_u64;
     while !env.is_healed() {
         count += 1;
-        let order = packets::OrderId(u128::from(client_id) << 64 | u128::from(count) << 8);
+        let order =
+            redpacket_packets::OrderId(u128::from(client_id) << 64 | u128::from(count) << 8);
         let terms = random_terms(&mut client, order);
         let packet = PacketId::of_order(order);
         let pay = PayPacket {
             order: OrderId(order.0),
-            packet: ledger::PacketId(packet.bits()),
-            payer: ledger::AccountId(terms.payer.0),
+            packet: redpacket_ledger::PacketId(packet.bits()),
+            payer: redpacket_ledger::AccountId(terms.payer.0),
             money: Money::cny(terms.total.0),
             details: terms.to_bytes(),
         };
@@ -61,14 +64,14 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
     }
 }
 
-fn random_terms(client: &mut AppClient, order: packets::OrderId) -> PacketTerms {
+fn random_terms(client: &mut AppClient, order: redpacket_packets::OrderId) -> PacketTerms {
     let rng = &mut client.rng;
     let sender = UserId(rng.random_range(1..=USERS));
     let shares = rng.random_range(1..=4_u16);
     PacketTerms {
         order,
         sender,
-        payer: packets::AccountId(wallet(sender).0),
+        payer: redpacket_packets::AccountId(wallet(sender).0),
         kind: PacketType::GroupLucky { chat: CHAT },
         total: Fen(i64::from(shares) * rng.random_range(1..60)),
         shares,
@@ -107,7 +110,7 @@ async fn settle_or_cancel(
     let Some(IdempotencyKey::Order(order)) = pay.idempotency_key() else { return };
     let group = env.history.lock().purchases.get(&packet).map(|purchase| purchase.group);
     let Some(group) = group else { return };
-    let command = ledger::Command::Single(Operation::SettleOrCancel(order));
+    let command = redpacket_ledger::Command::Single(Operation::SettleOrCancel(order));
     let Some(response) = client.call(env, env.ledger(group), &command).await else { return };
     // The payment's own attempt had an unknown outcome.
     let is_only_attempt = false;
@@ -158,7 +161,10 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
 }
 
 fn share_id(credit: &Credit) -> ShareId {
-    ShareId { packet: ledger::PacketId(credit.packet.bits()), share: u32::from(credit.share) }
+    ShareId {
+        packet: redpacket_ledger::PacketId(credit.packet.bits()),
+        share: u32::from(credit.share),
+    }
 }
 
 /// The body of the queue message that triggers this credit.
@@ -173,7 +179,8 @@ pub(crate) async fn credit_share(
     client: &mut AppClient,
     credit: &Credit,
 ) -> bool {
-    let (payer, account) = (ledger::AccountId(credit.payer.0), ledger::AccountId(credit.payee.0));
+    let (payer, account) =
+        (redpacket_ledger::AccountId(credit.payer.0), redpacket_ledger::AccountId(credit.payee.0));
     let share = share_id(credit);
     let (from, to) = (shard_of(payer), shard_of(account));
     let operation = Operation::CreditShare(CreditShare {
@@ -218,7 +225,7 @@ fn has_arrived(
     env: &Environment,
     client: &mut AppClient,
     key: IdempotencyKey,
-    account: ledger::AccountId,
+    account: redpacket_ledger::AccountId,
 ) -> bool {
     let cluster = &env.ledger(shard_of(account)).cluster;
     let running = cluster.running();

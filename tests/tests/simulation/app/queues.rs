@@ -12,12 +12,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use machine::GroupId;
 use parking_lot::Mutex;
-use queue_core::{
+use tercet_machine::GroupId;
+use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply, SettleAction,
 };
-use replica::simulation::OutboxNetwork;
+use tercet_replica::simulation::OutboxNetwork;
 
 use super::client::AppClient;
 use super::environment::Environment;

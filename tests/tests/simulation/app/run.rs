@@ -8,10 +8,10 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{Currency, CustomerKind, OpenAccount, Operation};
-use packets::{Command, Reply, UserId};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use redpacket_ledger::{Currency, CustomerKind, OpenAccount, Operation};
+use redpacket_packets::{Command, Reply, UserId};
 use tokio::time::Instant;
 
 use super::client::AppClient;
@@ -178,7 +178,7 @@ async fn prepare(env: &Environment, mut client: AppClient) {
     let users = (1..=USERS).map(UserId);
     let register = |user| Command::RegisterUser {
         user,
-        account: packets::AccountId(wallet(user).0),
+        account: redpacket_packets::AccountId(wallet(user).0),
         name: format!("user {}", user.0),
     };
     let mut commands: Vec<Command> = users.clone().map(register).collect();

@@ -12,9 +12,9 @@
 
 use std::sync::Arc;
 
-use ledger::{Effect, LedgerRecord, LedgerView, Money, Operation, RefundPacket, ShareId};
-use machine::{GroupId, Layout as _, OutboxStream};
-use packets::{Command, PacketId, PacketTerms, Refund, Reply, sweep};
+use redpacket_ledger::{Effect, LedgerRecord, LedgerView, Money, Operation, RefundPacket, ShareId};
+use redpacket_packets::{Command, PacketId, PacketTerms, Refund, Reply, sweep};
+use tercet_machine::{GroupId, Layout as _, OutboxStream};
 
 use super::client::AppClient;
 use super::environment::{Environment, LEDGERS, shard_of};
@@ -114,7 +114,7 @@ async fn book_credits(env: &Environment, client: &mut AppClient) {
         };
         let (packet, share) = (PacketId::new(packet.0), u16::try_from(share).unwrap_or_default());
         let credit = match read_from_leader(&env.packets, |view| {
-            packets::read::credit(view.rows, packet, share)
+            redpacket_packets::read::credit(view.rows, packet, share)
         })
         .await
         {
@@ -137,9 +137,9 @@ async fn book_refunds(env: &Environment, client: &mut AppClient) {
     for Refund { packet, payer, fen, is_undone, .. } in
         pending.ok().and_then(Result::ok).unwrap_or_default()
     {
-        let payer = ledger::AccountId(payer.0);
+        let payer = redpacket_ledger::AccountId(payer.0);
         let refund = RefundPacket {
-            packet: ledger::PacketId(packet.bits()),
+            packet: redpacket_ledger::PacketId(packet.bits()),
             payer,
             money: Money::cny(fen.0),
             is_undone,

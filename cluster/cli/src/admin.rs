@@ -1,0 +1,116 @@
+//! Reads the status of all nodes concurrently, through their `Admin` service. Most commands start
+//! from the resulting [`NodeView`]s, for example to find the leader of a Raft group.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use tercet_admin::health;
+use tercet_admin::placement::Placement;
+use tercet_admin::replica_check::Nodes;
+use tercet_proto::admin::v1::admin_client::AdminClient;
+use tercet_proto::admin::v1::{StatusReply, StatusRequest};
+use tercet_proto::credentials::Authorized;
+use tokio::time::timeout;
+
+use crate::cluster_dir::NodeEntry;
+use crate::connection;
+use crate::error::Error;
+use crate::limits::STATUS_TIMEOUT;
+
+/// A node and its status.
+#[derive(Clone, Debug)]
+pub struct NodeView {
+    /// Its name.
+    pub node: String,
+    /// Its status, or why there is none.
+    pub reply: Result<StatusReply, String>,
+}
+
+/// Fetches the status of every node.
+pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
+    join_all(nodes.iter().map(|entry| async {
+        let reply = timeout(STATUS_TIMEOUT, status(&entry.grpc)).await;
+        let timed_out = || Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis()));
+        NodeView { node: entry.node.clone(), reply: reply.unwrap_or_else(|_| timed_out()) }
+    }))
+    .await
+}
+
+async fn status(address: &str) -> Result<StatusReply, String> {
+    let channel = connection::connected(address).await.map_err(|error| match error {
+        // The address is left out, because the caller's message names the node.
+        Error::Call { reason, .. } => reason,
+        other => other.to_string(),
+    })?;
+    let reply = AdminClient::new(channel).status(StatusRequest {}).await;
+    reply.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+}
+
+/// A client of a node's Admin service that connects when it is first used.
+pub fn client(address: &str) -> Result<AdminClient<Authorized>, Error> {
+    Ok(AdminClient::new(connection::authorized(address)?))
+}
+
+/// Connections to nodes, by name, that are made when they are first used.
+pub fn connections(nodes: &[NodeEntry]) -> Result<Nodes, Error> {
+    let connect =
+        |entry: &NodeEntry| Ok((entry.node.clone(), connection::authorized(&entry.grpc)?));
+    nodes.iter().map(connect).collect()
+}
+
+/// The name and the status of each node that responded.
+pub(crate) fn responding(views: &[NodeView]) -> impl Iterator<Item = (&str, &StatusReply)> {
+    views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
+}
+
+/// Every group that a responding node reports, even if all nodes of the group are down.
+pub(crate) fn known_groups(views: &[NodeView]) -> BTreeSet<u32> {
+    health::known_groups(responding(views).map(|(_, status)| status))
+}
+
+/// The nodes that hold each queue group.
+pub(crate) fn placement(views: &[NodeView]) -> Placement {
+    let states: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
+    Placement::from_nodes(&states)
+}
+
+/// The name of the node that leads a group, if that node responded.
+pub fn leader_of(views: &[NodeView], group: u32) -> Option<String> {
+    let replicas = responding(views)
+        .flat_map(|(node, status)| status.groups.iter().map(move |replica| (node, replica)));
+    let leader = health::leader(replicas.filter(|(_, replica)| replica.group == group));
+    leader.map(|(node, _)| node.to_owned())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::limits::ADMIN_CALL_TIMEOUT;
+
+    /// A node that accepts connections and never responds, as long as its listener exists.
+    pub(crate) fn silent() -> (TcpListener, NodeEntry) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let grpc = listener.local_addr().expect("its address").to_string();
+        (listener, NodeEntry { node: "silent".to_owned(), grpc, ..NodeEntry::default() })
+    }
+
+    #[tokio::test]
+    async fn a_node_that_does_not_answer_is_down() {
+        let (_listener, node) = silent();
+        let views = fetch_statuses(&[node]).await;
+        assert!(views.len() == 1 && views[0].reply.is_err(), "{views:?}");
+    }
+
+    #[tokio::test]
+    async fn an_admin_call_to_a_silent_node_times_out() {
+        let (_listener, node) = silent();
+        let channel = connection::connected(&node.grpc).await.expect("the node accepts it");
+        tokio::time::pause();
+        let mut client = AdminClient::new(channel);
+        let result = timeout(2 * ADMIN_CALL_TIMEOUT, client.status(StatusRequest {})).await;
+        let status = result.expect("the call ends by itself").expect_err("the node is silent");
+        assert_eq!(status.code(), tonic::Code::Cancelled, "{status:?}");
+    }
+}

@@ -1,0 +1,180 @@
+//! The command line: all commands, and the functions that run them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand};
+
+use crate::backup::{self, BackupCommand};
+use crate::cert::{self, CertCommand};
+use crate::check::{self, CheckCommand};
+use crate::context::{self, ContextCommand};
+use crate::dev::{self, DevCommand};
+use crate::error::Error;
+use crate::key::{self, KeyCommand};
+use crate::node::{self, GroupCommand, NodeCommand};
+use crate::queue::{self, QueueCommand};
+use crate::recover::{self, RecoverCommand};
+use crate::status;
+use crate::support_bundle;
+use crate::target::CommonOptions;
+use crate::top::{self, TopOptions};
+use crate::topic::{self, SubscriptionCommand, TopicCommand};
+use crate::units;
+
+const EXAMPLES_AND_EXIT_CODES: &str = "Examples:
+  tercet dev                                             run a server for tests on this machine
+  tercet dev up                                          start three replicated nodes instead
+  tercet queue create orders
+  tercet queue send orders 'first order'
+  tercet queue receive orders --ack
+  tercet cluster status --server 10.0.0.1:7101           any other cluster, by one of its nodes
+
+Exit codes:
+  0  success
+  1  success with a negative result: not healthy, not safe, nothing received
+  2  invalid command line
+  3  failure; the reason is on standard error";
+
+/// A replicated message queue: its server, and the commands that operate it.
+#[derive(Debug, Parser)]
+#[command(name = "tercet", version, after_help = EXAMPLES_AND_EXIT_CODES, max_term_width = 100)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(crate) options: CommonOptions,
+    #[command(subcommand)]
+    pub(crate) command: TercetCommand,
+}
+
+/// All commands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TercetCommand {
+    /// Queues and their messages.
+    #[command(subcommand)]
+    Queue(QueueCommand),
+    /// Topics.
+    #[command(subcommand)]
+    Topic(TopicCommand),
+    /// Subscriptions of topics.
+    #[command(subcommand)]
+    Subscription(SubscriptionCommand),
+    /// Single messages.
+    #[command(subcommand)]
+    Message(MessageCommand),
+    /// Health and state of the whole cluster.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Nodes: add, remove, replace, drain.
+    #[command(subcommand)]
+    Node(NodeCommand),
+    /// Raft groups and their leaders.
+    #[command(subcommand)]
+    Group(GroupCommand),
+    /// Key pairs of programs, and their permissions.
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Certificates of nodes and clients.
+    #[command(subcommand)]
+    Cert(CertCommand),
+    /// Backups of the whole cluster.
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Recovery after the loss of a majority.
+    #[command(subcommand)]
+    Recover(RecoverCommand),
+    /// Consistency checks.
+    #[command(subcommand)]
+    Check(CheckCommand),
+    /// Saved names for clusters.
+    #[command(subcommand)]
+    Context(ContextCommand),
+    /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands run
+    /// a replicated cluster on this machine.
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  tercet dev --queue orders --queue jobs.fifo
+  tercet dev --host 0.0.0.0 --data /var/tmp/queues
+  tercet dev --port 0 -o json"
+    )]
+    Dev(DevCommand),
+    /// Collect diagnostics into one file, without keys or messages.
+    #[command(after_help = "Example: tercet support-bundle problem.json")]
+    SupportBundle {
+        /// The file.
+        #[arg(default_value = "tercet-support.json")]
+        file: PathBuf,
+    },
+}
+
+/// Commands of `tercet message`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MessageCommand {
+    /// Show where a message is and what happened to it. Exits with 1 if nothing is known.
+    #[command(after_help = "Example: tercet message trace orders 7")]
+    Trace {
+        /// Name of the queue.
+        queue: String,
+        /// Id of the message.
+        id: u64,
+    },
+}
+
+/// Commands of `tercet cluster`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Show the health, the nodes, the groups and the queues. Exits with 1 if the cluster is not
+    /// healthy.
+    #[command(after_help = "Examples:
+  tercet cluster status --server 10.0.0.1:7101 --watch
+  tercet cluster status -o json")]
+    Status {
+        /// Update the page every two seconds, with rates.
+        #[arg(long)]
+        watch: bool,
+    },
+    /// Show the health and its reasons. Exits with 1 if the cluster is not healthy.
+    #[command(after_help = "Example: tercet cluster health --wait 2m")]
+    Health {
+        /// Time to wait until the cluster is healthy.
+        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
+        wait: Duration,
+    },
+    /// Watch nodes and queues.
+    #[command(after_help = "Examples:
+  tercet cluster top --sort in --filter orders
+  tercet cluster top --once")]
+    Top(TopOptions),
+}
+
+/// Runs a command. Returns `false` if it ran but had a negative result, such as "not healthy". That
+/// becomes exit code 1.
+pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Result<bool, Error> {
+    let options = &options;
+    match command {
+        TercetCommand::Queue(command) => Box::pin(queue::run(options, command)).await,
+        TercetCommand::Topic(command) => Box::pin(topic::run(options, command)).await,
+        TercetCommand::Subscription(command) => topic::run_subscription(options, command).await,
+        TercetCommand::Message(MessageCommand::Trace { queue, id }) => {
+            queue::trace(&options.cluster.queue_client().await?, options.output, &queue, id).await
+        }
+        TercetCommand::Cluster(ClusterCommand::Status { watch }) => {
+            status::status(options, watch).await
+        }
+        TercetCommand::Cluster(ClusterCommand::Health { wait }) => {
+            status::health(options, wait).await
+        }
+        TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
+        TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
+        TercetCommand::Group(command) => Box::pin(node::run_group(options, command)).await,
+        TercetCommand::Key(command) => key::run(options, command).await,
+        TercetCommand::Cert(command) => cert::run(options, command).await,
+        TercetCommand::Backup(command) => Box::pin(backup::run(options, command)).await,
+        TercetCommand::Recover(command) => recover::run(options, command).await,
+        TercetCommand::Check(command) => check::run(options, command).await,
+        TercetCommand::Context(command) => context::run(options, command),
+        TercetCommand::Dev(command) => dev::run(options, command).await,
+        TercetCommand::SupportBundle { file } => support_bundle::run(options, &file).await,
+    }
+}

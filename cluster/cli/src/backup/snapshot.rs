@@ -1,0 +1,232 @@
+//! Makes a backup consistent across Raft groups: it begins a copy of every group while the writes
+//! of all groups are paused. The files are transferred later, after the pause.
+//!
+//! ```text
+//!  each leader: PauseWrites ─> index     the writes are paused
+//!  each source: Backup at that index   the first part confirms that the copy is at this index
+//!  each leader: ResumeWrites ─> index  the same index: the pause lasted until all copies began
+//! ```
+//! Messages and payments in transit between groups are then in the same state as after a power
+//! failure of the whole cluster, and are recovered in the same way.
+
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use tercet_proto::admin::v1::backups_client::BackupsClient;
+use tercet_proto::admin::v1::{BackupRequest, PauseWritesRequest, ResumeWritesRequest, Role};
+use tercet_proto::credentials::Authorized;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+use super::store::{GroupCopy, OlderBackup};
+use crate::admin::{self, NodeView};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use crate::connection;
+use crate::error::Error;
+use crate::limits::{FIRST_PAUSE_TIMEOUT, PAUSE_ATTEMPTS};
+use crate::output::Progress;
+use crate::units::millis;
+
+/// Maximum size of a message in the stream of a copy.
+const MAX_PART_BYTES: usize = 8 * 1024 * 1024;
+
+/// A group to copy.
+struct GroupSource<'a> {
+    kind: NodeKind,
+    group: u32,
+    leader: &'a NodeEntry,
+    /// The node from which the replica is copied.
+    source: &'a NodeEntry,
+}
+
+impl GroupSource<'_> {
+    fn name(&self) -> String {
+        format!("{} group {}", self.kind, self.group)
+    }
+}
+
+/// Begins a copy of every group. Returns the copies and how long the writes were paused. A failed
+/// attempt is repeated with a longer pause.
+pub(super) async fn begin_copies(
+    cluster: &ClusterFile,
+    older: Option<&OlderBackup>,
+    progress: &Progress,
+) -> Result<(Vec<GroupCopy>, Duration), Error> {
+    let mut max_pause = FIRST_PAUSE_TIMEOUT;
+    for _ in 1..PAUSE_ATTEMPTS {
+        match try_begin_copies(cluster, older, max_pause).await {
+            Ok(result) => return Ok(result),
+            // A group may have got a new leader, or the pause was too short.
+            Err(error @ Error::Call { .. }) => progress.note(&format!("{error}; trying again")),
+            Err(error) => return Err(error),
+        }
+        sleep(FIRST_PAUSE_TIMEOUT).await;
+        max_pause *= 2;
+    }
+    try_begin_copies(cluster, older, max_pause).await
+}
+
+async fn try_begin_copies(
+    cluster: &ClusterFile,
+    older: Option<&OlderBackup>,
+    max_pause: Duration,
+) -> Result<(Vec<GroupCopy>, Duration), Error> {
+    let (queue, app) =
+        futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
+    let mut groups = group_sources(NodeKind::Queue, cluster, &queue, older)?;
+    groups.extend(group_sources(NodeKind::App, cluster, &app, older)?);
+    // Connects before the pause, to keep it short. Each copy has its own connection, because the
+    // copies are read one after another.
+    let connect = |entry: &NodeEntry| {
+        let address = entry.grpc.clone();
+        async move { connection::connected(&address).await.map(BackupsClient::new) }
+    };
+    let mut leaders = try_join_all(groups.iter().map(|group| connect(group.leader))).await?;
+    let sources = try_join_all(groups.iter().map(|group| connect(group.source))).await?;
+    let known_chunks = |group: &GroupSource<'_>| {
+        older.map(|older| older.known_chunks(group.kind, group.group)).unwrap_or_default()
+    };
+    let known: Vec<_> = groups.iter().map(known_chunks).collect();
+
+    let began = Instant::now();
+    let timeout_ms = millis(max_pause);
+    let pause_indexes =
+        join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
+            let reply =
+                leader.pause_writes(PauseWritesRequest { group: group.group, timeout_ms }).await;
+            reply.map(|reply| reply.into_inner().index).map_err(to_group_error(group.name()))
+        }));
+    let pause_indexes: Result<Vec<u64>, Error> = pause_indexes.await.into_iter().collect();
+    let copies = match &pause_indexes {
+        Ok(pause_indexes) => {
+            let copies = groups.iter().zip(sources).zip(pause_indexes.iter().zip(known));
+            let copies = copies.map(|((group, source), (index, known))| {
+                let (index, hash_only) = (*index, false);
+                let request = BackupRequest { group: group.group, index, known, hash_only };
+                begin_copy(group, source, request)
+            });
+            timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(pause_expired()))
+        }
+        Err(_) => Ok(Vec::new()),
+    };
+    // The writes are resumed also after an error.
+    let resume_indexes =
+        join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
+            let reply = leader.resume_writes(ResumeWritesRequest { group: group.group }).await;
+            reply.map(|reply| reply.into_inner().index).map_err(to_group_error(group.name()))
+        }));
+    let resume_indexes: Result<Vec<u64>, Error> = resume_indexes.await.into_iter().collect();
+    let (pause, pause_indexes, copies) = (began.elapsed(), pause_indexes?, copies?);
+    if pause_indexes == resume_indexes? { Ok((copies, pause)) } else { Err(pause_expired()) }
+}
+
+fn pause_expired() -> Error {
+    Error::call("backup")("a group resumed its writes before all copies had begun")
+}
+
+fn to_group_error(group: String) -> impl FnOnce(Status) -> Error {
+    move |status| match status.code() {
+        Code::PermissionDenied | Code::Unauthenticated => Error::Other(status.message().to_owned()),
+        _ => Error::call::<&str>(&group)(status.message()),
+    }
+}
+
+/// Begins a copy. Returns when it is at the requested index.
+async fn begin_copy(
+    group: &GroupSource<'_>,
+    source: BackupsClient<Authorized>,
+    request: BackupRequest,
+) -> Result<GroupCopy, Error> {
+    let mut source = source.max_decoding_message_size(MAX_PART_BYTES);
+    let index = request.index;
+    let mut parts =
+        source.backup(request).await.map_err(to_group_error(group.name()))?.into_inner();
+    let first = parts.message().await.map_err(to_group_error(group.name()))?;
+    if first.is_none_or(|part| part.index != index || !part.file.is_empty()) {
+        let node = &group.source.node;
+        let reason = format!("node {node} did not begin its copy at index {index}");
+        return Err(Error::call(&group.name())(reason));
+    }
+    Ok(GroupCopy { kind: group.kind, group: group.group, node: group.source.node.clone(), parts })
+}
+
+/// The leader and the source node of every group of one kind of server. Fails if no node responds,
+/// or if a group has no leader.
+fn group_sources<'a>(
+    kind: NodeKind,
+    cluster: &'a ClusterFile,
+    views: &[NodeView],
+    older: Option<&OlderBackup>,
+) -> Result<Vec<GroupSource<'a>>, Error> {
+    let nodes = cluster.of(kind);
+    let groups = admin::known_groups(views);
+    if groups.is_empty() && !nodes.is_empty() {
+        let addresses: Vec<&str> = nodes.iter().map(|entry| entry.grpc.as_str()).collect();
+        let reason = format!("no {kind} node responds at {}", addresses.join(", "));
+        return Err(Error::Other(reason));
+    }
+    let entry = |name: &str| nodes.iter().find(|entry| entry.node == name);
+    let source = |group| {
+        let no_leader = || Error::call(&format!("{kind} group {group}"))("it has no leader");
+        let leader = admin::leader_of(views, group).ok_or_else(no_leader)?;
+        let leader = entry(&leader).ok_or_else(no_leader)?;
+        let previous_node = older.and_then(|older| older.node(kind, group));
+        let source = source_node(views, group, previous_node).and_then(entry).unwrap_or(leader);
+        Ok(GroupSource { kind, group, leader, source })
+    };
+    groups.into_iter().map(source).collect()
+}
+
+/// Node, group and role of every replica.
+fn replicas(views: &[NodeView]) -> impl Iterator<Item = (&str, u32, Role)> {
+    admin::responding(views).flat_map(|(node, status)| {
+        status.groups.iter().map(move |group| (node, group.group, group.role()))
+    })
+}
+
+/// The node to copy from. The source of the older backup is preferred, because most of its files
+/// are unchanged. Otherwise a follower, because a replica applies nothing while it is copied.
+fn source_node<'a>(
+    views: &'a [NodeView],
+    group: u32,
+    previous_node: Option<&str>,
+) -> Option<&'a str> {
+    let find = |is_match: &dyn Fn(&str, Role) -> bool| {
+        let found = replicas(views).find(|(node, id, role)| *id == group && is_match(node, *role));
+        found.map(|(node, _, _)| node)
+    };
+    let can_serve = |role| matches!(role, Role::Follower | Role::Leader);
+    let previous_source = find(&|node, role| Some(node) == previous_node && can_serve(role));
+    previous_source.or_else(|| find(&|_, role| role == Role::Follower))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::tests::view;
+
+    #[test]
+    fn the_source_is_the_node_of_the_older_backup_or_else_a_follower() {
+        let mut views = vec![
+            view("1", Role::Leader, 9),
+            view("2", Role::Follower, 9),
+            view("3", Role::Follower, 9),
+            view("5", Role::Learner, 9),
+        ];
+        views.push(NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) });
+        for (group, previous_node, expected) in [
+            (1, None, Some("2")),
+            (1, Some("3"), Some("3")),
+            (1, Some("1"), Some("1")),
+            (1, Some("4"), Some("2")),
+            (1, Some("5"), Some("2")),
+            (2, None, None),
+        ] {
+            assert_eq!(
+                source_node(&views, group, previous_node),
+                expected,
+                "{group} {previous_node:?}"
+            );
+        }
+    }
+}

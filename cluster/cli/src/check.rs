@@ -1,0 +1,106 @@
+//! `tercet check replicas`: checks that the replicas of each Raft group of the queue server are
+//! equal, while the cluster is in use. Each replica hashes all its rows at the same log index.
+
+use std::collections::BTreeMap;
+
+use clap::Subcommand;
+use tercet_admin::backup::to_hex;
+use tercet_admin::replica_check::{self, GroupHashes};
+
+use crate::admin;
+use crate::cluster_dir::NodeKind;
+use crate::error::Error;
+use crate::limits::VERIFY_TIMEOUT;
+use crate::output::Record;
+use crate::target::CommonOptions;
+
+/// Commands of `tercet check`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CheckCommand {
+    /// Compare the replicas of all queue groups. Exits with 1 if some differ, with 3 if not all
+    /// could be compared.
+    #[command(after_help = "Example: tercet check replicas")]
+    Replicas,
+}
+
+/// Runs a command.
+pub(crate) async fn run(options: &CommonOptions, command: CheckCommand) -> Result<bool, Error> {
+    let CheckCommand::Replicas = command;
+    let cluster = options.cluster.nodes().await?;
+    let nodes = admin::connections(cluster.of(NodeKind::Queue))?;
+    let hashes_by_group =
+        replica_check::compare(&nodes, VERIFY_TIMEOUT).await.map_err(Error::Other)?;
+    let records: Vec<Record> =
+        hashes_by_group.iter().map(|(group, hashes)| record(*group, hashes)).collect();
+    options.output.list(&records);
+    are_all_equal(&hashes_by_group)
+}
+
+/// Whether all replicas are equal. If no difference was found but some replicas could not be
+/// compared, the answer is unknown and the result is an error.
+fn are_all_equal(hashes_by_group: &BTreeMap<u32, GroupHashes>) -> Result<bool, Error> {
+    if hashes_by_group.values().any(|replicas| replicas.difference().is_some()) {
+        return Ok(false);
+    }
+    let missing = |(group, replicas): (&u32, &GroupHashes)| Some((*group, replicas.missing()?));
+    match hashes_by_group.iter().find_map(missing) {
+        Some((group, missing)) => {
+            Err(Error::Other(format!("group {group} not compared: {missing}")))
+        }
+        None if hashes_by_group.is_empty() => {
+            Err(Error::Other("the nodes hold no group".to_owned()))
+        }
+        None => Ok(true),
+    }
+}
+
+fn record(group: u32, replicas: &GroupHashes) -> Record {
+    let result = match (replicas.difference(), replicas.missing()) {
+        (Some((first, other)), _) => format!("DIFFERENT: nodes {first} and {other}"),
+        (None, Some(missing)) => format!("not compared: {missing}"),
+        (None, None) => "equal".to_owned(),
+    };
+    let hashes = replicas.hashes().map(|(node, hash)| format!("{node}: {}", to_hex(hash)));
+    Record::default()
+        .with("group", group)
+        .with("replicas", replicas.replicas.len())
+        .with("result", result)
+        .with("index", replicas.index)
+        .with("hashes", hashes.collect::<Vec<_>>())
+        .wide()
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_admin::replica_check::ReplicaHash;
+
+    use super::*;
+
+    #[test]
+    fn replicas_are_equal_or_different_only_if_they_were_compared() {
+        // One byte represents the hash of each replica. 0 is a replica that was not compared.
+        let replicas = |hashes: &[u8]| {
+            let answer = |hash: &u8| match hash {
+                0 => ReplicaHash::NotCompared("late".to_owned()),
+                hash => ReplicaHash::Hash(vec![*hash; 32].into()),
+            };
+            let names = (1..).map(|node: u32| node.to_string());
+            GroupHashes { index: 5, replicas: names.zip(hashes.iter().map(answer)).collect() }
+        };
+        let check = |groups: &[&[u8]], expected: Option<bool>, text: &str| {
+            let hashes_by_group: BTreeMap<u32, GroupHashes> =
+                (1..).zip(groups.iter().map(|hashes| replicas(hashes))).collect();
+            assert_eq!(are_all_equal(&hashes_by_group).ok(), expected, "{groups:?}");
+            let first =
+                hashes_by_group.first_key_value().map(|(group, hashes)| record(*group, hashes));
+            let result = first.as_ref().map(|record| record.text("result")).unwrap_or_default();
+            assert!(result.contains(text), "{result}");
+        };
+        check(&[&[7, 7]], Some(true), "equal");
+        check(&[&[7, 8], &[7, 7]], Some(false), "DIFFERENT: nodes 1 and 2");
+        check(&[&[7, 0], &[7, 7]], None, "not compared: node 2: late");
+        check(&[&[7, 0], &[7, 8]], Some(false), "not compared");
+        check(&[&[7, 8, 0]], Some(false), "DIFFERENT");
+        check(&[], None, "");
+    }
+}

@@ -1,0 +1,178 @@
+//! Connections to nodes, with the caller's key pair and certificates. These come from the first of
+//! the following sources that has them:
+//!
+//! ```text
+//!  1. --key and --certs   2. the saved context   3. the directory of a local cluster
+//! ```
+//!
+//! They are chosen once per process and kept in a static, because a command talks to only one
+//! cluster.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use serde::{Deserialize, Serialize};
+use tercet_client::{CertReloader, ClientConfig};
+use tercet_net::{Connector, Protocol, Stream};
+use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::error::Error;
+use crate::limits::{ADMIN_CALL_TIMEOUT, STATUS_TIMEOUT};
+
+/// Files with which the caller proves its identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+pub struct CredentialFiles {
+    /// File with the id and the secret of a key pair. A local cluster has its own.
+    #[arg(long, env = "TERCET_KEY", value_name = "FILE", global = true)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+    /// Directory with certificates: ca.crt, tls.crt and tls.key. A local cluster has its own.
+    #[arg(long, env = "TERCET_CERTS", value_name = "DIR", global = true)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certs: Option<PathBuf>,
+}
+
+impl CredentialFiles {
+    /// The same files by absolute paths.
+    pub(crate) fn absolute(&self) -> Result<Self, Error> {
+        let absolute = |path: &PathBuf| std::path::absolute(path).map_err(Error::on(path));
+        Ok(Self {
+            key: self.key.as_ref().map(absolute).transpose()?,
+            certs: self.certs.as_ref().map(absolute).transpose()?,
+        })
+    }
+
+    /// The given files, each only if it exists.
+    pub(crate) fn existing(key: &Path, certs: &Path) -> Self {
+        let existing = |path: &Path| path.exists().then(|| path.to_owned());
+        Self { key: existing(key), certs: existing(certs) }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Identity {
+    credentials: Option<Credentials>,
+    certificates: Option<Arc<CertReloader>>,
+}
+
+/// The files of the command line.
+static COMMAND_LINE_FILES: OnceLock<CredentialFiles> = OnceLock::new();
+static IDENTITY: OnceLock<Identity> = OnceLock::new();
+
+/// Stores the files of the command line. They take precedence over those of the cluster.
+pub(crate) fn set_credentials(command_line: CredentialFiles) {
+    // Called once, before the command runs.
+    let _ = COMMAND_LINE_FILES.set(command_line);
+}
+
+/// Chooses the credentials for all calls: those of the command line if given, otherwise
+/// `cluster_files`. Fails if a file cannot be read.
+pub fn configure(cluster_files: &CredentialFiles) -> Result<(), Error> {
+    configure_with(cluster_files, None)
+}
+
+/// Chooses the credentials for `tercet dev`: those of the command line if given, otherwise the test
+/// server's built-in key pair, which is valid with and without `--keys`.
+pub(crate) fn configure_for_dev() -> Result<(), Error> {
+    configure_with(&CredentialFiles::default(), Some(Credentials::new("AKIDlocal", "local")))
+}
+
+fn configure_with(
+    cluster_files: &CredentialFiles,
+    default_key: Option<Credentials>,
+) -> Result<(), Error> {
+    let command_line = COMMAND_LINE_FILES.get().cloned().unwrap_or_default();
+    let key = command_line.key.as_ref().or(cluster_files.key.as_ref());
+    let certs = command_line.certs.as_ref().or(cluster_files.certs.as_ref());
+    let identity = Identity {
+        credentials: key
+            .map(|key| Credentials::read(key))
+            .transpose()
+            .map_err(|error| Error::Other(error.to_string()))?
+            .or(default_key),
+        certificates: certs
+            .map(|certs| CertReloader::open(certs, None))
+            .transpose()
+            .map_err(|error| Error::Other(error.to_string()))?,
+    };
+    // If this is called again, the first choice stays.
+    let _ = IDENTITY.set(identity);
+    Ok(())
+}
+
+fn identity() -> &'static Identity {
+    IDENTITY.get_or_init(Identity::default)
+}
+
+/// Whether connections use TLS.
+pub fn is_encrypted() -> bool {
+    identity().certificates.is_some()
+}
+
+fn connector() -> Connector {
+    Connector::new(identity().certificates.clone())
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, Error> {
+    let endpoint =
+        Endpoint::from_shared(format!("http://{address}")).map_err(Error::call(address))?;
+    Ok(endpoint.tcp_nodelay(true).connect_timeout(STATUS_TIMEOUT))
+}
+
+/// An endpoint for the operator's calls. The timeout covers only the wait for the response headers,
+/// so it does not limit a stream such as a backup.
+fn admin_endpoint(address: &str) -> Result<Endpoint, Error> {
+    Ok(endpoint(address)?.timeout(ADMIN_CALL_TIMEOUT))
+}
+
+fn with_credentials(channel: Channel, address: &str) -> Authorized {
+    let Identity { credentials, certificates } = identity();
+    let credentials = CallCredentials::new(credentials.as_ref(), address, certificates.is_some());
+    InterceptedService::new(channel, credentials)
+}
+
+/// Connects lazily, without a key pair, as the users of the payment app do.
+pub fn channel(address: &str) -> Result<Channel, Error> {
+    Ok(connector().channel(&endpoint(address)?))
+}
+
+/// Connects lazily, with the key pair.
+pub fn authorized(address: &str) -> Result<Authorized, Error> {
+    Ok(with_credentials(connector().channel(&admin_endpoint(address)?), address))
+}
+
+/// Connects immediately, with the key pair. Fails if the node cannot be reached, or its certificate
+/// is not trusted.
+pub async fn connected(address: &str) -> Result<Authorized, Error> {
+    let channel = connector().connected(&admin_endpoint(address)?).await;
+    let channel = channel.map_err(|error| Error::call(address)(describe_connect_error(&error)))?;
+    Ok(with_credentials(channel, address))
+}
+
+/// Settings of a queue client for these nodes.
+pub fn client_config(nodes: impl IntoIterator<Item = impl Into<String>>) -> ClientConfig {
+    let Identity { credentials, certificates } = identity();
+    ClientConfig {
+        credentials: credentials.clone(),
+        tls: certificates.clone(),
+        ..ClientConfig::new(nodes)
+    }
+}
+
+/// A connection to a node's HTTP address.
+pub async fn http(address: &str) -> std::io::Result<Box<dyn Stream>> {
+    connector().stream(address, Protocol::Http).await
+}
+
+/// Describes a failed connection. A TLS error is shown by its root cause, and every other error as
+/// "cannot be reached".
+fn describe_connect_error(error: &dyn std::error::Error) -> String {
+    let mut root_cause = error;
+    while let Some(cause) = root_cause.source() {
+        root_cause = cause;
+    }
+    let text = root_cause.to_string();
+    if text.contains("TLS") { text } else { "cannot be reached".to_owned() }
+}

@@ -1,0 +1,100 @@
+//! The operator's commands of `tercet`. `tercet-bench` and the commands of the payment server use
+//! its connections, local clusters and output too. The modules, by the commands that they implement:
+//!
+//! ```text
+//!  args ──> queue, topic                     queues, topics, subscriptions, messages
+//!      ├──> status, top, node                health, nodes, groups
+//!      ├──> backup, recover, check           operation
+//!      ├──> key, cert                        access
+//!      └──> dev                              test server, local clusters (local, cluster_dir)
+//!  target       selects the cluster ──> connection
+//!  output       tables, JSON, progress, questions
+//! ```
+
+pub mod admin;
+mod args;
+mod backup;
+mod cert;
+mod check;
+pub mod cluster_dir;
+pub mod connection;
+mod context;
+mod dev;
+pub mod error;
+mod help;
+pub mod interrupt;
+mod key;
+pub mod limits;
+pub mod local;
+mod node;
+pub mod output;
+mod queue;
+mod recover;
+mod status;
+mod support_bundle;
+pub mod target;
+mod top;
+mod topic;
+pub mod units;
+mod warnings;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, FromArgMatches as _};
+use rustix::fs::Mode;
+
+use crate::args::Args;
+use crate::connection::CredentialFiles;
+use crate::error::Error;
+pub use crate::help::faults_of_help;
+
+/// The exit code for an invalid command line, the same as clap's.
+const USAGE_EXIT_CODE: u8 = 2;
+/// The exit code for an error. Code 1 is a negative result.
+const ERROR_EXIT_CODE: u8 = 3;
+
+/// Runs a command of [`command_line`].
+pub fn run(matches: &clap::ArgMatches) -> Result<ExitCode, clap::Error> {
+    let args = Args::from_arg_matches(matches)?;
+    let credentials = args.options.cluster.credentials.clone();
+    Ok(run_command(credentials, args::run(args.options, args.command)))
+}
+
+/// Makes new files readable by their owner only. They hold keys, messages and accounts.
+pub fn restrict_file_modes() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
+
+/// The operator's commands.
+pub fn command_line() -> clap::Command {
+    Args::command()
+}
+
+/// Runs a command to its end. The exit code is 0 for `true`, 1 for `false`, 2 for an invalid
+/// argument and 3 for any other error. Errors are printed.
+pub fn run_command(
+    credentials: CredentialFiles,
+    command: impl Future<Output = Result<bool, Error>>,
+) -> ExitCode {
+    restrict_file_modes();
+    connection::set_credentials(credentials);
+    let filter = tracing_subscriber::EnvFilter::try_from_default_env();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter.unwrap_or_else(|_| "error".into()))
+        .with_writer(std::io::stderr)
+        .init();
+    let result = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(|source| Error::Io { what: "runtime".to_owned(), source })
+        .and_then(|runtime| runtime.block_on(command));
+    match result {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            output::note(&format!("error: {error}"));
+            let is_usage_error = matches!(error, Error::InvalidArgument(_));
+            ExitCode::from(if is_usage_error { USAGE_EXIT_CODE } else { ERROR_EXIT_CODE })
+        }
+    }
+}

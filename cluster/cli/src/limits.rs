@@ -1,0 +1,79 @@
+//! The limits, timeouts and defaults of the `tercet` command. A local cluster is one that runs as
+//! processes on this machine (`tercet dev up`).
+
+use std::time::Duration;
+
+/// Maximum number of queue nodes in a local cluster, and of app nodes (the payment server).
+pub const MAX_NODES: u64 = 7;
+/// Default number of queue nodes, and of app nodes.
+pub const DEFAULT_NODES: u64 = 3;
+/// The number of Raft groups that a local cluster has for queues, and likewise for accounts and for
+/// red packets.
+pub const GROUPS: u32 = 2;
+/// The number of the first Raft group for queues, and of the first for accounts.
+pub const FIRST_GROUP: u32 = 1;
+
+/// gRPC port of `tercet dev`.
+pub(crate) const DEV_GRPC_PORT: u16 = 7101;
+
+/// Lowest port of local clusters.
+pub(crate) const MIN_PORT: u16 = 10_000;
+/// Highest port, if the system does not report its ephemeral port range.
+pub(crate) const MAX_PORT: u16 = 32_000;
+
+/// Maximum time until a cluster or a node is ready.
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause between two polls.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Pause between two polls that each fetch the status of all nodes, while members change.
+pub(crate) const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A node that has not ended this long after SIGTERM gets SIGKILL.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time until a killed process has ended.
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of last lines of a node's log that an error message shows.
+pub(crate) const LOG_TAIL_LINES: usize = 15;
+/// Bytes at the end of a log that are searched for these lines.
+pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
+
+/// A node that does not respond within this time is down.
+pub const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum time until an app node has stored its degradation settings.
+pub const DEGRADE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time of one attempt to change the members of a group.
+pub(crate) const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
+/// Maximum time to change the members of a group, including all attempts.
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time until a new member has copied a group.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// Time between two pages of `cluster status --watch`.
+pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two searches of `queue tail --follow`.
+pub(crate) const TAIL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time to hash all replicas.
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Maximum write pause in the first attempt of a backup. It doubles with each attempt.
+pub(crate) const FIRST_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Attempts to begin a backup.
+pub(crate) const PAUSE_ATTEMPTS: u32 = 4;
+/// Maximum number of chunks that an incremental backup reports to a node as already stored. Their
+/// checksums must fit into one gRPC message.
+pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
+/// Items per page of a list.
+pub(crate) const LIST_PAGE_SIZE: u32 = 50;
+/// Maximum number of messages in one send or receive.
+pub(crate) const MAX_MESSAGES_PER_CALL: usize = tercet_proto::limits::MAX_MESSAGES_PER_CALL;
+/// A table shows at most this many characters of a message body.
+pub(crate) const BODY_CHARS_SHOWN: usize = 120;
+
+/// Maximum time until a node responds to an admin call.
+pub(crate) const ADMIN_CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time in which an audit compares the replicas.
+pub const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time of a call with all attempts.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+const _: () = assert!(MIN_PORT < MAX_PORT);
+// A SHA-256 takes less than 40 bytes on the wire.
+const _: () = assert!(MAX_KNOWN_CHUNKS * 40 < tercet_proto::limits::MAX_WIRE_BYTES);

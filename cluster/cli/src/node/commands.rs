@@ -1,0 +1,378 @@
+//! The implementation of `tercet node` and `tercet group`. A command changes the Raft groups one
+//! after another.
+//!
+//! An app node (payment server) replicates every group of its kind. A queue node replicates the
+//! directory, which is the group that maps names to groups, and only some of the queue groups. A
+//! standby is a node that was added but holds no queue group, or for an app node, does not vote. A
+//! drained node leads no group.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tercet_admin::placement::Placement;
+use tercet_proto::admin::v1::{DrainRequest, Role};
+use tokio::time::{Instant, sleep};
+
+use super::members::{GroupChange, Members, client, led_by};
+use super::new_node::NewNode;
+use super::placement::{
+    apply_moves, join_directory, leave_directory, replacement_moves, responding_nodes,
+    wait_for_placement,
+};
+use super::plan;
+use crate::admin::{NodeView, placement};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use crate::error::Error;
+use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL, STATUS_POLL_INTERVAL};
+use crate::local;
+use crate::output::{Output, Progress, Record, note};
+use crate::target::CommonOptions;
+
+/// Prints the result of a command about a node.
+fn print_result(output: Output, node: &str, text: &str) {
+    output.result(text, &Record::default().with("node", node).with("result", text));
+}
+
+pub(super) async fn add(
+    options: &CommonOptions,
+    new_node: &NewNode,
+    is_standby: bool,
+) -> Result<bool, Error> {
+    let (cluster, entry) = new_node.start(options, new_node.kind()).await?;
+    let node = entry.node.as_str();
+    let text = if new_node.kind() == NodeKind::App {
+        join_all_groups(&cluster, &entry, is_standby).await?;
+        format!("node {node} {} all groups", if is_standby { "replicates" } else { "votes in" })
+    } else {
+        let members = Members::of_node(&cluster, node)?;
+        join_directory(&members, &entry, &mut Progress::default()).await?;
+        if !is_standby {
+            rebalance_onto(&members, node).await?;
+        }
+        describe_groups(&members.statuses().await, node)
+    };
+    print_result(options.output, node, &text);
+    Ok(true)
+}
+
+/// Spreads replicas and leaders over `node` and all nodes that hold queue groups.
+async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> {
+    let views = members.statuses().await;
+    let placement = placement(&views);
+    let mut nodes: BTreeSet<String> =
+        placement.voters().intersection(&responding_nodes(&views)).cloned().collect();
+    nodes.insert(node.to_owned());
+    apply_moves(members, &placement.rebalance(&nodes, None), &mut Progress::default()).await?;
+    spread_leaders(members).await.map(drop)
+}
+
+/// The placement of the queue groups. Fails if no node reports it.
+fn known_placement(views: &[NodeView]) -> Result<Placement, Error> {
+    let placement = placement(views);
+    if placement.0.is_empty() {
+        return Err(Error::Other("no leader of a queue group responds".to_owned()));
+    }
+    Ok(placement)
+}
+
+/// The queue groups of a node as a sentence.
+fn describe_groups(views: &[NodeView], node: &str) -> String {
+    let placement = placement(views);
+    let groups = placement.0.iter().filter(|(_, members)| members.voters.contains(node));
+    let groups: Vec<String> = groups.map(|(group, _)| group.to_string()).collect();
+    if groups.is_empty() {
+        format!("node {node} is a standby")
+    } else {
+        format!("node {node} holds groups {}", groups.join(", "))
+    }
+}
+
+/// Adds an app node to every group.
+async fn join_all_groups(
+    cluster: &ClusterFile,
+    entry: &NodeEntry,
+    is_standby: bool,
+) -> Result<(), Error> {
+    let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
+    let members = Members::of_node(cluster, node)?;
+    let mut progress = Progress::default();
+    let groups = members.groups().await?;
+    for (index, group) in groups.iter().enumerate() {
+        members.change(*group, GroupChange::Add { node, grpc }).await?;
+        members.wait_for_catch_up(*group, node, &mut progress).await?;
+        if !is_standby {
+            members.change(*group, GroupChange::Promote { node }).await?;
+        }
+        progress.note(&format!(
+            "group {group}: node {node} joined ({} of {})",
+            index + 1,
+            groups.len()
+        ));
+    }
+    Ok(())
+}
+
+pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool, Error> {
+    let cluster = options.cluster.nodes().await?;
+    let members = Members::of_node(&cluster, node)?;
+    let text = if NodeEntry::kind_of(node) == NodeKind::Queue {
+        // Fails early if no leader responds.
+        known_placement(&members.statuses().await)?;
+        rebalance_onto(&members, node).await?;
+        describe_groups(&members.statuses().await, node)
+    } else {
+        let mut progress = Progress::default();
+        for group in members.groups().await? {
+            members.wait_for_catch_up(group, node, &mut progress).await?;
+            members.change(group, GroupChange::Promote { node }).await?;
+        }
+        format!("node {node} votes in all groups")
+    };
+    print_result(options.output, node, &text);
+    Ok(true)
+}
+
+pub(super) async fn remove(options: &CommonOptions, node: &str) -> Result<bool, Error> {
+    leave_all_groups(&options.cluster.nodes().await?, node, None).await?;
+    stop_local(options, node).await?;
+    print_result(options.output, node, &format!("node {node} removed"));
+    Ok(true)
+}
+
+/// Stops a removed node of a local cluster.
+async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
+    match options.cluster.local() {
+        Ok(directory) => local::remove_node(&directory, node).await,
+        Err(_) => Ok(()),
+    }
+}
+
+/// Removes a node from every group. The replicas of a queue node go to `successor`, or else to the
+/// nodes with the fewest replicas.
+async fn leave_all_groups(
+    cluster: &ClusterFile,
+    node: &str,
+    successor: Option<&str>,
+) -> Result<(), Error> {
+    let members = Members::of_node(cluster, node)?;
+    if NodeEntry::kind_of(node) == NodeKind::Queue {
+        let (views, placement) = wait_for_placement(&members).await?;
+        let moves = match successor {
+            Some(successor) => replacement_moves(&placement, node, successor),
+            None => placement.evacuate(node, &responding_nodes(&views)),
+        };
+        apply_moves(&members, &moves, &mut Progress::default()).await?;
+        return leave_directory(&members, node, successor).await;
+    }
+    let groups = members.groups().await?;
+    for (index, group) in groups.iter().enumerate() {
+        members.remove(*group, node).await?;
+        note(&format!("group {group}: removed node {node} ({} of {})", index + 1, groups.len()));
+    }
+    Ok(())
+}
+
+pub(super) async fn replace(
+    options: &CommonOptions,
+    node: &str,
+    new_node: &NewNode,
+) -> Result<bool, Error> {
+    // Checks that the node exists, before a new one is started.
+    Members::of_node(&options.cluster.nodes().await?, node)?;
+    let kind = NodeEntry::kind_of(node);
+    let (cluster, entry) = new_node.start(options, kind).await?;
+    if kind == NodeKind::Queue {
+        let members = Members::of_node(&cluster, node)?;
+        join_directory(&members, &entry, &mut Progress::default()).await?;
+    } else {
+        let is_standby = false;
+        join_all_groups(&cluster, &entry, is_standby).await?;
+    }
+    leave_all_groups(&cluster, node, Some(&entry.node)).await?;
+    stop_local(options, node).await?;
+    let text = format!("node {} ({}) replaced node {node}", entry.node, entry.grpc);
+    print_result(options.output, &entry.node, &text);
+    Ok(true)
+}
+
+pub(super) async fn transfer_leader(
+    options: &CommonOptions,
+    group: u32,
+    to: Option<&str>,
+    is_app: bool,
+) -> Result<bool, Error> {
+    let cluster = options.cluster.nodes().await?;
+    let leader = transfer_candidates(&cluster, to, is_app)?.transfer_leader(group, to).await?;
+    print_result(options.output, &leader, &format!("node {leader} leads group {group}"));
+    Ok(true)
+}
+
+/// The nodes among which a leader is transferred. Fails if `to` is not one of them.
+fn transfer_candidates<'a>(
+    cluster: &'a ClusterFile,
+    to: Option<&str>,
+    is_app: bool,
+) -> Result<Members<'a>, Error> {
+    let kind = if is_app || cluster.queue.is_empty() {
+        NodeKind::App
+    } else {
+        to.map_or(NodeKind::Queue, NodeEntry::kind_of)
+    };
+    let members = Members::of_kind(cluster, kind);
+    if let Some(to) = to {
+        members.address(to)?;
+    }
+    Ok(members)
+}
+
+/// Spreads replicas and leaders over the queue nodes that hold groups. App nodes balance their
+/// leaders automatically.
+pub(super) async fn rebalance(
+    options: &CommonOptions,
+    replicas: Option<usize>,
+) -> Result<bool, Error> {
+    let cluster = options.cluster.nodes().await?;
+    let members = Members::of_kind(&cluster, NodeKind::Queue);
+    let views = members.statuses().await;
+    let placement = known_placement(&views)?;
+    let (mut nodes, responding) = (placement.voters(), responding_nodes(&views));
+    if let Some(replicas) = replicas {
+        if replicas > nodes.len() {
+            let advice = "promote a standby with: tercet node promote NODE";
+            let count = nodes.len();
+            return Err(Error::Other(format!(
+                "{replicas} replicas need {replicas} nodes, but only {count} hold groups; {advice}"
+            )));
+        }
+        if let Some(down) = nodes.iter().find(|node| !responding.contains(*node)) {
+            let advice = format!("start it, or run: tercet node replace {down}");
+            return Err(Error::Other(format!("node {down} is down; {advice}")));
+        }
+    }
+    // Replicas on a node that is down are not moved. That is the task of `node replace`.
+    nodes.retain(|node| responding.contains(node));
+    let moves = placement.rebalance(&nodes, replicas);
+    apply_moves(&members, &moves, &mut Progress::default()).await?;
+    let (replicas, leaders) = (moves.len(), spread_leaders(&members).await?);
+    let record = Record::default().with("replicas_moved", replicas).with("leaders_moved", leaders);
+    options.output.result(&format!("{replicas} replicas and {leaders} leaders moved"), &record);
+    Ok(true)
+}
+
+/// Spreads the leaders over the nodes. Returns the number of transfers.
+async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
+    let transfers = plan::leader_transfers(&members.statuses().await);
+    for plan::LeaderTransfer { group, from, to } in &transfers {
+        members.transfer_leader(*group, Some(to)).await?;
+        note(&format!("group {group}: leader moved from node {from} to node {to}"));
+    }
+    Ok(transfers.len())
+}
+
+/// Prints whether a node may stop now.
+pub(super) async fn check_stop(
+    options: &CommonOptions,
+    node: &str,
+    wait: Duration,
+) -> Result<bool, Error> {
+    let cluster = options.cluster.nodes().await?;
+    let members = Members::of_node(&cluster, node)?;
+    let until = Instant::now() + wait;
+    loop {
+        let views = members.statuses().await;
+        let reasons = plan::stop_blockers(&views, node);
+        let is_safe = reasons.is_empty();
+        if is_safe || Instant::now() >= until || plan::is_only_voter(&views, node) {
+            let text = if is_safe {
+                format!("node {node} can stop")
+            } else {
+                format!("node {node} must not stop now\n  {}", reasons.join("\n  "))
+            };
+            let record = Record::default().with("node", node).with("can_stop", is_safe);
+            options.output.result(&text, &record.with("reasons", reasons));
+            return Ok(is_safe);
+        }
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
+}
+
+pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
+    let cluster = options.cluster.nodes().await?;
+    set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
+    let advice = match NodeEntry::kind_of(node) {
+        NodeKind::Queue => "; give it leaders with: tercet group rebalance",
+        NodeKind::App => "",
+    };
+    print_result(options.output, node, &format!("node {node} can lead groups again{advice}"));
+    Ok(true)
+}
+
+async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result<(), Error> {
+    let call = client(members.address(node)?)?.drain(DrainRequest { drained }).await;
+    call.map(drop).map_err(|status| Error::call::<&str>("drain")(status.message()))
+}
+
+/// Moves the leadership of all groups away from a node. Returns `false` if the other nodes could
+/// not take it over.
+pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
+    let cluster = options.cluster.nodes().await?;
+    let members = Members::of_node(&cluster, node)?;
+    let reasons = plan::drain_blockers(&members.statuses().await, node);
+    if !reasons.is_empty() {
+        let text = format!("node {node} must not be drained now\n  {}", reasons.join("\n  "));
+        print_result(options.output, node, &text);
+        return Ok(false);
+    }
+    set_drained(&members, node, true).await?;
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        let views = members.statuses().await;
+        let groups = led_by(&views, node);
+        if groups.is_empty() {
+            print_result(options.output, node, &format!("node {node} is drained"));
+            return Ok(true);
+        }
+        if Instant::now() > until {
+            return Err(Error::Other(format!("node {node} still leads groups {groups:?}")));
+        }
+        for group in groups {
+            // The drained node has tried each transfer only once, so this command repeats it.
+            let can_lead = |view: &&NodeView| {
+                let status = view.reply.as_ref().ok().filter(|status| !status.drained);
+                let replica = status.and_then(|status| plan::replica(status, group));
+                view.node != node && replica.is_some_and(|replica| replica.role() == Role::Follower)
+            };
+            if let Some(view) = views.iter().find(can_lead) {
+                members.transfer_leader(group, Some(&view.node)).await?;
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leader_of_an_app_group_moves_only_to_an_app_node() {
+        let nodes = |name: &str| vec![NodeEntry { node: name.to_owned(), ..NodeEntry::default() }];
+        let cluster = ClusterFile { queue: nodes("3"), app: nodes("a3"), ..ClusterFile::default() };
+        // The last column is whether the app nodes are chosen, or `None` for an error.
+        for (to, is_app, expected) in [
+            (Some("3"), true, None),
+            (Some("3"), false, Some(false)),
+            (Some("a3"), true, Some(true)),
+            (Some("a3"), false, Some(true)),
+            (None, true, Some(true)),
+            (None, false, Some(false)),
+        ] {
+            let members = transfer_candidates(&cluster, to, is_app).ok();
+            assert_eq!(
+                members.map(|members| members.address("a3").is_ok()),
+                expected,
+                "{to:?} {is_app}"
+            );
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Changes the members or the leader of one Raft group, by calls to its current leader.
+//!
+//! A leader may fail in the middle of a change, so the change is repeated until its outcome is
+//! known. That is safe because changes are idempotent. A refused change is not repeated.
+
+use std::time::Duration;
+
+use tercet_admin::placement::GroupMembers;
+use tercet_proto::admin::v1::members_client::MembersClient;
+use tercet_proto::admin::v1::{
+    AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, Role, TransferLeaderRequest,
+};
+use tercet_proto::credentials::Authorized;
+use tercet_proto::limits::MAX_LAG_ENTRIES;
+use tercet_proto::outcome::{Outcome, outcome_of};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use super::plan;
+use crate::admin::{self, NodeView};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use crate::connection;
+use crate::error::Error;
+use crate::limits::{
+    CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, STATUS_POLL_INTERVAL,
+};
+use crate::output::Progress;
+
+/// The wait after a leader transfer was requested. It is about as long as an election takes, so
+/// that the transfer is not requested twice.
+const TRANSFER_WAIT: Duration = Duration::from_millis(250);
+
+/// A change of a group.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum GroupChange<'a> {
+    /// Add a node that does not vote yet.
+    Add { node: &'a str, grpc: &'a str },
+    /// Make a node a voter.
+    Promote { node: &'a str },
+    /// Remove a node.
+    Remove { node: &'a str },
+}
+
+/// All nodes of one kind of server, the queue server or the payment server. The members of its
+/// groups are among them.
+pub(super) struct Members<'a> {
+    nodes: &'a [NodeEntry],
+}
+
+impl<'a> Members<'a> {
+    pub(super) fn of_kind(cluster: &'a ClusterFile, kind: NodeKind) -> Self {
+        Self { nodes: cluster.of(kind) }
+    }
+
+    /// The nodes of the same kind as `node`, which must be one of them.
+    pub(super) fn of_node(cluster: &'a ClusterFile, node: &str) -> Result<Self, Error> {
+        let members = Self::of_kind(cluster, NodeEntry::kind_of(node));
+        members.address(node)?;
+        Ok(members)
+    }
+
+    /// Fetches the status of every node.
+    pub(super) async fn statuses(&self) -> Vec<NodeView> {
+        admin::fetch_statuses(self.nodes).await
+    }
+
+    /// All groups. Fails if no node responds.
+    pub(super) async fn groups(&self) -> Result<Vec<u32>, Error> {
+        let groups: Vec<u32> = plan::groups(&self.statuses().await).into_keys().collect();
+        if groups.is_empty() {
+            return Err(Error::Other("no node responds".to_owned()));
+        }
+        Ok(groups)
+    }
+
+    pub(super) fn address(&self, node: &str) -> Result<&'a str, Error> {
+        let names = || self.nodes.iter().map(|entry| entry.node.as_str()).collect::<Vec<_>>();
+        let entry = self.nodes.iter().find(|entry| entry.node == node);
+        entry
+            .map(|entry| entry.grpc.as_str())
+            .ok_or_else(|| Error::NodeNotFound { node: node.to_owned(), known: names().join(", ") })
+    }
+
+    /// Makes a change. Fails if it is refused, or its outcome is not known in time.
+    pub(super) async fn change(&self, group: u32, change: GroupChange<'_>) -> Result<(), Error> {
+        let until = Instant::now() + CHANGE_TIMEOUT;
+        loop {
+            let reason = match admin::leader_of(&self.statuses().await, group) {
+                None => "it has no leader".to_owned(),
+                Some(leader) => match self.try_change(&leader, group, change).await {
+                    Ok(()) => return Ok(()),
+                    Err(status) => match outcome_of(&status) {
+                        Outcome::Refused { .. } => {
+                            let reason = status.message();
+                            return Err(Error::Other(format!("group {group}: {reason}")));
+                        }
+                        Outcome::NotApplied(_) | Outcome::Unknown(_) => status.message().to_owned(),
+                    },
+                },
+            };
+            if Instant::now() > until {
+                return Err(Error::Other(format!("group {group}: {reason}")));
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn try_change(
+        &self,
+        leader: &str,
+        group: u32,
+        change: GroupChange<'_>,
+    ) -> Result<(), Status> {
+        let client = self.address(leader).and_then(client);
+        let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
+        let call = async {
+            match change {
+                GroupChange::Add { node, grpc } => {
+                    let (node, grpc) = (node.to_owned(), grpc.to_owned());
+                    let request = AddMemberRequest { group, node, grpc };
+                    client.add_member(request).await.map(drop)
+                }
+                GroupChange::Promote { node } => {
+                    let request = PromoteMemberRequest { group, node: node.to_owned() };
+                    client.promote_member(request).await.map(drop)
+                }
+                GroupChange::Remove { node } => {
+                    let request = RemoveMemberRequest { group, node: node.to_owned() };
+                    client.remove_member(request).await.map(drop)
+                }
+            }
+        };
+        let timed_out = || Err(Status::unknown("the call timed out"));
+        timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| timed_out())
+    }
+
+    /// The members of a group, according to its leader. Fails if it has no leader for a long time.
+    pub(super) async fn group_members(&self, group: u32) -> Result<GroupMembers, Error> {
+        let until = Instant::now() + CHANGE_TIMEOUT;
+        loop {
+            if let Some(Some(leader)) = plan::groups(&self.statuses().await).remove(&group) {
+                return Ok(GroupMembers::from_status(leader.status));
+            }
+            if Instant::now() > until {
+                return Err(Error::Other(format!("group {group} has no leader")));
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Removes a node from a group. If it is the leader, another node becomes leader first.
+    pub(super) async fn remove(&self, group: u32, node: &str) -> Result<(), Error> {
+        if led_by(&self.statuses().await, node).contains(&group) {
+            self.transfer_leader(group, None).await?;
+        }
+        self.change(group, GroupChange::Remove { node }).await
+    }
+
+    /// Waits until a node has applied the committed entries of a group, except for a small lag.
+    pub(super) async fn wait_for_catch_up(
+        &self,
+        group: u32,
+        node: &str,
+        progress: &mut Progress,
+    ) -> Result<(), Error> {
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            let views = self.statuses().await;
+            let groups = plan::groups(&views);
+            let leader = groups.get(&group).copied().flatten();
+            let committed = leader.map_or(0, |leader| leader.status.committed_index);
+            let node_view = views.iter().find(|view| view.node == node);
+            let replica =
+                node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, group));
+            let applied = replica.map_or(0, |replica| replica.applied_index);
+            if committed > 0 && applied > 0 && applied + MAX_LAG_ENTRIES >= committed {
+                return Ok(());
+            }
+            let text =
+                format!("group {group}: node {node} has applied {applied} of {committed} entries");
+            if Instant::now() > until {
+                return Err(Error::Other(text));
+            }
+            progress.show(&text);
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Moves the leader of a group to `to`, or to the node with the most entries. Returns the new
+    /// leader.
+    pub(super) async fn transfer_leader(
+        &self,
+        group: u32,
+        to: Option<&str>,
+    ) -> Result<String, Error> {
+        let until = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(reason) = plan::transfer_blocker(&self.statuses().await, group, to) {
+            return Err(Error::Other(reason));
+        }
+        let mut old_leader: Option<String> = None;
+        let mut reason = format!("group {group} has no leader");
+        loop {
+            if let Some(leader) = admin::leader_of(&self.statuses().await, group) {
+                let is_done = match to {
+                    Some(to) => leader == to,
+                    None => old_leader.as_ref().is_some_and(|old_leader| *old_leader != leader),
+                };
+                if is_done {
+                    return Ok(leader);
+                }
+                let to = to.unwrap_or_default().to_owned();
+                let mut client = admin::client(self.address(&leader)?)?;
+                let call = client.transfer_leader(TransferLeaderRequest { group, to });
+                if let Err(status) = call.await {
+                    reason = format!("group {group}: {}", status.message());
+                }
+                old_leader = old_leader.or(Some(leader));
+            }
+            if Instant::now() > until {
+                return Err(Error::Other(reason));
+            }
+            sleep(TRANSFER_WAIT).await;
+        }
+    }
+}
+
+/// The groups that a node leads.
+pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
+    let node_view = views.iter().find(|view| view.node == node);
+    let groups = node_view.and_then(|view| view.reply.as_ref().ok()).into_iter();
+    let groups = groups.flat_map(|status| &status.groups);
+    groups.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.group).collect()
+}
+
+/// A client for changes of members, connected when it is first used.
+pub(super) fn client(address: &str) -> Result<MembersClient<Authorized>, Error> {
+    Ok(MembersClient::new(connection::authorized(address)?))
+}

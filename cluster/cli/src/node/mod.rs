@@ -1,0 +1,172 @@
+//! `tercet node` and `tercet group`: commands that change the members and leaders of Raft groups.
+//! `commands` implements them with these modules:
+//!
+//! ```text
+//!  command ──> members    one change of one group, repeated until its outcome is known
+//!         ├──> placement  replicas of queue groups move as `tercet_admin::placement` plans it
+//!         └──> plan       pure decisions: whether a node may stop, which leaders move
+//! ```
+//! Every command can be repeated after it was interrupted: finished steps are skipped.
+
+mod commands;
+mod members;
+mod new_node;
+mod placement;
+mod plan;
+
+use std::time::Duration;
+
+use clap::Subcommand;
+
+use self::new_node::NewNode;
+use crate::error::Error;
+use crate::output::Confirmation;
+use crate::status::ClusterView;
+use crate::target::CommonOptions;
+use crate::units;
+
+/// Commands of `tercet node`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List all nodes.
+    #[command(after_help = "Example: tercet node list -o wide")]
+    List,
+    /// Add a node. A queue node takes its share of the queue groups; an app node joins every app
+    /// group. In a local cluster, this also starts the node.
+    #[command(after_help = "Examples:
+  tercet node add --dir /var/tmp/test
+  tercet node add --server 10.0.0.1:7101 --name 4 --address 10.0.0.4:7101")]
+    Add {
+        #[command(flatten)]
+        new: NewNode,
+        /// Add it as a standby, without votes and queue groups, until `node promote`.
+        #[arg(long)]
+        standby: bool,
+    },
+    /// Give a standby node its share of the queue groups, or make an app node a voter.
+    #[command(after_help = "Example: tercet node promote 4")]
+    Promote {
+        /// Name of the node.
+        node: String,
+    },
+    /// Remove a node from all groups after other nodes have copied its replicas. In a local
+    /// cluster, this also stops the node.
+    #[command(after_help = "Example: tercet node remove 2")]
+    Remove {
+        /// Name of the node.
+        node: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Replace a lost node by a new, empty one.
+    #[command(after_help = "Examples:
+  tercet node replace 2 --dir /var/tmp/test
+  tercet node replace 2 --name 6 --address 10.0.0.6:7101")]
+    Replace {
+        /// Name of the lost node.
+        node: String,
+        #[command(flatten)]
+        new: NewNode,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Move all leaders away from a node. It leads no group until `node undrain`, even after a
+    /// restart.
+    #[command(after_help = "Example: tercet node drain 2")]
+    Drain {
+        /// Name of the node.
+        node: String,
+    },
+    /// Allow a drained node to lead groups again.
+    #[command(after_help = "Example: tercet node undrain 2")]
+    Undrain {
+        /// Name of the node.
+        node: String,
+    },
+    /// Check whether a node can stop now: every group must keep a majority. Exits with 1 if not.
+    #[command(after_help = "Example: tercet node check-stop 2 --wait 5m")]
+    CheckStop {
+        /// Name of the node.
+        node: String,
+        /// Maximum time to wait until the node can stop. The check fails at once if the node is the
+        /// only voter of a group.
+        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
+        wait: Duration,
+    },
+}
+
+/// Runs a command of `tercet node`.
+pub(crate) async fn run(options: &CommonOptions, command: NodeCommand) -> Result<bool, Error> {
+    match command {
+        NodeCommand::List => {
+            let view = ClusterView::fetch(&options.cluster.nodes().await?).await;
+            options.output.list(&view.node_records(None));
+            Ok(true)
+        }
+        NodeCommand::Add { new, standby } => commands::add(options, &new, standby).await,
+        NodeCommand::Promote { node } => commands::promote(options, &node).await,
+        NodeCommand::Remove { node, confirmation } => {
+            confirmation.confirm(&format!("Remove node {node}? Its name cannot be used again."))?;
+            commands::remove(options, &node).await
+        }
+        NodeCommand::Replace { node, new, confirmation } => {
+            confirmation
+                .confirm(&format!("Replace node {node}? Its name cannot be used again."))?;
+            commands::replace(options, &node, &new).await
+        }
+        NodeCommand::Drain { node } => commands::drain(options, &node).await,
+        NodeCommand::Undrain { node } => commands::undrain(options, &node).await,
+        NodeCommand::CheckStop { node, wait } => commands::check_stop(options, &node, wait).await,
+    }
+}
+
+/// Commands of `tercet group`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum GroupCommand {
+    /// List all groups with their leaders and members.
+    #[command(after_help = "Example: tercet group list")]
+    List,
+    /// Move the leader of a group to another node.
+    #[command(after_help = "Example: tercet group transfer-leader 1 --to 3")]
+    TransferLeader {
+        /// Number of the group.
+        group: u32,
+        /// Name of the node [default: the one with the longest log that is not drained].
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+        /// The group belongs to the app. Queue and app number their groups separately.
+        #[arg(long)]
+        app: bool,
+    },
+    /// Spread the replicas and leaders of the queue groups evenly over the nodes. Standby nodes get
+    /// none.
+    #[command(after_help = "Example: tercet group rebalance --replicas 5")]
+    Rebalance {
+        /// New number of replicas of each queue group, 3 or 5.
+        #[arg(long, value_name = "REPLICAS", value_parser = parse_replicas)]
+        replicas: Option<usize>,
+    },
+}
+
+fn parse_replicas(text: &str) -> Result<usize, String> {
+    let replicas = text.parse().ok().filter(|replicas| [3, 5].contains(replicas));
+    replicas.ok_or_else(|| "a group has 3 or 5 replicas".to_owned())
+}
+
+/// Runs a command of `tercet group`.
+pub(crate) async fn run_group(
+    options: &CommonOptions,
+    command: GroupCommand,
+) -> Result<bool, Error> {
+    match command {
+        GroupCommand::List => {
+            let view = ClusterView::fetch(&options.cluster.nodes().await?).await;
+            options.output.list(&view.group_records());
+            Ok(true)
+        }
+        GroupCommand::TransferLeader { group, to, app } => {
+            commands::transfer_leader(options, group, to.as_deref(), app).await
+        }
+        GroupCommand::Rebalance { replicas } => commands::rebalance(options, replicas).await,
+    }
+}

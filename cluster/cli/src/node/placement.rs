@@ -1,0 +1,163 @@
+//! Moves replicas of the queue server's Raft groups between nodes. [`tercet_admin::placement`] plans the
+//! moves, and this module carries them out.
+//!
+//! ```text
+//!  statuses ─> placement ─> moves ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
+//! ```
+//!
+//! The directory, the group that maps names to groups, is handled separately. Every queue node
+//! replicates it, but it has only as many voters as a queue group.
+//!
+//! Invariant: a replica is removed only after its replacement has become a voter.
+
+use std::collections::BTreeSet;
+
+use tercet_admin::placement::{GroupMembers, MembershipChange, Placement, REPLICAS, ReplicaMove};
+use tokio::time::{Instant, sleep};
+
+use super::members::{GroupChange, Members};
+use crate::admin::{NodeView, known_groups, placement};
+use crate::cluster_dir::NodeEntry;
+use crate::error::Error;
+use crate::limits::{CHANGE_TIMEOUT, STATUS_POLL_INTERVAL};
+use crate::output::Progress;
+
+/// The directory's group.
+const DIRECTORY: u32 = 0;
+
+/// Waits until every queue group has a leader. Returns the statuses of the nodes and the placement.
+/// Fails if a group stays without a leader for `CHANGE_TIMEOUT`.
+pub(super) async fn wait_for_placement(
+    members: &Members<'_>,
+) -> Result<(Vec<NodeView>, Placement), Error> {
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        let views = members.statuses().await;
+        let placement = placement(&views);
+        let reason = match leaderless_group(&views, &placement) {
+            Some(group) => format!("group {group} has no leader"),
+            None if placement.0.is_empty() => "no node responds".to_owned(),
+            None => return Ok((views, placement)),
+        };
+        if Instant::now() > until {
+            return Err(Error::Other(reason));
+        }
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
+}
+
+/// A queue group without a leader.
+fn leaderless_group(views: &[NodeView], placement: &Placement) -> Option<u32> {
+    let mut groups = known_groups(views).into_iter();
+    groups.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
+}
+
+pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
+    views.iter().filter(|view| view.reply.is_ok()).map(|view| view.node.clone()).collect()
+}
+
+/// Applies the moves in order. After an error, repeating the command resumes them.
+pub(super) async fn apply_moves(
+    members: &Members<'_>,
+    moves: &[ReplicaMove],
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    for (index, replica_move) in moves.iter().enumerate() {
+        let group = replica_move.group;
+        while let Some(change) = replica_move.next_change(&members.group_members(group).await?) {
+            match change {
+                MembershipChange::Add(node) => {
+                    let grpc = members.address(node)?;
+                    members.change(group, GroupChange::Add { node, grpc }).await?;
+                }
+                MembershipChange::Promote(node) => {
+                    members.wait_for_catch_up(group, node, progress).await?;
+                    members.change(group, GroupChange::Promote { node }).await?;
+                }
+                MembershipChange::TransferLeader => {
+                    drop(members.transfer_leader(group, None).await?);
+                }
+                MembershipChange::Remove(node) => {
+                    members.change(group, GroupChange::Remove { node }).await?;
+                }
+            }
+        }
+        let text = |verb: &str, node: &Option<String>| {
+            node.as_ref().map(|node| format!(", {verb} node {node}")).unwrap_or_default()
+        };
+        let (added, removed) =
+            (text("added", &replica_move.add), text("removed", &replica_move.remove));
+        progress.note(&format!("group {group}{added}{removed} ({} of {})", index + 1, moves.len()));
+    }
+    Ok(())
+}
+
+/// Adds a node to the directory group as a learner. Promotes it if that group has fewer than
+/// `REPLICAS` voters.
+pub(super) async fn join_directory(
+    members: &Members<'_>,
+    entry: &NodeEntry,
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
+    members.change(DIRECTORY, GroupChange::Add { node, grpc }).await?;
+    members.wait_for_catch_up(DIRECTORY, node, progress).await?;
+    if members.group_members(DIRECTORY).await?.voters.len() < REPLICAS {
+        members.change(DIRECTORY, GroupChange::Promote { node }).await?;
+    }
+    Ok(())
+}
+
+/// Removes a node from the directory. If a voter must replace it, `successor` or any node that is
+/// up is promoted first.
+pub(super) async fn leave_directory(
+    members: &Members<'_>,
+    node: &str,
+    successor: Option<&str>,
+) -> Result<(), Error> {
+    let directory = Placement([(DIRECTORY, members.group_members(DIRECTORY).await?)].into());
+    let candidates = match successor {
+        Some(successor) => [successor.to_owned()].into(),
+        None => responding_nodes(&members.statuses().await),
+    };
+    let moves = directory.evacuate(node, &candidates);
+    apply_moves(members, &moves, &mut Progress::default()).await
+}
+
+/// Plans the move of every replica on `node` to `successor`.
+pub(super) fn replacement_moves(
+    placement: &Placement,
+    node: &str,
+    successor: &str,
+) -> Vec<ReplicaMove> {
+    let groups = placement.0.iter();
+    let groups_on_node = groups
+        .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
+    let replica_move = |(group, members): (&u32, &GroupMembers)| {
+        // A learner that an interrupted move left behind needs no successor.
+        let needs_voter = members.voters.contains(node) || members.voters.len() < REPLICAS;
+        let add =
+            (needs_voter && !members.voters.contains(successor)).then(|| successor.to_owned());
+        ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
+    };
+    groups_on_node.map(replica_move).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replacing_a_learner_adds_no_fourth_voter() {
+        let members = GroupMembers {
+            leader: "1".to_owned(),
+            voters: ["1", "2", "3"].map(str::to_owned).into(),
+            learners: ["4".to_owned()].into(),
+        };
+        let placement = Placement([(1, members)].into());
+        for (node, expected) in [("3", Some("5")), ("4", None)] {
+            let moves = replacement_moves(&placement, node, "5");
+            assert_eq!(moves[0].add.as_deref(), expected, "{node}");
+        }
+    }
+}

@@ -1,0 +1,559 @@
+//! The commands of `tercet queue` that send and receive messages, and those that show messages
+//! without receiving them: `peek`, `tail`, and `tercet message trace`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use clap::ValueEnum;
+use serde_json::{Value, json};
+use tercet_client::{
+    Client, Message, MessageFilter, MessageState, NewMessage, Receive, SearchRequest,
+};
+use tercet_proto::queue::v1::{MessageAttribute, PeekedMessage};
+use tokio::time::{Instant, sleep};
+
+use crate::error::Error;
+use crate::limits::{BODY_CHARS_SHOWN, LIST_PAGE_SIZE, MAX_MESSAGES_PER_CALL, TAIL_INTERVAL};
+use crate::output::{Output, Record, out};
+use crate::units::{self, millis};
+
+/// Bodies of new messages.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Bodies {
+    /// Bodies, one for each message. By default standard input is read as one body.
+    bodies: Vec<String>,
+    /// Read the body from a file.
+    #[arg(long, value_name = "FILE", conflicts_with = "bodies")]
+    file: Option<PathBuf>,
+    /// Send each line of the file or of standard input as a message. Empty lines are skipped.
+    #[arg(long, conflicts_with = "bodies")]
+    lines: bool,
+}
+
+impl Bodies {
+    /// Fails if several bodies would share a deduplication id. The queue would keep only the first.
+    fn check_dedup_id(&self, dedup_id: &str) -> Result<(), Error> {
+        if self.bodies.len() > 1 && !dedup_id.is_empty() {
+            let reason = "--dedup-id identifies one message; send each body with its own id";
+            return Err(Error::Other(reason.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Passes all bodies to `send`, up to 128 at a time, and returns the ids of the messages.
+    pub(crate) async fn send<F>(self, send: impl Fn(Vec<Bytes>) -> F) -> Result<Vec<u64>, Error>
+    where
+        F: Future<Output = Result<Vec<u64>, Error>>,
+    {
+        let mut ids = Vec::new();
+        if !self.bodies.is_empty() {
+            for batch in self.bodies.chunks(MAX_MESSAGES_PER_CALL) {
+                let sent = send(batch.iter().cloned().map(Bytes::from).collect()).await;
+                ids.extend(sent.map_err(|error| with_sent_count(ids.len(), error))?);
+            }
+            return Ok(ids);
+        }
+        let name = self.file.as_deref().unwrap_or(Path::new("standard input"));
+        let input: Box<dyn Read> = match &self.file {
+            Some(file) => Box::new(File::open(file).map_err(Error::on(file))?),
+            None => Box::new(io::stdin().lock()),
+        };
+        let mut input = BufReader::new(input);
+        if !self.lines {
+            let mut body = Vec::new();
+            input.read_to_end(&mut body).map_err(Error::on(name))?;
+            return send(vec![Bytes::from(body)]).await;
+        }
+        let mut batch = Vec::new();
+        loop {
+            let mut line = Vec::new();
+            let is_end = input.read_until(b'\n', &mut line).map_err(Error::on(name))? == 0;
+            if line.last() == Some(&b'\n') {
+                line.pop();
+            }
+            if !line.is_empty() {
+                batch.push(Bytes::from(line));
+            }
+            // If the input buffer is empty, the next read may block, so the batch is sent before it
+            // is full.
+            let should_send = batch.len() == MAX_MESSAGES_PER_CALL || input.buffer().is_empty();
+            if !batch.is_empty() && (should_send || is_end) {
+                let sent = send(std::mem::take(&mut batch)).await;
+                ids.extend(sent.map_err(|error| with_sent_count(ids.len(), error))?);
+            }
+            if is_end {
+                return Ok(ids);
+            }
+        }
+    }
+}
+
+/// Adds to an error how many messages were sent before it.
+fn with_sent_count(sent: usize, error: Error) -> Error {
+    if sent == 0 {
+        return error;
+    }
+    Error::Other(format!("{error}; {sent} messages were sent before this one"))
+}
+
+/// Parses `NAME=VALUE`.
+pub(crate) fn parse_name_value(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Parses an attribute, `NAME=VALUE` or `NAME:TYPE=VALUE`.
+fn parse_attribute(text: &str) -> Result<MessageAttribute, String> {
+    let (name, value) = parse_name_value(text)?;
+    let (name, data_type) = name.split_once(':').unwrap_or((&name, "String"));
+    Ok(MessageAttribute {
+        name: name.to_owned(),
+        data_type: data_type.to_owned(),
+        value: value.into(),
+    })
+}
+
+/// Arguments of `tercet queue send`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SendOptions {
+    /// Name of the queue.
+    queue: String,
+    #[command(flatten)]
+    bodies: Bodies,
+    /// Time before the messages can be received [default: the queue's delay].
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+    delay: Option<Duration>,
+    /// Header of the messages. Repeatable.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+    headers: Vec<(String, String)>,
+    /// Attribute of the messages, as consumers of SQS see it. TYPE is String by default.
+    /// Repeatable.
+    #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = parse_attribute)]
+    attributes: Vec<MessageAttribute>,
+    /// Tenant of the messages. Tenants with the same priority are served round-robin.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    tenant: String,
+    /// Priority, 0 to 9; higher ones are delivered first [default: 4].
+    #[arg(long)]
+    priority: Option<u32>,
+    /// Message group: its messages are delivered in order, one after another.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    group: String,
+    /// Deduplication id of a single message. The queue keeps one message with it per deduplication
+    /// window.
+    #[arg(long, default_value = "", hide_default_value = true, conflicts_with = "lines")]
+    dedup_id: String,
+}
+
+pub(super) async fn send(
+    client: &Client,
+    output: Output,
+    options: SendOptions,
+) -> Result<(), Error> {
+    let SendOptions {
+        queue,
+        bodies,
+        delay,
+        headers,
+        attributes,
+        tenant,
+        priority,
+        group,
+        dedup_id,
+    } = options;
+    bodies.check_dedup_id(&dedup_id)?;
+    let template = NewMessage {
+        delay_ms: delay.map(millis),
+        headers: headers.into_iter().collect(),
+        attributes,
+        tenant,
+        priority,
+        group,
+        dedup_id,
+        ..NewMessage::default()
+    };
+    let ids = bodies.send(|batch| {
+        let message = |body| NewMessage { body, ..template.clone() };
+        let sent = client.send(&queue, batch.into_iter().map(message).collect());
+        async { Ok(sent.await.map_err(Error::queue(&queue))?.ids) }
+    });
+    print_sent(output, "queue", &queue, &ids.await?);
+    Ok(())
+}
+
+/// Prints what was sent to a queue or a topic.
+pub(crate) fn print_sent(output: Output, kind: &'static str, name: &str, ids: &[u64]) {
+    let text = match ids {
+        [id] => format!("message {id} sent to {kind} {name}"),
+        ids => format!("{} messages sent to {kind} {name}", ids.len()),
+    };
+    output.result(&text, &Record::default().with(kind, name).with("ids", ids));
+}
+
+/// Arguments of `tercet queue receive`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReceiveOptions {
+    /// Name of the queue.
+    queue: String,
+    /// Maximum number of messages.
+    #[arg(short = 'n', long, default_value_t = 1, value_name = "MESSAGES")]
+    count: usize,
+    /// Time to wait for the first message.
+    #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
+    wait: Duration,
+    /// Length of the leases [default: that of the queue].
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+    lease: Option<Duration>,
+    /// Acknowledge the messages after they are printed.
+    #[arg(long)]
+    ack: bool,
+    /// Print only the bodies, one per line.
+    #[arg(long)]
+    raw: bool,
+}
+
+/// Receives and prints messages. Returns `false` if there were none.
+pub(super) async fn receive(
+    client: &Client,
+    output: Output,
+    options: &ReceiveOptions,
+) -> Result<bool, Error> {
+    let (queue, until) = (&options.queue, Instant::now() + options.wait);
+    let mut received = 0;
+    while received < options.count {
+        let wait =
+            if received == 0 { until.duration_since(Instant::now()) } else { Duration::ZERO };
+        let request = Receive {
+            max_messages: (options.count - received).min(MAX_MESSAGES_PER_CALL),
+            wait,
+            lease: options.lease,
+            ..Receive::default()
+        };
+        let messages = client.receive(queue, request).await.map_err(Error::queue(queue))?;
+        if messages.is_empty() {
+            // One call waits at most 30 seconds, so a longer `--wait` needs several calls.
+            if received == 0 && Instant::now() < until {
+                continue;
+            }
+            break;
+        }
+        let printed = if options.raw {
+            print_bodies(&messages)
+        } else {
+            let record = |message: &Message| {
+                let record = Record::default().with("id", message.id);
+                let record = record.with("receipt", message.receipt);
+                with_message(record, message)
+                    .with_time("lease_until_ms", message.lease_until_ms)
+                    .wide()
+            };
+            output.stream(&messages.iter().map(record).collect::<Vec<_>>(), received == 0)
+        };
+        // A message that was not printed must not be acknowledged.
+        printed.map_err(Error::on(Path::new("standard output")))?;
+        if options.ack {
+            let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+            super::ack(client, queue, &receipts).await?;
+        }
+        received += messages.len();
+    }
+    Ok(received > 0)
+}
+
+fn print_bodies(messages: &[Message]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    for message in messages {
+        stdout.write_all(&message.body)?;
+        stdout.write_all(b"\n")?;
+    }
+    stdout.flush()
+}
+
+/// Adds the metadata and the body of a message to a record.
+fn with_message(record: Record, message: &Message) -> Record {
+    let record = record
+        .with_time("sent_ms", message.enqueued_ms)
+        .with("received", message.times_received)
+        .with("failed", message.times_failed)
+        .with("priority", message.priority)
+        .wide()
+        .with("group", message.group.as_str())
+        .wide()
+        .with("headers", json!(message.headers))
+        .wide()
+        .with("attributes", message.attributes.iter().map(attribute_json).collect::<Vec<_>>())
+        .wide();
+    let text = String::from_utf8_lossy(&message.body);
+    let mut body_preview: String = text.chars().take(BODY_CHARS_SHOWN).collect();
+    if body_preview.len() < text.len() {
+        body_preview += &format!("… ({} bytes)", message.body.len());
+    }
+    match std::str::from_utf8(&message.body) {
+        Ok(body) => record.with_text("body", body, body_preview),
+        Err(_) => record.with_text("body_base64", STANDARD.encode(&message.body), body_preview),
+    }
+}
+
+fn attribute_json(MessageAttribute { name, data_type, value }: &MessageAttribute) -> Value {
+    match std::str::from_utf8(value) {
+        Ok(value) => json!({ "name": name, "type": data_type, "value": value }),
+        Err(_) => {
+            json!({ "name": name, "type": data_type, "value_base64": STANDARD.encode(value) })
+        }
+    }
+}
+
+/// State of the messages to show.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum StateOption {
+    /// Can be received.
+    #[default]
+    Visible,
+    /// Received and not acknowledged yet.
+    Leased,
+    /// Waiting for the end of their delay.
+    Delayed,
+    /// Sent in a transaction that is not committed.
+    Half,
+    /// Acknowledged, and kept for a rewind.
+    Rewindable,
+}
+
+impl From<StateOption> for MessageState {
+    fn from(state: StateOption) -> Self {
+        match state {
+            StateOption::Visible => Self::Visible,
+            StateOption::Leased => Self::Leased,
+            StateOption::Delayed => Self::Delayed,
+            StateOption::Half => Self::Half,
+            StateOption::Rewindable => Self::Rewindable,
+        }
+    }
+}
+
+/// Arguments of `tercet queue peek`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PeekOptions {
+    /// Name of the queue.
+    queue: String,
+    /// State of the messages.
+    #[arg(long, value_enum, default_value_t)]
+    state: StateOption,
+    /// Maximum number of messages.
+    #[arg(short = 'n', long, default_value_t = 20, value_name = "MESSAGES")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=128))]
+    count: u32,
+}
+
+pub(super) async fn peek(
+    client: &Client,
+    output: Output,
+    options: &PeekOptions,
+) -> Result<(), Error> {
+    let page = client.peek(&options.queue, options.state.into(), &[], options.count).await;
+    let page = page.map_err(Error::queue(&options.queue))?;
+    output.list(&page.messages.iter().map(peeked_record).collect::<Vec<_>>());
+    Ok(())
+}
+
+fn peeked_record(peeked: &PeekedMessage) -> Record {
+    let message = peeked.message.clone().unwrap_or_default();
+    let state = peeked.state().as_str_name().trim_start_matches("MESSAGE_STATE_").to_lowercase();
+    with_message(Record::default().with("id", message.id).with("state", state), &message)
+}
+
+/// Arguments of `tercet queue tail`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TailOptions {
+    /// Name of the queue.
+    queue: String,
+    /// Messages sent at this time or later: an RFC 3339 time, or a duration before now such as -1h.
+    #[arg(long, default_value = "-10m", value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(value_parser = units::time_ms)]
+    since: u64,
+    /// Keep printing new messages. Those that are acknowledged within a second can be missed.
+    #[arg(short, long)]
+    follow: bool,
+}
+
+/// Prints the visible and leased messages that were sent since `--since`. With `--follow`, keeps
+/// searching from the time of the newest printed message.
+pub(super) async fn tail(
+    client: &Client,
+    output: Output,
+    options: &TailOptions,
+) -> Result<(), Error> {
+    let queue = &options.queue;
+    let mut since = options.since;
+    // Ids of the printed messages that the next search finds again, with the time they were sent.
+    let mut printed: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut is_first = true;
+    loop {
+        let mut new_messages = BTreeMap::new();
+        for state in [MessageState::Visible, MessageState::Leased] {
+            for message in search(client, queue, state, since).await? {
+                if !printed.contains_key(&message.id) {
+                    new_messages.insert((message.enqueued_ms, message.id), message);
+                }
+            }
+        }
+        let record =
+            |message: &Message| with_message(Record::default().with("id", message.id), message);
+        let records: Vec<Record> = new_messages.values().map(record).collect();
+        if !records.is_empty() {
+            match output.stream(&records, is_first) {
+                // The reader has ended, as `head` does.
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+                result => result.map_err(Error::on(Path::new("standard output")))?,
+            }
+            is_first = false;
+        }
+        if !options.follow {
+            return Ok(());
+        }
+        printed.extend(new_messages.keys().map(|(sent_ms, id)| (*id, *sent_ms)));
+        since = printed.values().copied().max().unwrap_or(since).max(since);
+        printed.retain(|_, sent_ms| *sent_ms >= since);
+        sleep(TAIL_INTERVAL).await;
+    }
+}
+
+/// All messages in a state that were sent at a time or later.
+async fn search(
+    client: &Client,
+    queue: &str,
+    state: MessageState,
+    sent_from_ms: u64,
+) -> Result<Vec<Message>, Error> {
+    let filter = Some(MessageFilter { sent_from_ms, ..MessageFilter::default() });
+    let (mut messages, mut after) = (Vec::new(), Bytes::new());
+    loop {
+        let request = SearchRequest {
+            queue: queue.to_owned(),
+            state: state.into(),
+            filter: filter.clone(),
+            after,
+            limit: LIST_PAGE_SIZE,
+        };
+        let page = client.search(request).await.map_err(Error::queue(queue))?;
+        messages.extend(page.messages.into_iter().filter_map(|peeked| peeked.message));
+        if page.next.is_empty() {
+            return Ok(messages);
+        }
+        after = page.next;
+    }
+}
+
+/// Prints where a message is and what happened to it. Returns `false` if nothing is known about it.
+pub(crate) async fn trace(
+    client: &Client,
+    output: Output,
+    queue: &str,
+    id: u64,
+) -> Result<bool, Error> {
+    let reply = client.explain(queue, id).await.map_err(Error::queue(queue))?;
+    let message = reply.message.as_ref().map(peeked_record);
+    let events = reply.events.iter().map(|event| {
+        Record::default()
+            .with_time("at_ms", event.at_ms)
+            .with("event", event.kind.as_str())
+            .with("detail", event.detail)
+            .with("queue", event.queue.as_str())
+            .with("other_queue", event.other_queue.as_str())
+    });
+    let events: Vec<Record> = events.collect();
+    let is_known = message.is_some() || !events.is_empty();
+    if output == Output::Json {
+        out(&json!({
+            "message": message.map(|message| message.json()),
+            "events": events.iter().map(Record::json).collect::<Vec<_>>(),
+            "complete": reply.complete,
+        })
+        .to_string());
+        return Ok(is_known);
+    }
+    match message {
+        Some(message) => output.details(&message),
+        None => out(&format!("message {id} is not in queue {queue}")),
+    }
+    if events.is_empty() {
+        out(&format!("no timeline; trace new messages with: tercet queue update {queue} --trace"));
+    } else {
+        out("");
+        output.list(&events);
+    }
+    if !reply.complete {
+        out("the search was not complete: the message may be delayed, or have more events");
+    }
+    Ok(is_known)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn bodies_come_from_arguments_files_and_lines() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let file = folder.path().join("bodies");
+        let lines: String = (0..300).map(|line| format!("line {line}\n\n")).collect();
+        std::fs::write(&file, &lines).expect("the file is written");
+        let file = || Some(file.clone());
+        let table = [
+            (Bodies { bodies: vec!["a".to_owned(), "b".to_owned()], file: None, lines: false }, 2),
+            (Bodies { bodies: vec![], file: file(), lines: false }, 1),
+            (Bodies { bodies: vec![], file: file(), lines: true }, 300),
+        ];
+        for (bodies, expected) in table {
+            let sent = RefCell::new(Vec::new());
+            let ids = bodies.send(|batch| {
+                assert!(batch.len() <= MAX_MESSAGES_PER_CALL);
+                let ids = (0..batch.len() as u64).collect();
+                sent.borrow_mut().extend(batch);
+                std::future::ready(Ok(ids))
+            });
+            assert_eq!(ids.await.expect("they are sent").len(), expected);
+            assert!(sent.borrow().iter().all(|body| !body.is_empty()));
+        }
+    }
+
+    #[test]
+    fn bodies_are_complete_in_json_and_truncated_in_tables() {
+        let record = |body: &[u8]| {
+            let body = Bytes::copy_from_slice(body);
+            with_message(Record::default(), &Message { body, ..Message::default() })
+        };
+        assert_eq!(record(b"plain").json()["body"], "plain");
+        assert_eq!(record(b"\xff\x00").json()["body_base64"], "/wA=");
+        let long = record(&[b'x'; 5000]);
+        assert_eq!(long.json()["body"].as_str().map(str::len), Some(5000));
+        assert!(Output::Text.table(&[long]).ends_with("… (5000 bytes)"));
+    }
+
+    #[test]
+    fn an_attribute_is_shown_as_it_was_given() {
+        for (text, expected) in [
+            ("n=a:b=c", json!({ "name": "n", "type": "String", "value": "a:b=c" })),
+            ("n:Number.int=4", json!({ "name": "n", "type": "Number.int", "value": "4" })),
+        ] {
+            assert_eq!(parse_attribute(text).map(|parsed| attribute_json(&parsed)), Ok(expected));
+        }
+        assert!(parse_attribute("n").is_err());
+    }
+
+    #[test]
+    fn several_bodies_cannot_share_a_deduplication_id() {
+        for (count, dedup_id, is_allowed) in [(1, "d", true), (2, "", true), (2, "d", false)] {
+            let bodies = Bodies { bodies: vec!["a".to_owned(); count], file: None, lines: false };
+            assert_eq!(bodies.check_dedup_id(dedup_id).is_ok(), is_allowed, "{count} {dedup_id}");
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! `tercet queue`: manages queues and their messages. It uses the same client library and the same
+//! calls as any other program. Each queue, or each of its partitions, is stored in one Raft group.
+
+mod attributes;
+mod messages;
+mod transfers;
+
+use clap::Subcommand;
+use serde_json::json;
+use tercet_client::{Client, GetQueueReply};
+
+pub(crate) use self::attributes::TraceOption;
+use self::attributes::{AttributeOptions, with_attributes};
+pub(crate) use self::messages::{Bodies, parse_name_value, print_sent, trace};
+use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
+use self::transfers::{MigrateCommand, RedriveCommand};
+use crate::error::Error;
+use crate::limits::LIST_PAGE_SIZE;
+use crate::output::{Confirmation, Record, note};
+use crate::target::{CommonOptions, all_pages};
+use crate::units;
+
+/// Commands of `tercet queue`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum QueueCommand {
+    /// Create a queue.
+    #[command(after_help = "Example: tercet queue create orders --retention 24h --trace")]
+    Create {
+        /// Name of the queue.
+        queue: String,
+        /// Number of partitions, each in a group of its own, for more load than one group can take.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+        partitions: u32,
+        #[command(flatten)]
+        attributes: AttributeOptions,
+    },
+    /// List queues.
+    #[command(after_help = "Example: tercet queue list order")]
+    List {
+        /// Only queues with this text in their names.
+        #[arg(default_value = "", hide_default_value = true)]
+        search: String,
+    },
+    /// Show the attributes and counters of a queue.
+    #[command(after_help = "Example: tercet queue describe orders")]
+    Describe {
+        /// Name of the queue.
+        queue: String,
+    },
+    /// Change attributes of a queue. The others keep their values.
+    #[command(after_help = "Example: tercet queue update orders --lease 2m --no-trace")]
+    Update {
+        /// Name of the queue.
+        queue: String,
+        #[command(flatten)]
+        attributes: AttributeOptions,
+    },
+    /// Delete a queue with all its messages.
+    #[command(after_help = "Example: tercet queue delete orders")]
+    Delete {
+        /// Name of the queue.
+        queue: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Send messages from arguments, files or standard input.
+    #[command(after_help = "Examples:
+  tercet queue send orders '{\"order\": 7}'
+  tercet queue send orders --lines --file orders.jsonl")]
+    Send(SendOptions),
+    /// Receive messages. Without --ack they return to the queue when their leases end. Exits with 1
+    /// if none was received.
+    #[command(after_help = "Examples:
+  tercet queue receive orders --ack
+  tercet queue receive orders -n 10 --wait 20s -o json")]
+    Receive(ReceiveOptions),
+    /// Acknowledge received messages.
+    #[command(after_help = "Example: tercet queue ack orders 4294967297")]
+    Ack {
+        /// Name of the queue.
+        queue: String,
+        /// Receipts, as `receive` prints them.
+        #[arg(required = true)]
+        receipts: Vec<u64>,
+    },
+    /// Print messages in the order they were sent, without receiving them.
+    #[command(after_help = "Example: tercet queue tail orders --since -1h -f")]
+    Tail(TailOptions),
+    /// Print the next messages of a queue without receiving them.
+    #[command(after_help = "Example: tercet queue peek orders --state leased -n 5")]
+    Peek(PeekOptions),
+    /// Delete all messages of a queue except leased ones.
+    #[command(after_help = "Example: tercet queue purge orders")]
+    Purge {
+        /// Name of the queue.
+        queue: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Make acknowledged messages visible again. The queue keeps them only if it has a rewind time.
+    #[command(after_help = "Example: tercet queue rewind orders --to -1h")]
+    Rewind {
+        /// Name of the queue.
+        queue: String,
+        /// Messages sent at this time or later: an RFC 3339 time, or a duration before now such as
+        /// -1h.
+        #[arg(long, value_name = "TIME", value_parser = units::time_ms, allow_hyphen_values = true)]
+        to: u64,
+    },
+    /// Move dead letters back to their queues, or messages to another queue.
+    #[command(subcommand)]
+    Redrive(RedriveCommand),
+    /// Add partitions to a queue while it is in use. Messages stay in their partitions.
+    #[command(after_help = "Example: tercet queue scale orders --partitions 3")]
+    Scale {
+        /// Name of the queue.
+        queue: String,
+        /// Number of partitions. It can only grow.
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
+        partitions: u32,
+    },
+    /// Migrate a queue to another group while it is in use.
+    #[command(subcommand, visible_alias = "move")]
+    Migrate(MigrateCommand),
+}
+
+/// Runs a command.
+pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Result<bool, Error> {
+    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    match command {
+        QueueCommand::Create { queue, partitions, attributes } => {
+            let created =
+                client.create_partitioned_queue(&queue, partitions, attributes.into()).await;
+            created.map_err(Error::queue(&queue))?;
+            let groups = groups(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
+            let text = format!("queue {queue} created in {}", describe_groups(&groups));
+            output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
+        }
+        QueueCommand::List { search } => list(options, &client, &search).await?,
+        QueueCommand::Describe { queue } => {
+            output.details(&describe(&client, &queue).await?);
+        }
+        QueueCommand::Update { queue, attributes } => {
+            let updated = client.set_queue_attributes(&queue, attributes.into()).await;
+            let updated = updated.map_err(Error::queue(&queue))?;
+            output.details(&with_attributes(Record::default().with("queue", queue), &updated));
+        }
+        QueueCommand::Delete { queue, confirmation } => {
+            confirmation.confirm(&format!("Delete queue {queue} with all its messages?"))?;
+            client.delete_queue(&queue).await.map_err(Error::queue(&queue))?;
+            let text = format!("queue {queue} deleted");
+            output.result(&text, &Record::default().with("queue", queue));
+        }
+        QueueCommand::Send(send) => messages::send(&client, output, send).await?,
+        QueueCommand::Receive(receive) => {
+            return messages::receive(&client, output, &receive).await;
+        }
+        QueueCommand::Ack { queue, receipts } => {
+            let accepted = ack(&client, &queue, &receipts).await?;
+            let refused = receipts.len() - accepted;
+            let text = format!("{accepted} of {} messages acknowledged", receipts.len());
+            let record = Record::default().with("acked", accepted).with("refused", refused);
+            output.result(&text, &record);
+            return Ok(refused == 0);
+        }
+        QueueCommand::Tail(tail) => messages::tail(&client, output, &tail).await?,
+        QueueCommand::Peek(peek) => messages::peek(&client, output, &peek).await?,
+        QueueCommand::Purge { queue, confirmation } => {
+            confirmation.confirm(&format!("Delete all messages of queue {queue}?"))?;
+            let purged = client.purge_queue(&queue).await.map_err(Error::queue(&queue))?;
+            output.result(
+                &format!("{purged} messages deleted"),
+                &Record::default().with("purged", purged),
+            );
+        }
+        QueueCommand::Rewind { queue, to } => {
+            let rewound = client.rewind(&queue, to).await.map_err(Error::queue(&queue))?;
+            output.result(
+                &format!("{rewound} messages are visible again"),
+                &Record::default().with("rewound", rewound),
+            );
+        }
+        QueueCommand::Redrive(command) => transfers::redrive(&client, output, command).await?,
+        QueueCommand::Scale { queue, partitions } => {
+            let groups = client.scale_queue(&queue, partitions).await;
+            let groups = groups.map_err(Error::queue(&queue))?;
+            let text = format!("queue {queue} is in {}", describe_groups(&groups));
+            output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
+        }
+        QueueCommand::Migrate(command) => {
+            return transfers::migrate_queue(&client, output, command).await;
+        }
+    }
+    Ok(true)
+}
+
+async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<(), Error> {
+    let queues = all_pages(|after| async move {
+        let page = client.list_queues(search, &after, LIST_PAGE_SIZE).await?;
+        Ok::<_, tercet_client::Error>((page.queues, page.next))
+    });
+    let records = queues.await.map_err(Error::call("queue list"))?.into_iter().map(|queue| {
+        let partitions = queue.partitions.max(1);
+        Record::default()
+            .with("queue", queue.queue)
+            .with("group", queue.group)
+            .with("partitions", partitions)
+    });
+    options.output.list(&records.collect::<Vec<_>>());
+    Ok(())
+}
+
+/// Acknowledges receipts and reports each refusal. Returns how many were accepted.
+async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<usize, Error> {
+    let results = client.ack(queue, receipts).await.map_err(Error::queue(queue))?;
+    let refused: Vec<_> = results.iter().filter(|result| result.refusal != 0).collect();
+    for result in &refused {
+        note(&format!("receipt {}: {}", result.receipt, result.text));
+    }
+    Ok(results.len() - refused.len())
+}
+
+/// The groups that hold the partitions of a queue.
+fn groups(queue: &GetQueueReply) -> Vec<u32> {
+    if queue.partitions.is_empty() {
+        return vec![queue.group];
+    }
+    queue.partitions.iter().map(|partition| partition.group).collect()
+}
+
+fn describe_groups(groups: &[u32]) -> String {
+    let names: Vec<String> = groups.iter().map(u32::to_string).collect();
+    match names.len() {
+        1 => format!("group {}", names.concat()),
+        count => format!("{count} partitions, in groups {}", names.join(", ")),
+    }
+}
+
+async fn describe(client: &Client, queue: &str) -> Result<Record, Error> {
+    let reply = client.get_queue(queue).await.map_err(Error::queue(queue))?;
+    Ok(queue_record(&reply))
+}
+
+fn queue_record(queue: &GetQueueReply) -> Record {
+    let counters = queue.counters.unwrap_or_default();
+    let mut record = Record::default()
+        .with("queue", queue.queue.as_str())
+        .with("group_ids", groups(queue))
+        .with_time("created_ms", queue.created_ms);
+    for (name, value) in [
+        ("visible", counters.visible),
+        ("leased", counters.leased),
+        ("delayed", counters.delayed),
+        ("arriving", counters.arriving),
+        ("half", counters.half),
+        ("rewindable", counters.rewindable),
+        ("sent", counters.sent),
+        ("acked", counters.acked),
+        ("redelivered", counters.redelivered),
+        ("dead_lettered", counters.dead_lettered),
+        ("expired", counters.expired),
+        ("purged", counters.purged),
+        ("dead_letters_waiting", queue.dead_letters_waiting),
+    ] {
+        record = record.with(name, value);
+    }
+    record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
+    let partitions = queue.partitions.iter().map(|partition| {
+        let (group, counters) = (partition.group, partition.counters.unwrap_or_default());
+        let (visible, leased) = (counters.visible, counters.leased);
+        let json = json!({"group": group, "visible": visible, "leased": leased});
+        let text = format!("group {group}: {visible} visible, {leased} leased");
+        (json, text)
+    });
+    let (json, texts): (Vec<_>, Vec<_>) = partitions.unzip();
+    if !json.is_empty() {
+        record = record.with_text("partitions", json, texts.join("; "));
+    }
+    with_attributes(record, &queue.attributes.clone().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_client::QueueAttributes;
+
+    use super::*;
+
+    #[test]
+    fn a_queue_shows_its_counters_and_its_attributes_with_units() {
+        let attributes = QueueAttributes { lease_s: Some(90), ..QueueAttributes::default() };
+        let queue = GetQueueReply {
+            queue: "orders".to_owned(),
+            group: 2,
+            attributes: Some(attributes),
+            ..GetQueueReply::default()
+        };
+        let json = queue_record(&queue).json();
+        assert_eq!(json["group_ids"], json!([2]));
+        assert_eq!((&json["visible"], &json["lease_s"]), (&json!(0), &json!(90)));
+        assert_eq!(describe_groups(&[1, 2]), "2 partitions, in groups 1, 2");
+    }
+}

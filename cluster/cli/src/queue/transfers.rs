@@ -1,0 +1,208 @@
+//! `tercet queue redrive` and `tercet queue migrate`. A redrive moves messages out of a queue,
+//! usually from a dead-letter queue back to their source. A migration moves a whole queue to
+//! another Raft group. The cluster does both in the background, and these commands only start,
+//! watch and cancel them.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use tercet_client::{
+    Client, GetMigrationReply, GetRedriveReply, MessageFilter, MigrationPhase, StartRedriveRequest,
+};
+
+use crate::error::Error;
+use crate::output::{Output, Record};
+
+const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Commands of `tercet queue redrive`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RedriveCommand {
+    /// Start to move messages out of a queue: dead letters back to their queues, or all messages to
+    /// one queue.
+    #[command(after_help = "Examples:
+  tercet queue redrive start dead --dry-run
+  tercet queue redrive start dead --to orders --rate 10")]
+    Start {
+        /// The queue that the messages leave.
+        queue: String,
+        /// The queue that they go to. By default each dead letter returns to its own queue.
+        #[arg(long, value_name = "QUEUE")]
+        to: Option<String>,
+        /// Only dead letters of this queue.
+        #[arg(long, value_name = "QUEUE")]
+        from: Option<String>,
+        /// Maximum number of messages; 0 = all.
+        #[arg(long, default_value_t = 0, value_name = "MESSAGES")]
+        max: u64,
+        /// Maximum number of messages per second; 0 = no limit.
+        #[arg(long, default_value_t = 0, value_name = "MESSAGES")]
+        rate: u32,
+        /// Only count the messages.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Show the progress of the last redrive.
+    #[command(after_help = "Example: tercet queue redrive status dead")]
+    Status {
+        /// The queue that the messages leave.
+        queue: String,
+    },
+    /// Stop the running redrive. Messages that were moved stay moved.
+    #[command(after_help = "Example: tercet queue redrive cancel dead")]
+    Cancel {
+        /// The queue that the messages leave.
+        queue: String,
+    },
+}
+
+/// Runs a command of `tercet queue redrive` and shows the progress.
+pub(super) async fn redrive(
+    client: &Client,
+    output: Output,
+    command: RedriveCommand,
+) -> Result<(), Error> {
+    let queue = match command {
+        RedriveCommand::Start { queue, to, from, max, rate, dry_run } => {
+            let origin_queue = from.unwrap_or_default();
+            let request = StartRedriveRequest {
+                queue: queue.clone(),
+                target: to.unwrap_or_default(),
+                filter: Some(MessageFilter { origin_queue, ..MessageFilter::default() }),
+                max_messages: max,
+                rate,
+                dry_run,
+                ..StartRedriveRequest::default()
+            };
+            client.start_redrive(request).await.map_err(Error::queue(&queue))?;
+            queue
+        }
+        RedriveCommand::Status { queue } => queue,
+        RedriveCommand::Cancel { queue } => {
+            client.stop_redrive(&queue).await.map_err(Error::queue(&queue))?;
+            queue
+        }
+    };
+    let progress = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
+    output.details(&redrive_record(&progress));
+    Ok(())
+}
+
+fn redrive_record(progress: &GetRedriveReply) -> Record {
+    let state = match progress {
+        GetRedriveReply { none: true, .. } => "never started",
+        GetRedriveReply { ended: false, .. } => "running",
+        GetRedriveReply { failed: true, .. } => "failed",
+        GetRedriveReply { stopped: true, .. } => "cancelled",
+        GetRedriveReply { .. } => "completed",
+    };
+    Record::default()
+        .with("state", state)
+        .with_time("started_ms", progress.started_ms)
+        .with("scanned", progress.scanned)
+        .with("matched", progress.matched)
+        .with("moved", progress.moved)
+        .with("blocked", progress.blocked.as_str())
+}
+
+/// Commands of `tercet queue migrate`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MigrateCommand {
+    /// Start to migrate a queue to another group.
+    #[command(after_help = "Example: tercet queue migrate start orders --to 2 --wait")]
+    Start {
+        /// Name of the queue.
+        queue: String,
+        /// Number of the group.
+        #[arg(long, value_name = "GROUP")]
+        to: u32,
+        /// Wait until all messages have moved. Exits with 1 if the migration did not complete.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Show the progress of the last migration.
+    #[command(after_help = "Example: tercet queue migrate status orders")]
+    Status {
+        /// Name of the queue.
+        queue: String,
+    },
+    /// Cancel a migration. It is too late once the new group serves the queue.
+    #[command(after_help = "Example: tercet queue migrate cancel orders")]
+    Cancel {
+        /// Name of the queue.
+        queue: String,
+    },
+}
+
+/// Runs a command of `tercet queue migrate` and shows the progress. Returns `false` if it waited
+/// for the migration and that was declined or cancelled.
+pub(super) async fn migrate_queue(
+    client: &Client,
+    output: Output,
+    command: MigrateCommand,
+) -> Result<bool, Error> {
+    let (queue, wait) = match command {
+        MigrateCommand::Start { queue, to, wait } => {
+            client.migrate_queue(&queue, to).await.map_err(Error::queue(&queue))?;
+            (queue, wait)
+        }
+        MigrateCommand::Status { queue } => (queue, false),
+        MigrateCommand::Cancel { queue } => {
+            client.cancel_migration(&queue).await.map_err(Error::queue(&queue))?;
+            (queue, false)
+        }
+    };
+    loop {
+        let progress = client.get_migration(&queue).await.map_err(Error::queue(&queue))?;
+        let is_running = matches!(
+            progress.phase(),
+            MigrationPhase::Requested
+                | MigrationPhase::Windows
+                | MigrationPhase::Leases
+                | MigrationPhase::Backlog
+        );
+        if !wait || !is_running {
+            output.details(&migration_record(&progress));
+            return Ok(!wait || progress.phase() == MigrationPhase::Done);
+        }
+        tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
+    }
+}
+
+fn migration_record(progress: &GetMigrationReply) -> Record {
+    let state = match progress.phase() {
+        MigrationPhase::Unspecified => "never migrated",
+        MigrationPhase::Requested => "preparing: the new group reserves room",
+        MigrationPhase::Windows => "preparing: deduplication ids are copied",
+        MigrationPhase::Leases => "switching: leases are copied, calls wait",
+        MigrationPhase::Backlog => "switched: the remaining messages are copied",
+        MigrationPhase::Done => "done",
+        MigrationPhase::Declined => "declined",
+        MigrationPhase::Cancelled => "cancelled",
+    };
+    Record::default()
+        .with("state", state)
+        .with("from", progress.from)
+        .with("to", progress.to)
+        .with("copied", progress.shipped)
+        .with("remaining", progress.left)
+        .with("reason", progress.declined.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_of_a_redrive_shows_how_it_ended() {
+        for (ended, failed, stopped, state) in [
+            (false, false, false, "running"),
+            (true, false, false, "completed"),
+            (true, true, false, "failed"),
+            (true, false, true, "cancelled"),
+        ] {
+            let progress = GetRedriveReply { ended, failed, stopped, ..Default::default() };
+            assert_eq!(redrive_record(&progress).json()["state"], state);
+        }
+    }
+}

@@ -1,0 +1,512 @@
+//! State of a cluster at one moment, from the statuses of all its nodes. `tercet cluster status`,
+//! `health` and `top`, `node list` and `group list` print parts of it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use serde_json::{Value, json};
+use tercet_admin::health::{HealthReport, disk_problem};
+use tercet_admin::placement::{GroupMembers, Placement};
+use tercet_proto::admin::v1::{
+    GroupKind, GroupStatus, QueueOverview, QueuesRequest, Role, StatusReply,
+};
+use tercet_proto::partitions::sum_partitions;
+use tokio::time::{Instant, timeout};
+
+use crate::admin::{self, NodeView};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use crate::error::Error;
+use crate::interrupt::interrupts;
+use crate::limits::{STATUS_TIMEOUT, WATCH_INTERVAL};
+use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
+use crate::target::{CommonOptions, PolledCluster};
+use crate::units::SECONDS_PER_DAY;
+use crate::warnings::warnings;
+
+const BYTES_PER_GB: u64 = 1_000_000_000;
+/// Pause between two checks of `cluster health --wait`.
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The statuses of all nodes.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterView {
+    health: HealthReport,
+    /// Queue nodes first.
+    pub(crate) nodes: Vec<NodeView>,
+    /// The queues by name. The counts of a queue's partitions are added up.
+    queues: BTreeMap<String, QueueOverview>,
+    fetched_at: Instant,
+}
+
+impl ClusterView {
+    /// Fetches the status of every node.
+    pub(crate) async fn fetch(cluster: &ClusterFile) -> Self {
+        let (queue, app) = join(
+            admin::fetch_statuses(cluster.of(NodeKind::Queue)),
+            admin::fetch_statuses(cluster.of(NodeKind::App)),
+        )
+        .await;
+        let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
+        Self::new(queue, app, queues)
+    }
+
+    pub(crate) fn new(
+        queue: Vec<NodeView>,
+        app: Vec<NodeView>,
+        queues: Vec<QueueOverview>,
+    ) -> Self {
+        let mut health = HealthReport::default();
+        for (kind, views) in [("queue ", &queue), ("app ", &app)] {
+            let states: Vec<_> =
+                views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
+            health.add_nodes(kind, &states);
+        }
+        let queues = sum_partitions(queues).into_iter().map(|queue| (queue.queue.clone(), queue));
+        let nodes: Vec<NodeView> = queue.into_iter().chain(app).collect();
+        health.warnings.extend(warnings(&nodes));
+        Self { health, nodes, queues: queues.collect(), fetched_at: Instant::now() }
+    }
+
+    pub(crate) const fn is_healthy(&self) -> bool {
+        self.health.is_healthy()
+    }
+
+    /// The health in one word, its reasons, and warnings.
+    pub(crate) fn summary(&self) -> Vec<String> {
+        let colour = match (self.health.is_healthy(), self.health.is_unavailable) {
+            (true, _) => GOOD,
+            (false, false) => WARNING,
+            (false, true) => BAD,
+        };
+        let reasons = self.health.reasons.iter().map(|reason| format!("  {reason}"));
+        let warnings = self.health.warnings.iter().map(|warning| format!("  warning: {warning}"));
+        let word = format!("{colour}{}{colour:#}", self.health.summary());
+        std::iter::once(word).chain(reasons).chain(warnings).collect()
+    }
+
+    /// One record for each node. If an earlier view is given, the records include the rates since
+    /// then.
+    pub(crate) fn node_records(&self, before: Option<&Self>) -> Vec<Record> {
+        let committed = self.committed_indexes();
+        let record = |view: &NodeView| {
+            let status = view.reply.clone().unwrap_or_default();
+            let groups = &status.groups;
+            let leads = groups.iter().filter(|group| group.role() == Role::Leader).count();
+            let behind = groups.iter().map(|group| entries_behind(&committed, group)).max();
+            let applied = |view: &NodeView| {
+                let status = view.reply.as_ref().ok()?;
+                Some(status.groups.iter().map(|group| group.applied_index).sum::<u64>())
+            };
+            let rate = before.and_then(|before| {
+                let earlier = before.nodes.iter().find(|earlier| earlier.node == view.node)?;
+                Some(rate(applied(view)?, applied(earlier)?, self.fetched_at - before.fetched_at))
+            });
+            let is_up = view.reply.is_ok();
+            let fsync = status.fsync.unwrap_or_default();
+            let microseconds = |value: u64| format!("{value} us");
+            let record = Record::default()
+                .with("node", view.node.as_str())
+                .with_text("up", is_up, if is_up { "up" } else { "down" })
+                .with_text("leads", leads, format!("{leads} of {}", groups.len()))
+                .with("behind", behind.unwrap_or_default())
+                .with("entries_per_s", rate)
+                .with_text("fsync_p50_us", fsync.p50_us, microseconds(fsync.p50_us))
+                .with_text("fsync_p99_us", fsync.p99_us, microseconds(fsync.p99_us))
+                .with_text(
+                    "disk_free_bytes",
+                    status.disk_free_bytes,
+                    format!("{} GB", status.disk_free_bytes / BYTES_PER_GB),
+                )
+                .with("version", status.version.as_str())
+                .with("problems", problems(view).join("; "));
+            with_details(record, &status)
+        };
+        self.nodes.iter().map(record).collect()
+    }
+
+    /// One record for each replica.
+    fn replica_records(&self, node: &NodeView) -> Vec<Record> {
+        let committed = self.committed_indexes();
+        let groups = node.reply.as_ref().map(|status| status.groups.as_slice()).unwrap_or_default();
+        let record = |group: &GroupStatus| {
+            Record::default()
+                .with("node", node.node.as_str())
+                .with("group", group.group)
+                .with("machine", state_machine(group))
+                .with("role", role(group))
+                .with("term", group.term)
+                .with("last", group.last_index)
+                .with("committed", group.committed_index)
+                .with("applied", group.applied_index)
+                .with("behind", entries_behind(&committed, group))
+                .with("snapshot", group.snapshot_index)
+                .with("leader", group.leader.as_str())
+                .with("feature_level", group.feature_level)
+                .with("halted", group.halted.as_str())
+                .with("repairing", group.repairing.as_str())
+                .with("read_only", group.read_only)
+        };
+        groups.iter().map(record).collect()
+    }
+
+    /// One record for each group, as its leader describes it.
+    pub(crate) fn group_records(&self) -> Vec<Record> {
+        let groups = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
+        let mut leaders: BTreeMap<(&str, u32), Option<&GroupStatus>> = BTreeMap::new();
+        for group in groups.flat_map(|status| &status.groups) {
+            let leader = leaders.entry((state_machine(group), group.group)).or_default();
+            // If two nodes claim to lead, the one with the later term counts.
+            let is_newer = leader.is_none_or(|leader| leader.term < group.term);
+            if group.role() == Role::Leader && is_newer {
+                *leader = Some(group);
+            }
+        }
+        let record = |((state_machine, group), leader): (&(&str, u32), &Option<&GroupStatus>)| {
+            let members = leader.map(GroupMembers::from_status).unwrap_or_default();
+            Record::default()
+                .with("group", *group)
+                .with("machine", *state_machine)
+                .with("leader", members.leader)
+                .with("voters", members.voters.into_iter().collect::<Vec<_>>())
+                .with("learners", members.learners.into_iter().collect::<Vec<_>>())
+                .with("term", leader.map(|leader| leader.term))
+                .with("committed", leader.map(|leader| leader.committed_index))
+        };
+        leaders.iter().map(record).collect()
+    }
+
+    /// One record for each queue. If an earlier view is given, the records include the rates since
+    /// then.
+    pub(crate) fn queue_records(&self, before: Option<&Self>) -> Vec<Record> {
+        let record = |queue: &QueueOverview| {
+            let earlier =
+                before.and_then(|before| Some((before, before.queues.get(&queue.queue)?)));
+            let rate = |count: fn(&QueueOverview) -> u64| {
+                earlier.map(|(before, earlier)| {
+                    rate(count(queue), count(earlier), self.fetched_at - before.fetched_at)
+                })
+            };
+            Record::default()
+                .with("queue", queue.queue.as_str())
+                .with("group", queue.group)
+                .with("visible", queue.visible)
+                .with("leased", queue.leased)
+                .with("delayed", queue.delayed)
+                .with_duration("oldest_ms", queue.oldest_ms)
+                .with("in_per_s", rate(|queue| queue.sent))
+                .with("out_per_s", rate(|queue| queue.acked))
+                .with("dead_lettered", queue.dead_lettered)
+                .with("redelivered", queue.redelivered)
+                .with("sent", queue.sent)
+                .wide()
+                .with("acked", queue.acked)
+                .wide()
+                .with("partitions", queue.partitions.max(1))
+                .wide()
+        };
+        self.queues.values().map(record).collect()
+    }
+
+    /// The whole view as JSON, for scripts.
+    pub(crate) fn json(&self) -> Value {
+        let nodes = self.nodes.iter().zip(self.node_records(None)).map(|(view, record)| {
+            let mut node = record.json();
+            node["groups"] = self.replica_records(view).iter().map(Record::json).collect();
+            node
+        });
+        let Placement(groups) = admin::placement(&self.nodes);
+        let placement = |(group, members): (&u32, &GroupMembers)| {
+            let GroupMembers { leader, voters, learners } = members;
+            json!({"group": group, "leader": leader, "voters": voters, "learners": learners})
+        };
+        json!({
+            "health": self.health.summary(),
+            "reasons": self.health.reasons,
+            "warnings": self.health.warnings,
+            "nodes": nodes.collect::<Vec<_>>(),
+            "placement": groups.iter().map(placement).collect::<Vec<_>>(),
+            "queues": self.queue_records(None).iter().map(Record::json).collect::<Vec<_>>(),
+        })
+    }
+
+    /// The highest committed index that any node reports for each group. The key includes the state
+    /// machine, because the queue server and the payment server number their groups separately.
+    fn committed_indexes(&self) -> BTreeMap<(&'static str, u32), u64> {
+        let mut committed = BTreeMap::new();
+        let statuses = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
+        for group in statuses.flat_map(|status| &status.groups) {
+            let known: &mut u64 = committed.entry((state_machine(group), group.group)).or_default();
+            *known = (*known).max(group.committed_index);
+        }
+        committed
+    }
+
+    fn text(&self, output: Output, before: Option<&Self>) -> String {
+        if output == Output::Json {
+            return self.json().to_string();
+        }
+        let mut parts = vec![
+            self.summary().join("\n"),
+            output.table(&self.node_records(before)),
+            output.table(&self.group_records()),
+        ];
+        if output == Output::Wide {
+            let replicas = self.nodes.iter().flat_map(|node| self.replica_records(node));
+            parts.push(output.table(&replicas.collect::<Vec<_>>()));
+        }
+        parts.push(output.table(&self.queue_records(before)));
+        parts.retain(|part| !part.is_empty());
+        parts.join("\n\n")
+    }
+}
+
+/// What a node reports of itself besides its groups. Only scripts and wide tables show it.
+fn with_details(record: Record, status: &StatusReply) -> Record {
+    let scrub = status.scrub.unwrap_or_default();
+    let certificate = status.certificate.clone();
+    let days = |seconds: u64| seconds / SECONDS_PER_DAY;
+    record
+        .with_duration("uptime_ms", status.uptime_ms)
+        .wide()
+        .with("max_feature_level", status.max_feature_level)
+        .wide()
+        .with("cluster_epoch", status.cluster_epoch.as_str())
+        .wide()
+        .with("drained", status.drained)
+        .wide()
+        .with_time("wall_ms", status.wall_ms)
+        .wide()
+        .with("scrub_bytes", scrub.bytes)
+        .wide()
+        .with("scrub_damaged", scrub.damaged)
+        .wide()
+        .with_time("scrub_passed_ms", scrub.passed_ms)
+        .wide()
+        .with(
+            "certificate_days_left",
+            certificate.as_ref().map(|certificate| days(certificate.seconds_left)),
+        )
+        .wide()
+        .with(
+            "authority_days_left",
+            certificate.as_ref().map(|certificate| days(certificate.authority_seconds_left)),
+        )
+        .wide()
+        .with("certificate_renewed", certificate.as_ref().map(|certificate| certificate.renewed))
+        .wide()
+        .with(
+            "certificate_trouble",
+            certificate.map(|certificate| certificate.reload_error).unwrap_or_default(),
+        )
+        .wide()
+}
+
+/// The problems of a node.
+fn problems(view: &NodeView) -> Vec<String> {
+    let status = match &view.reply {
+        Ok(status) => status,
+        Err(reason) => return vec![reason.clone()],
+    };
+    let certificate =
+        status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
+    let group_problems = status.groups.iter().flat_map(|group| [&group.halted, &group.repairing]);
+    let drained = status.drained.then(|| "drained".to_owned());
+    let problems =
+        disk_problem(status).map(str::to_owned).into_iter().chain(certificate).chain(drained);
+    problems.chain(group_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
+}
+
+/// Fetches the message counts of all queues. Several replicas report each queue, and the report of
+/// the newest leader is preferred.
+async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverview> {
+    let replies = join_all(nodes.iter().map(|entry| async move {
+        let client = admin::client(&entry.grpc).ok();
+        let call = async { client?.queues(QueuesRequest {}).await.ok() };
+        let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
+        (entry.node.as_str(), reply.map(tonic::Response::into_inner).unwrap_or_default().queues)
+    }));
+    // Each report is kept with the term in which its node leads the group, or 0 if the node
+    // follows.
+    let mut queues: BTreeMap<String, (u64, QueueOverview)> = BTreeMap::new();
+    for (node, overviews) in replies.await {
+        for queue in overviews {
+            let term = led_term(views, node, queue.group);
+            let kept_term = queues.get(&queue.queue).map(|(term, _)| *term);
+            if kept_term.is_none_or(|kept_term| kept_term == 0 || kept_term < term) {
+                queues.insert(queue.queue.clone(), (term, queue));
+            }
+        }
+    }
+    queues.into_values().map(|(_, queue)| queue).collect()
+}
+
+/// The term in which a node leads a group; 0 if it does not.
+fn led_term(views: &[NodeView], node: &str, group: u32) -> u64 {
+    let view = views.iter().find(|view| view.node == node);
+    let groups = view.and_then(|view| view.reply.as_ref().ok()).into_iter();
+    let replica = groups.flat_map(|status| &status.groups).find(|replica| replica.group == group);
+    replica.filter(|replica| replica.role() == Role::Leader).map_or(0, |replica| replica.term)
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a non-negative rate, only for display"
+)]
+fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
+    let count = u32::try_from(now.saturating_sub(before)).unwrap_or(u32::MAX);
+    (f64::from(count) / elapsed.as_secs_f64().max(0.001)).round() as u64
+}
+
+/// Committed entries that a replica has not applied.
+fn entries_behind(committed: &BTreeMap<(&'static str, u32), u64>, group: &GroupStatus) -> u64 {
+    let committed_index =
+        committed.get(&(state_machine(group), group.group)).copied().unwrap_or_default();
+    committed_index.saturating_sub(group.applied_index)
+}
+
+fn role(group: &GroupStatus) -> &'static str {
+    match group.role() {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
+        Role::Stopped => "stopped",
+        Role::Unspecified => "unknown",
+    }
+}
+
+fn state_machine(group: &GroupStatus) -> &'static str {
+    match group.kind() {
+        GroupKind::Directory => "directory",
+        GroupKind::Queue => "queue",
+        GroupKind::Ledger => "ledger",
+        GroupKind::Packets => "packets",
+        GroupKind::Unspecified => "unknown",
+    }
+}
+
+/// Prints the whole state, and with `watch` repeats that until Ctrl-C. Returns `true` if the
+/// cluster is healthy.
+pub(crate) async fn status(options: &CommonOptions, watch: bool) -> Result<bool, Error> {
+    let output = options.output;
+    if !watch {
+        let view = ClusterView::fetch(&options.cluster.nodes().await?).await;
+        out(&view.text(output, None));
+        return Ok(view.is_healthy());
+    }
+    let mut interrupts = interrupts()?;
+    let mut cluster = PolledCluster::new(&options.cluster).await?;
+    let mut before: Option<ClusterView> = None;
+    loop {
+        let view = async { ClusterView::fetch(cluster.nodes().await).await };
+        let is_healthy = before.as_ref().is_some_and(ClusterView::is_healthy);
+        let view = tokio::select! {
+            view = view => view,
+            _ = interrupts.recv() => return Ok(is_healthy),
+        };
+        page(&view.text(output, before.as_ref()));
+        let is_healthy = view.is_healthy();
+        before = Some(view);
+        if timeout(WATCH_INTERVAL, interrupts.recv()).await.is_ok() {
+            return Ok(is_healthy);
+        }
+    }
+}
+
+/// Waits up to `wait` for the cluster to be healthy, and prints the health and its reasons. Returns
+/// `true` if the cluster is healthy.
+pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bool, Error> {
+    let started = Instant::now();
+    let view = loop {
+        let is_last_try = started.elapsed() >= wait;
+        match options.cluster.nodes().await {
+            Ok(cluster) => {
+                let view = ClusterView::fetch(&cluster).await;
+                if is_last_try || view.is_healthy() {
+                    break view;
+                }
+            }
+            Err(error) if is_last_try => return Err(error),
+            // The nodes may still be starting.
+            Err(_) => {}
+        }
+        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+    };
+    let record = Record::default()
+        .with("health", view.health.summary())
+        .with("reasons", view.health.reasons.clone())
+        .with("warnings", view.health.warnings.clone());
+    options.output.result(&view.summary().join("\n"), &record);
+    Ok(view.is_healthy())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// A node with one replica of group 1.
+    pub(crate) fn view(node: &str, role: Role, applied: u64) -> NodeView {
+        let group = GroupStatus {
+            group: 1,
+            role: role.into(),
+            term: 4,
+            leader: "1".to_owned(),
+            committed_index: applied,
+            applied_index: applied,
+            ..GroupStatus::default()
+        };
+        let groups = vec![group];
+        let status = StatusReply { node: node.to_owned(), groups, ..StatusReply::default() };
+        NodeView { node: node.to_owned(), reply: Ok(status) }
+    }
+
+    pub(crate) fn cluster(applied: u64, sent: u64) -> ClusterView {
+        let down = NodeView { node: "3".to_owned(), reply: Err("cannot be reached".to_owned()) };
+        let nodes =
+            vec![view("1", Role::Leader, applied), view("2", Role::Follower, applied - 10), down];
+        let queue =
+            |name: &str| QueueOverview { queue: name.to_owned(), sent, ..QueueOverview::default() };
+        ClusterView::new(nodes, Vec::new(), vec![queue("orders"), queue("dead")])
+    }
+
+    #[test]
+    fn rates_and_lags_come_from_two_views() {
+        let before = cluster(100, 50);
+        let mut now = cluster(300, 90);
+        now.fetched_at = before.fetched_at + Duration::from_secs(2);
+        let nodes = now.node_records(Some(&before));
+        let fields = ["behind", "entries_per_s", "leads"];
+        let numbers = |record: &Record| fields.map(|field| record.number(field));
+        assert_eq!(numbers(&nodes[0]), [0, 100, 1]);
+        assert_eq!(numbers(&nodes[1]), [10, 100, 0]);
+        assert_eq!(nodes[2].json()["problems"], "cannot be reached");
+        assert_eq!(now.queue_records(Some(&before))[0].number("in_per_s"), 20);
+        assert_eq!(now.queue_records(None)[0].json()["in_per_s"], Value::Null);
+    }
+
+    #[test]
+    fn the_json_has_the_fields_that_scripts_use() {
+        let json = cluster(100, 50).json();
+        assert_eq!(json["health"], "degraded");
+        assert_eq!(
+            json["reasons"][0],
+            "node 3 is down: cannot be reached; start it, or replace it"
+        );
+        let group = &json["nodes"][1]["groups"][0];
+        let fields = ["group", "role", "term", "committed", "applied", "behind", "halted"];
+        let expected = json!([1, "follower", 4, 90, 90, 10, ""]);
+        assert_eq!(json!(fields.map(|field| group[field].clone())), expected);
+        assert_eq!(json["nodes"][2]["groups"], json!([]));
+        assert_eq!(json["queues"][0]["queue"], "dead");
+    }
+
+    #[test]
+    fn the_text_begins_with_the_health_and_its_reasons() {
+        let text = cluster(100, 50).text(Output::Text, None);
+        let text = anstream::adapter::strip_str(&text).to_string();
+        assert!(text.starts_with("degraded\n  node 3 is down"), "{text}");
+        assert!(text.contains("\nNODE") && text.contains("\nQUEUE"), "{text}");
+    }
+}

@@ -1,0 +1,352 @@
+//! Selects the cluster that a command talks to, and finds its nodes. The first of these that
+//! applies is used:
+//!
+//! ```text
+//!  1. --server HOST:PORT, --context NAME or --dir DIR (only one of them may be given)
+//!  2. the context in TERCET_CONTEXT
+//!  3. the local cluster in TERCET_DIR or ./tercet-local, if there is one
+//!  4. the current context, as chosen by `tercet context use`
+//!  5. `tercet dev` on its default port, unless TERCET_DIR names another directory
+//! ```
+//! One node of a remote cluster is enough: the others are discovered through it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use futures::future::join_all;
+use tercet_client::Client;
+use tercet_proto::admin::v1::{GroupKind, StatusReply};
+
+use crate::admin;
+use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
+use crate::connection::{self, CredentialFiles};
+use crate::context::Contexts;
+use crate::error::Error;
+use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT};
+use crate::output::Output;
+
+/// Options of every command.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct CommonOptions {
+    /// The cluster.
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+    /// Format of the results.
+    #[arg(short, long, value_enum, default_value_t, global = true)]
+    pub output: Output,
+}
+
+/// Names a cluster, and the credentials for it.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Cluster")]
+pub struct ClusterOptions {
+    /// gRPC address of a node; the other nodes are discovered through it. Repeatable.
+    #[arg(long, value_name = "HOST:PORT", global = true)]
+    pub(crate) server: Vec<String>,
+    /// Cluster saved with `tercet context set` [env: TERCET_CONTEXT].
+    #[arg(long, value_name = "NAME", global = true)]
+    context: Option<String>,
+    /// Directory of a local cluster [env: TERCET_DIR] [default: ./tercet-local].
+    #[arg(long, value_name = "DIR", global = true)]
+    pub(crate) dir: Option<PathBuf>,
+    /// The certificate or key pair to use.
+    #[command(flatten)]
+    pub credentials: CredentialFiles,
+}
+
+/// Where the nodes of a cluster are listed.
+#[derive(Debug, PartialEq)]
+enum Location {
+    Servers(Vec<String>),
+    Context(String),
+    Directory(PathBuf),
+    /// The test server on its default port.
+    Dev,
+}
+
+impl ClusterOptions {
+    /// The directory for a local cluster.
+    pub(crate) fn directory(&self) -> PathBuf {
+        let variable = || std::env::var_os("TERCET_DIR").map(PathBuf::from);
+        self.dir.clone().or_else(variable).unwrap_or_else(|| DEFAULT_DIR.into())
+    }
+
+    fn location(
+        &self,
+        environment_context: Option<String>,
+        current_context: Option<String>,
+    ) -> Result<Location, Error> {
+        let mut given = Vec::new();
+        if !self.server.is_empty() {
+            given.push(Location::Servers(self.server.clone()));
+        }
+        given.extend(self.context.clone().map(Location::Context));
+        given.extend(self.dir.clone().map(Location::Directory));
+        if given.len() > 1 {
+            let reason = "--server, --context and --dir each name a cluster: use only one of them";
+            return Err(Error::Other(reason.to_owned()));
+        }
+        if let Some(location) = given.pop().or(environment_context.map(Location::Context)) {
+            return Ok(location);
+        }
+        let directory = self.directory();
+        Ok(match current_context {
+            _ if ClusterDir::holds_cluster(&directory) => Location::Directory(directory),
+            Some(current_context) => Location::Context(current_context),
+            None if directory.as_os_str() == DEFAULT_DIR => Location::Dev,
+            None => Location::Directory(directory),
+        })
+    }
+
+    fn resolve(&self) -> Result<Location, Error> {
+        let variable = std::env::var("TERCET_CONTEXT").ok().filter(|name| !name.is_empty());
+        self.location(variable, Contexts::read()?.current)
+    }
+
+    /// The directory of the selected local cluster. Fails if the selected cluster is remote or does
+    /// not exist.
+    pub(crate) fn local(&self) -> Result<ClusterDir, Error> {
+        match self.resolve()? {
+            Location::Directory(directory) => ClusterDir::open(&directory),
+            Location::Servers(_) | Location::Context(_) | Location::Dev => Err(Error::Other(
+                "this command needs a local cluster: name its directory with --dir".to_owned(),
+            )),
+        }
+    }
+
+    /// The nodes of the cluster. Fails if there is no such cluster, or no node responds.
+    pub async fn nodes(&self) -> Result<ClusterFile, Error> {
+        match self.resolve()? {
+            Location::Directory(directory) => ClusterDir::open(&directory)?.cluster(),
+            Location::Servers(servers) => {
+                connection::configure(&CredentialFiles::default())?;
+                discover(&servers).await
+            }
+            Location::Context(name) => {
+                let contexts = Contexts::read()?;
+                let context = contexts.find(&name)?;
+                connection::configure(&context.credentials)?;
+                discover(&context.servers).await
+            }
+            Location::Dev => {
+                connection::configure_for_dev()?;
+                discover(&[format!("127.0.0.1:{DEV_GRPC_PORT}")]).await.map_err(|error| {
+                    Error::Other(format!(
+                        "{error}; start a test server with `tercet dev`, or name a cluster with \
+                         --server, --context or --dir"
+                    ))
+                })
+            }
+        }
+    }
+
+    /// A client of the cluster's queues.
+    pub(crate) async fn queue_client(&self) -> Result<Client, Error> {
+        let mut config = connection::client_config(self.nodes().await?.addresses(NodeKind::Queue));
+        config.call_timeout = CALL_TIMEOUT;
+        Client::new(config).map_err(Error::call("connect"))
+    }
+}
+
+/// Collects all pages of a list. `fetch_page` gets a cursor, which is empty for the first page. It
+/// returns the items and the next cursor, which is empty after the last page.
+pub(crate) async fn all_pages<T, E, F>(fetch_page: impl Fn(String) -> F) -> Result<Vec<T>, E>
+where
+    F: Future<Output = Result<(Vec<T>, String), E>>,
+{
+    let (mut items, mut after) = (Vec::new(), String::new());
+    loop {
+        let (page_items, next) = fetch_page(after).await?;
+        items.extend(page_items);
+        if next.is_empty() {
+            return Ok(items);
+        }
+        after = next;
+    }
+}
+
+/// Discovers the nodes of a cluster again on each poll. While discovery fails, the last known list
+/// of nodes is used.
+#[derive(Debug)]
+pub(crate) struct PolledCluster<'a> {
+    options: &'a ClusterOptions,
+    nodes: ClusterFile,
+}
+
+impl<'a> PolledCluster<'a> {
+    pub(crate) async fn new(options: &'a ClusterOptions) -> Result<Self, Error> {
+        Ok(Self { options, nodes: options.nodes().await? })
+    }
+
+    /// Refreshes the list of nodes and returns it.
+    pub(crate) async fn nodes(&mut self) -> &ClusterFile {
+        if let Ok(now) = self.options.nodes().await {
+            let before = std::mem::take(&mut self.nodes);
+            self.nodes = ClusterFile {
+                queue: current_or_previous(before.queue, now.queue),
+                app: current_or_previous(before.app, now.app),
+                ..now
+            };
+        }
+        &self.nodes
+    }
+}
+
+/// Chooses between the previous and the newly discovered nodes of one kind. If none of them
+/// responds, discovery yields only addresses without names, and the previous list is kept.
+fn current_or_previous(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeEntry> {
+    let are_all_unnamed = !now.is_empty() && now.iter().all(|entry| entry.node == entry.grpc);
+    if are_all_unnamed && !before.is_empty() { before } else { now }
+}
+
+/// All nodes that the nodes at these addresses report. Fails if none of them responds.
+async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
+    let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
+    let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;
+    let mut cluster = ClusterFile::default();
+    let (mut reason, mut unreachable) = (String::new(), Vec::new());
+    let mut are_members_known = false;
+    for (view, server) in views.into_iter().flatten().zip(servers) {
+        match view.reply {
+            Ok(status) => {
+                are_members_known |= status.groups.iter().any(|group| !group.members.is_empty());
+                add_reported_nodes(&mut cluster, &status, server);
+            }
+            Err(error) => {
+                reason = format!("{server}: {error}");
+                unreachable.push(server);
+            }
+        }
+    }
+    if cluster.nodes().next().is_none() {
+        return Err(Error::Other(format!("no node responds: {reason}")));
+    }
+    add_unreachable(&mut cluster, &unreachable, are_members_known);
+    Ok(cluster)
+}
+
+/// Adds the servers that did not respond and that no node has reported.
+///
+/// Such a server may be a queue node or an app node (payment server). A responding node reports all
+/// members of its own kind, so an unreported server must be of the other kind. The exception is a
+/// new cluster: its groups have no members until all its nodes have started. Then the server is
+/// taken to be of the kind that responded.
+fn add_unreachable(cluster: &mut ClusterFile, servers: &[&String], are_members_known: bool) {
+    let (lacks_queue, lacks_app) = (cluster.queue.is_empty(), cluster.app.is_empty());
+    let is_app = if are_members_known { lacks_app } else { lacks_queue };
+    for server in servers {
+        if cluster.nodes().all(|(_, node)| node.grpc != **server) && (lacks_queue || lacks_app) {
+            let list = if is_app { &mut cluster.app } else { &mut cluster.queue };
+            list.push(entry(server, server));
+        }
+    }
+}
+
+fn entry(name: &str, grpc: &str) -> NodeEntry {
+    NodeEntry { node: name.to_owned(), grpc: grpc.to_owned(), ..NodeEntry::default() }
+}
+
+/// Adds a node that responded at `server`, and the members of its groups.
+fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
+    let is_queue = status
+        .groups
+        .iter()
+        .any(|group| matches!(group.kind(), GroupKind::Directory | GroupKind::Queue));
+    let mut addresses: BTreeMap<String, String> = BTreeMap::new();
+    for member in status.groups.iter().flat_map(|group| &group.members) {
+        addresses.insert(member.node.clone(), member.grpc.clone());
+    }
+    addresses.entry(status.node.clone()).or_insert_with(|| server.to_owned());
+    let list = if is_queue { &mut cluster.queue } else { &mut cluster.app };
+    for (node, grpc) in addresses {
+        if !list.iter().any(|listed| listed.node == node) {
+            list.push(entry(&node, &grpc));
+        }
+    }
+    // Sorting by length first puts node 10 after node 9.
+    list.sort_by_key(|entry| (entry.node.len(), entry.node.clone()));
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::admin::v1::{GroupStatus, Member};
+
+    use super::*;
+
+    #[test]
+    fn an_unreachable_server_of_a_new_queue_cluster_is_a_queue_node() {
+        for (are_members_known, expected) in [(false, (2, 0)), (true, (1, 1))] {
+            let queue = vec![entry("1", "one:1")];
+            let mut cluster = ClusterFile { queue, ..ClusterFile::default() };
+            add_unreachable(&mut cluster, &[&"two:1".to_owned()], are_members_known);
+            assert_eq!((cluster.queue.len(), cluster.app.len()), expected);
+        }
+    }
+
+    #[test]
+    fn one_node_is_enough_to_discover_the_others() {
+        let member = |node: &str| Member {
+            node: node.to_owned(),
+            grpc: format!("h{node}:1"),
+            ..Member::default()
+        };
+        let group = GroupStatus {
+            kind: GroupKind::Queue.into(),
+            members: ["1", "2", "10"].map(member).to_vec(),
+            ..GroupStatus::default()
+        };
+        let status =
+            StatusReply { node: "7".to_owned(), groups: vec![group], ..StatusReply::default() };
+        let mut cluster = ClusterFile::default();
+        add_reported_nodes(&mut cluster, &status, "seven:1");
+        add_reported_nodes(&mut cluster, &status, "seven:1");
+        let found: Vec<_> =
+            cluster.queue.iter().map(|node| (node.node.as_str(), node.grpc.as_str())).collect();
+        assert_eq!(found, [("1", "h1:1"), ("2", "h2:1"), ("7", "seven:1"), ("10", "h10:1")]);
+        assert!(cluster.app.is_empty());
+    }
+
+    #[test]
+    fn nodes_keep_their_names_while_none_of_their_kind_answers() {
+        let (silent, one, two) = (entry("h1:1", "h1:1"), entry("1", "h1:1"), entry("2", "h2:1"));
+        let both = || vec![one.clone(), two.clone()];
+        assert_eq!(current_or_previous(both(), vec![silent.clone()]), both());
+        let removed = vec![two.clone()];
+        assert_eq!(current_or_previous(both(), removed.clone()), removed);
+        assert_eq!(current_or_previous(vec![silent.clone()], both()), both());
+        assert_eq!(current_or_previous(Vec::new(), vec![silent.clone()]), [silent]);
+        assert!(current_or_previous(both(), Vec::new()).is_empty());
+    }
+
+    #[test]
+    fn a_flag_comes_before_the_environment_and_the_current_context() {
+        let empty = tempfile::tempdir().expect("a temporary directory");
+        let name = |name: &str| Some(name.to_owned());
+        let server = ClusterOptions { server: vec!["h:1".to_owned()], ..ClusterOptions::default() };
+        let context = ClusterOptions { context: name("a"), ..ClusterOptions::default() };
+        let dir = ClusterOptions { dir: Some(empty.path().into()), ..ClusterOptions::default() };
+        let locate = |options: &ClusterOptions| options.location(name("env"), name("current"));
+        assert_eq!(locate(&server).ok(), Some(Location::Servers(vec!["h:1".to_owned()])));
+        assert_eq!(locate(&context).ok(), Some(Location::Context("a".to_owned())));
+        assert_eq!(locate(&dir).ok(), Some(Location::Directory(empty.path().into())));
+        let none = ClusterOptions::default();
+        assert_eq!(locate(&none).ok(), Some(Location::Context("env".to_owned())));
+        let both = ClusterOptions { context: name("a"), ..server };
+        let error = locate(&both).expect_err("two clusters are named");
+        assert!(error.to_string().contains("only one"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_polled_cluster_keeps_its_nodes_while_the_named_one_is_down() {
+        // Port 1 refuses connections.
+        let options =
+            ClusterOptions { server: vec!["127.0.0.1:1".to_owned()], ..ClusterOptions::default() };
+        assert!(PolledCluster::new(&options).await.is_err());
+        let nodes = ClusterFile {
+            queue: vec![entry("1", "127.0.0.1:1"), entry("2", "h2:1")],
+            ..ClusterFile::default()
+        };
+        let mut polled = PolledCluster { options: &options, nodes: nodes.clone() };
+        assert_eq!(polled.nodes().await, &nodes);
+    }
+}

@@ -1,0 +1,390 @@
+//! `tercet topic` and `tercet subscription`. A message that is published to a topic is delivered to
+//! the queue or URL of each subscription that matches it.
+
+use clap::Subcommand;
+use tercet_client::{
+    Client, Endpoint, FilterKind, GetSubscriptionReply, GetTopicReply, NewPublication,
+    Subscription, SubscriptionChange, TopicAttributes,
+};
+use tercet_proto::queue::v1::TopicName;
+
+use crate::error::Error;
+use crate::limits::LIST_PAGE_SIZE;
+use crate::output::{Confirmation, Record};
+use crate::queue::{Bodies, TraceOption, parse_name_value, print_sent};
+use crate::target::{CommonOptions, all_pages};
+use crate::units;
+
+/// Commands of `tercet topic`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TopicCommand {
+    /// Create a topic.
+    #[command(after_help = "Example: tercet topic create news --routing")]
+    Create {
+        /// Name of the topic.
+        topic: String,
+        /// Filter by routing keys instead of tags.
+        #[arg(long)]
+        routing: bool,
+        #[command(flatten)]
+        attributes: TopicOptions,
+    },
+    /// List topics.
+    #[command(after_help = "Example: tercet topic list new")]
+    List {
+        /// Only topics with this text in their names.
+        #[arg(default_value = "", hide_default_value = true)]
+        search: String,
+    },
+    /// Show the attributes and counters of a topic.
+    #[command(after_help = "Example: tercet topic describe news")]
+    Describe {
+        /// Name of the topic.
+        topic: String,
+    },
+    /// Change attributes of a topic. The others keep their values.
+    #[command(after_help = "Example: tercet topic update news --retention 1h")]
+    Update {
+        /// Name of the topic.
+        topic: String,
+        #[command(flatten)]
+        attributes: TopicOptions,
+    },
+    /// Delete a topic that has no subscriptions.
+    #[command(after_help = "Example: tercet topic delete news")]
+    Delete {
+        /// Name of the topic.
+        topic: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Publish messages from arguments, files or standard input.
+    #[command(after_help = "Examples:
+  tercet topic publish news 'kick-off' --tag football
+  tercet topic publish news --lines --file results.txt --routing-key sport.chess")]
+    Publish {
+        /// Name of the topic.
+        topic: String,
+        #[command(flatten)]
+        bodies: Bodies,
+        /// Tag of the messages. Up to five.
+        #[arg(long = "tag", value_name = "TAG")]
+        tags: Vec<String>,
+        /// Routing key of the messages, for a topic created with --routing.
+        #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
+        routing_key: String,
+        /// Header of the messages. Repeatable.
+        #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+        headers: Vec<(String, String)>,
+    },
+}
+
+/// Attributes of a topic.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct TopicOptions {
+    /// Maximum size of a body.
+    #[arg(long, value_name = "BYTES")]
+    max_message_bytes: Option<u32>,
+    /// Messages that a subscription could not deliver within this time are deleted.
+    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
+    retention: Option<u32>,
+    #[command(flatten)]
+    trace: TraceOption,
+}
+
+impl From<TopicOptions> for TopicAttributes {
+    fn from(options: TopicOptions) -> Self {
+        Self {
+            max_message_bytes: options.max_message_bytes,
+            retention_s: options.retention,
+            trace: options.trace.into(),
+        }
+    }
+}
+
+/// Runs a command of `tercet topic`.
+pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Result<bool, Error> {
+    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    match command {
+        TopicCommand::Create { topic, routing, attributes } => {
+            let filter = if routing { FilterKind::Routing } else { FilterKind::Tags };
+            let created = client.create_topic(&topic, filter, attributes.into()).await;
+            let group = created.map_err(Error::topic(&topic))?.group;
+            let text = format!("topic {topic} created in group {group}");
+            output.result(&text, &Record::default().with("topic", topic).with("group", group));
+        }
+        TopicCommand::List { search } => {
+            let (client, search) = (&client, &search);
+            let topics = all_pages(|after| async move {
+                let page = client.list_topics(search, &after, LIST_PAGE_SIZE).await?;
+                Ok::<_, tercet_client::Error>((page.topics, page.next))
+            });
+            let topics = topics.await.map_err(Error::call("topic list"))?;
+            let record = |topic: TopicName| {
+                Record::default().with("topic", topic.topic).with("group", topic.group)
+            };
+            output.list(&topics.into_iter().map(record).collect::<Vec<_>>());
+        }
+        TopicCommand::Describe { topic } => output.details(&describe(&client, &topic).await?),
+        TopicCommand::Update { topic, attributes } => {
+            let updated = client.set_topic_attributes(&topic, attributes.into()).await;
+            updated.map_err(Error::topic(&topic))?;
+            output.details(&describe(&client, &topic).await?);
+        }
+        TopicCommand::Delete { topic, confirmation } => {
+            confirmation.confirm(&format!("Delete topic {topic}?"))?;
+            client.delete_topic(&topic).await.map_err(Error::topic(&topic))?;
+            let text = format!("topic {topic} deleted");
+            output.result(&text, &Record::default().with("topic", topic));
+        }
+        TopicCommand::Publish { topic, bodies, tags, routing_key, headers } => {
+            let headers = headers.into_iter().collect();
+            let template =
+                NewPublication { headers, tags, routing_key, ..NewPublication::default() };
+            let ids = bodies.send(|batch| {
+                let message = |body| NewPublication { body, ..template.clone() };
+                let messages = batch.into_iter().map(message).collect();
+                let published = client.publish(&topic, messages);
+                async { Ok(published.await.map_err(Error::topic(&topic))?.ids) }
+            });
+            print_sent(output, "topic", &topic, &ids.await?);
+        }
+    }
+    Ok(true)
+}
+
+async fn describe(client: &Client, topic: &str) -> Result<Record, Error> {
+    let topic = client.get_topic(topic).await.map_err(Error::topic(topic))?;
+    Ok(topic_record(&topic))
+}
+
+fn topic_record(topic: &GetTopicReply) -> Record {
+    let attributes = topic.attributes.unwrap_or_default();
+    let filter = if topic.filter() == FilterKind::Routing { "routing keys" } else { "tags" };
+    Record::default()
+        .with("topic", topic.topic.as_str())
+        .with("group", topic.group)
+        .with_time("created_ms", topic.created_ms)
+        .with("filter", filter)
+        .with("subscriptions", topic.subscriptions)
+        .with("published", topic.published)
+        .with("waiting", topic.waiting)
+        .with("max_message_bytes", attributes.max_message_bytes)
+        .with_seconds("retention_s", attributes.retention_s)
+        .with("trace", attributes.trace)
+}
+
+/// Commands of `tercet subscription`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SubscriptionCommand {
+    /// Deliver new messages of a topic to a queue or a URL.
+    #[command(after_help = "Examples:
+  tercet subscription create news sport --queue sport --filter football --filter chess
+  tercet subscription create news shop --url https://shop.example/inbox")]
+    Create {
+        /// Name of the topic.
+        topic: String,
+        /// Name of the subscription.
+        name: String,
+        #[command(flatten)]
+        delivery: DeliveryOptions,
+    },
+    /// List the subscriptions of a topic.
+    #[command(after_help = "Example: tercet subscription list news")]
+    List {
+        /// Name of the topic.
+        topic: String,
+        /// Only subscriptions with this text in their names.
+        #[arg(default_value = "", hide_default_value = true)]
+        search: String,
+    },
+    /// Show a subscription.
+    #[command(after_help = "Example: tercet subscription describe news sport")]
+    Describe {
+        /// Name of the topic.
+        topic: String,
+        /// Name of the subscription.
+        name: String,
+    },
+    /// Change the filters or the dead-letter queue of a subscription.
+    #[command(after_help = "Example: tercet subscription update news sport --filter tennis")]
+    Update {
+        /// Name of the topic.
+        topic: String,
+        /// Name of the subscription.
+        name: String,
+        /// New filters. They replace the present ones.
+        #[arg(long = "filter", value_name = "FILTER")]
+        filters: Option<Vec<String>>,
+        /// New queue for messages that cannot be delivered. It must exist already; an empty name
+        /// removes it.
+        #[arg(long, value_name = "QUEUE", required_unless_present = "filters")]
+        dead_letter_queue: Option<String>,
+    },
+    /// Delete a subscription with all messages that it has not delivered.
+    #[command(after_help = "Example: tercet subscription delete news sport")]
+    Delete {
+        /// Name of the topic.
+        topic: String,
+        /// Name of the subscription.
+        name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Print a new secret for the signatures of webhooks. The old secret stays valid for a day.
+    #[command(after_help = "Example: tercet subscription rotate-secret news shop")]
+    RotateSecret {
+        /// Name of the topic.
+        topic: String,
+        /// Name of the subscription.
+        name: String,
+    },
+}
+
+/// What a subscription delivers, and where.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DeliveryOptions {
+    /// Deliver to this queue.
+    #[arg(long, value_name = "QUEUE", required_unless_present = "url", conflicts_with = "url")]
+    queue: Option<String>,
+    /// Deliver to this URL by POST.
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Tag, or pattern of routing keys. Up to five; by default all messages are delivered.
+    #[arg(long = "filter", value_name = "FILTER")]
+    filters: Vec<String>,
+    /// Queue for messages that cannot be delivered. It must exist already. By default they are
+    /// deleted and counted.
+    #[arg(long, value_name = "QUEUE", default_value = "", hide_default_value = true)]
+    dead_letter_queue: String,
+}
+
+impl From<DeliveryOptions> for Subscription {
+    fn from(options: DeliveryOptions) -> Self {
+        Self {
+            endpoint: options.queue.map(Endpoint::Queue).or(options.url.map(Endpoint::Url)),
+            filters: options.filters,
+            dead_letter_queue: options.dead_letter_queue,
+            ..Self::default()
+        }
+    }
+}
+
+/// Runs a command of `tercet subscription`.
+pub(crate) async fn run_subscription(
+    options: &CommonOptions,
+    command: SubscriptionCommand,
+) -> Result<bool, Error> {
+    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    let print_result = |text: String, name: String| {
+        output.result(&text, &Record::default().with("subscription", name));
+    };
+    match command {
+        SubscriptionCommand::Create { topic, name, delivery } => {
+            let is_webhook = delivery.url.is_some();
+            let created = client.subscribe(&topic, &name, delivery.into()).await;
+            let secret = is_webhook.then_some(created.map_err(Error::topic(&topic))?.secret);
+            let mut text = format!("subscription {name} of topic {topic} created");
+            if let Some(secret) = &secret {
+                text += &format!("\nsecret for the signatures of webhooks: {secret}");
+            }
+            let record = Record::default().with("subscription", name).with("secret", secret);
+            output.result(&text, &record);
+        }
+        SubscriptionCommand::List { topic, search } => {
+            let records = subscription_records(&client, &topic, &search)
+                .await
+                .map_err(Error::topic(&topic))?;
+            output.list(&records);
+        }
+        SubscriptionCommand::Describe { topic, name } => {
+            let reply = client.get_subscription(&topic, &name).await;
+            let reply = reply.map_err(Error::topic(&topic))?;
+            output.details(&subscription_record(&name, &reply));
+        }
+        SubscriptionCommand::Update { topic, name, filters, dead_letter_queue } => {
+            let subscription = Subscription::default();
+            let change = SubscriptionChange { subscription, filters, dead_letter_queue };
+            let updated = client.set_subscription(&topic, &name, change).await;
+            updated.map_err(Error::topic(&topic))?;
+            print_result(format!("subscription {name} of topic {topic} updated"), name);
+        }
+        SubscriptionCommand::Delete { topic, name, confirmation } => {
+            let what = "with all messages that it has not delivered";
+            confirmation
+                .confirm(&format!("Delete subscription {name} of topic {topic} {what}?"))?;
+            client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
+            print_result(format!("subscription {name} of topic {topic} deleted"), name);
+        }
+        SubscriptionCommand::RotateSecret { topic, name } => {
+            let secret = client.renew_secret(&topic, &name).await.map_err(Error::topic(&topic))?;
+            output.result(&secret, &Record::default().with("secret", secret.as_str()));
+        }
+    }
+    Ok(true)
+}
+
+async fn subscription_records(
+    client: &Client,
+    topic: &str,
+    search: &str,
+) -> Result<Vec<Record>, tercet_client::Error> {
+    let names = all_pages(|after| async move {
+        let page = client.list_subscriptions(topic, search, (&after, LIST_PAGE_SIZE)).await?;
+        Ok::<_, tercet_client::Error>((page.subscriptions, page.next))
+    });
+    let mut records = Vec::new();
+    for subscription in names.await? {
+        match client.get_subscription(topic, &subscription.name).await {
+            Ok(reply) => records.push(subscription_record(&subscription.name, &reply)),
+            // It was deleted after it was listed.
+            Err(tercet_client::Error::Refused { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(records)
+}
+
+fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
+    let subscription = reply.subscription.clone().unwrap_or_default();
+    let endpoint = match subscription.endpoint {
+        Some(Endpoint::Queue(queue)) => format!("queue {queue}"),
+        Some(Endpoint::Url(url)) => url,
+        None => String::new(),
+    };
+    Record::default()
+        .with("subscription", name)
+        .with("delivers_to", endpoint)
+        .with("filters", subscription.filters)
+        .with("waiting", reply.waiting)
+        .with("undeliverable", reply.given_up)
+        .with("blocked", reply.blocked.as_str())
+        .with("dead_letter_queue", subscription.dead_letter_queue)
+        .wide()
+        .with_time("created_ms", reply.created_ms)
+        .wide()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_subscription_shows_where_it_delivers_and_what_waits() {
+        let subscription = Subscription {
+            endpoint: Some(Endpoint::Queue("all".to_owned())),
+            filters: vec!["a".to_owned(), "b".to_owned()],
+            ..Subscription::default()
+        };
+        let reply = GetSubscriptionReply {
+            subscription: Some(subscription),
+            waiting: 3,
+            ..GetSubscriptionReply::default()
+        };
+        let json = subscription_record("sport", &reply).json();
+        assert_eq!((&json["delivers_to"], &json["waiting"]), (&json!("queue all"), &json!(3)));
+        assert_eq!(json["filters"], json!(["a", "b"]));
+    }
+}

@@ -1,0 +1,81 @@
+//! Durations and times in the form that operators write and read.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The end of the year 9999 in milliseconds of Unix time. RFC 3339 cannot express a later time.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+pub(crate) const SECONDS_PER_DAY: u64 = 86_400;
+
+/// Parses `30s`, `24h` or `1d 12h`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; write a number and a unit, such as 30s or 24h"))
+}
+
+/// Parses a duration of whole seconds.
+pub fn seconds(text: &str) -> Result<u32, String> {
+    let duration = duration(text)?;
+    let seconds = u32::try_from(duration.as_secs()).ok();
+    seconds
+        .filter(|_| duration.subsec_nanos() == 0)
+        .ok_or_else(|| "write whole seconds, such as 30s or 24h".to_owned())
+}
+
+/// Parses an RFC 3339 time, or a duration before now such as `-1h`. Returns milliseconds of Unix
+/// time.
+pub fn time_ms(text: &str) -> Result<u64, String> {
+    let time = match text.strip_prefix('-') {
+        Some(ago) => SystemTime::now().checked_sub(duration(ago)?),
+        None => humantime::parse_rfc3339_weak(text).ok(),
+    };
+    time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(millis).ok_or_else(|| {
+        "write a time such as 2026-01-31T08:00:00Z, or a duration before now such as -1h".to_owned()
+    })
+}
+
+/// Milliseconds of a duration.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Formats a duration; above one second it is rounded down to seconds.
+pub(crate) fn format_duration_ms(duration_ms: u64) -> String {
+    let rounded_ms = if duration_ms < 1000 { duration_ms } else { duration_ms / 1000 * 1000 };
+    humantime::format_duration(Duration::from_millis(rounded_ms)).to_string()
+}
+
+/// Formats a time as RFC 3339.
+pub(crate) fn format_time_ms(time_ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(MAX_TIME_MS));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_a_unit() {
+        assert_eq!(seconds("24h"), Ok(86_400));
+        assert_eq!(duration("20s"), Ok(Duration::from_secs(20)));
+        for text in ["", "10", "1.5s", "500ms", "-1h"] {
+            assert!(seconds(text).is_err(), "{text:?}");
+        }
+        for (ms, expected) in [(0, "0s"), (250, "250ms"), (61_900, "1m 1s")] {
+            assert_eq!(format_duration_ms(ms), expected);
+        }
+    }
+
+    #[test]
+    fn times_are_rfc_3339_or_before_now() {
+        assert_eq!(time_ms("2026-01-01T00:00:00Z"), Ok(1_767_225_600_000));
+        let hour_ago = time_ms("-1h").expect("a duration before now");
+        let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970"));
+        assert!(now - hour_ago >= 3_600_000 && now - hour_ago < 3_700_000);
+        for text in ["", "yesterday", "1h", "1767225600000"] {
+            assert!(time_ms(text).is_err(), "{text:?}");
+        }
+        assert_eq!(format_time_ms(1_767_225_600_000), "2026-01-01T00:00:00.000Z");
+        assert!(format_time_ms(u64::MAX).starts_with("9999-12-31"));
+    }
+}

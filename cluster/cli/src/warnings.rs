@@ -1,0 +1,153 @@
+//! Warnings: what an operator should correct although the cluster is healthy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tercet_proto::admin::v1::StatusReply;
+
+use crate::admin::{self, NodeView};
+use crate::units::SECONDS_PER_DAY;
+
+/// Maximum difference between a node's clock and the median of all clocks. Signed requests,
+/// certificates and logs need correct clocks.
+const MAX_CLOCK_SKEW_MS: u64 = 5_000;
+/// A certificate that expires within this many days should be renewed.
+const MIN_CERTIFICATE_DAYS: u64 = 30;
+
+/// The warnings about all nodes that respond.
+pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
+    let responding: Vec<(&str, &StatusReply)> = admin::responding(views).collect();
+    let mut lines = Vec::new();
+    lines.extend(clock_warnings(&responding));
+    lines.extend(version_warning(&responding));
+    for &(node, status) in &responding {
+        if let Some(certificate) = &status.certificate {
+            for (what, seconds_left) in [
+                ("certificate", certificate.seconds_left),
+                ("certificate authority", certificate.authority_seconds_left),
+            ] {
+                let days = seconds_left / SECONDS_PER_DAY;
+                if days < MIN_CERTIFICATE_DAYS {
+                    lines.push(format!("node {node}: the {what} expires in {days} days"));
+                }
+            }
+        }
+        lines.extend(status.blocked.iter().cloned());
+        lines.extend(pending_replacements(&status.node_replacement, &responding));
+        if status.drained {
+            lines.push(format!(
+                "node {node} is drained and leads no group; undo with: tercet node undrain {node}"
+            ));
+        }
+    }
+    lines
+}
+
+/// The warnings about nodes that are down and will be replaced automatically. One node reports them
+/// in `status`, separated by semicolons. That report may be out of date, so the parts about nodes
+/// that respond now are left out.
+fn pending_replacements(status: &str, responding: &[(&str, &StatusReply)]) -> Vec<String> {
+    let is_stale =
+        |part: &str| responding.iter().any(|(node, _)| part.starts_with(&format!("node {node} ")));
+    status.split_terminator("; ").filter(|part| !is_stale(part)).map(str::to_owned).collect()
+}
+
+/// A warning for each node with a clock that is far from the median.
+fn clock_warnings(responding: &[(&str, &StatusReply)]) -> Vec<String> {
+    let mut clocks: Vec<(u64, &str)> = responding
+        .iter()
+        .map(|(node, status)| (status.wall_ms, *node))
+        .filter(|(wall_ms, _)| *wall_ms > 0)
+        .collect();
+    clocks.sort_unstable();
+    let Some((median, _)) = clocks.get(clocks.len() / 2).copied() else { return Vec::new() };
+    let skewed = clocks.iter().filter(|(wall_ms, _)| wall_ms.abs_diff(median) > MAX_CLOCK_SKEW_MS);
+    skewed
+        .map(|(wall_ms, node)| {
+            let seconds = wall_ms.abs_diff(median) / 1000;
+            let direction = if *wall_ms > median { "ahead" } else { "behind" };
+            format!("node {node}: the clock is {seconds} s {direction}; check its time service")
+        })
+        .collect()
+}
+
+/// A warning if the nodes run different versions.
+fn version_warning(responding: &[(&str, &StatusReply)]) -> Option<String> {
+    let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (node, status) in responding {
+        versions.entry(status.version.as_str()).or_default().insert(node);
+    }
+    let texts = versions.iter().map(|(version, nodes)| {
+        let nodes: Vec<&str> = nodes.iter().copied().collect();
+        format!("{version} on {}", nodes.join(", "))
+    });
+    let text = texts.collect::<Vec<_>>().join("; ");
+    (versions.len() > 1)
+        .then(|| format!("the nodes run different versions: {text}; finish the upgrade"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::admin::v1::CertificateStatus;
+
+    use super::*;
+
+    const NOW_MS: u64 = 1_767_225_600_000;
+
+    fn view(node: &str, change: impl FnOnce(&mut StatusReply)) -> NodeView {
+        let mut status = StatusReply {
+            node: node.to_owned(),
+            version: "1".to_owned(),
+            wall_ms: NOW_MS,
+            certificate: Some(CertificateStatus {
+                seconds_left: 100 * SECONDS_PER_DAY,
+                authority_seconds_left: 1000 * SECONDS_PER_DAY,
+                ..CertificateStatus::default()
+            }),
+            ..StatusReply::default()
+        };
+        change(&mut status);
+        NodeView { node: node.to_owned(), reply: Ok(status) }
+    }
+
+    fn check(change: impl FnOnce(&mut StatusReply), expected: &[&str]) {
+        let down = NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) };
+        let views = [view("1", |_| {}), view("2", |_| {}), view("3", change), down];
+        assert_eq!(warnings(&views), expected);
+    }
+
+    #[test]
+    fn a_warning_names_the_node_and_the_value() {
+        check(|_| {}, &[]);
+        check(|status| status.wall_ms = NOW_MS + 5_000, &[]);
+        check(
+            |status| status.wall_ms = NOW_MS + 90_000,
+            &["node 3: the clock is 90 s ahead; check its time service"],
+        );
+        check(
+            |status| status.version = "2".to_owned(),
+            &["the nodes run different versions: 1 on 1, 2; 2 on 3; finish the upgrade"],
+        );
+        let blocked =
+            "queue orders: 3 messages wait for queue dead (7 min so far): the queue is full";
+        check(|status| status.blocked = vec![blocked.to_owned()], &[blocked]);
+        check(
+            |status| status.drained = true,
+            &["node 3 is drained and leads no group; undo with: tercet node undrain 3"],
+        );
+        check(|status| status.node_replacement = "node 4 is gone".to_owned(), &["node 4 is gone"]);
+        let stale = "node 2 has been down for 5 s; node 4 has been down for 9 s";
+        check(
+            |status| status.node_replacement = stale.to_owned(),
+            &["node 4 has been down for 9 s"],
+        );
+        let expiring = |status: &mut StatusReply| {
+            status.certificate = Some(CertificateStatus {
+                seconds_left: 29 * SECONDS_PER_DAY,
+                authority_seconds_left: 99 * SECONDS_PER_DAY,
+                ..CertificateStatus::default()
+            });
+        };
+        check(expiring, &["node 3: the certificate expires in 29 days"]);
+        check(|status| status.certificate = None, &[]);
+    }
+}

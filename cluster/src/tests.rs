@@ -1,0 +1,137 @@
+//! The command line accepts what scripts use, and what its help shows.
+
+use super::command_line;
+
+/// Command lines that scripts use.
+const SCRIPT_COMMAND_LINES: &str = "
+    queue create orders --partitions 3 --lease 20s --retention 24h --rewind 10m --trace --dir D
+    queue create orders --dead-letter-queue dead --dead-letter-after 3 --max-messages 9 --wait 5s
+    queue list or -o json
+    queue describe orders --server H:1 --server H:2
+    queue update orders --no-trace --dedup-window 0s
+    queue delete orders --yes
+    queue send orders a b --delay 10s --group g --priority 9 --header a=b
+    queue send orders a --dedup-id d
+    queue send orders --lines --file F
+    queue receive orders -n 10 --wait 20s --lease 1m --ack --raw
+    queue ack orders 7 8
+    queue tail orders -f --since -1h
+    queue peek orders --state leased -n 5
+    queue purge orders -y
+    queue rewind orders --to 2026-01-01T00:00:00Z
+    queue rewind orders --to -1h
+    queue redrive start dead --to orders --from paid --max 5 --rate 10 --dry-run
+    queue redrive status dead
+    queue redrive cancel dead
+    queue scale orders --partitions 3
+    queue migrate start orders --to 2 --wait
+    queue migrate status orders
+    queue migrate cancel orders
+    topic create t --routing --max-message-bytes 2048 --retention 10m --no-trace
+    topic list
+    topic describe t
+    topic update t --retention 10m
+    topic delete t --yes
+    topic publish t a --tag x --tag y --routing-key k
+    subscription create t s --queue q --filter a --filter b --dead-letter-queue d
+    subscription create t s --url http://h/inbox
+    subscription list t
+    subscription describe t s
+    subscription update t s --filter a
+    subscription delete t s --yes
+    subscription rotate-secret t s
+    message trace orders 7
+    cluster status --watch --context prod
+    cluster health
+    cluster top --interval 5s --sort in --filter orders --once
+    node list -o wide
+    node add --standby
+    node add --name a4 --address H:1
+    node add --app
+    node promote 4
+    node remove 4 --yes
+    node replace 3 --name 6 --address H:1 --yes
+    node drain 2
+    node undrain 2
+    node check-stop 2 --wait 60s --key K --certs C
+    group list
+    group transfer-leader 1 --to 2
+    group rebalance --replicas 5
+    key create --grant orders*=send,receive --grant *=manage
+    key init F
+    key list
+    key rotate AKIDx --overlap 1m
+    key grant AKIDx --grant q=send
+    key revoke AKIDx --yes
+    cert init F --valid-for 100d
+    cert issue F --ca A --node 2 --host H --host 10.0.0.2
+    cert issue F --ca A --client ops --valid-for 30d
+    cert renew F G --ca A --within 60d
+    cert renew
+    cert status --within 60d
+    cert describe F
+    backup create G --since F
+    backup verify F
+    backup restore F
+    recover run 3 --yes
+    recover run --data F
+    check replicas
+    context set prod --server H:1
+    context list
+    context use prod
+    context delete prod
+    dev
+    dev --queue a --queue b.fifo --keys --host 0.0.0.0 --port 0 --data D -o json
+    dev up --nodes 5 --base-port 7000 --app --queue-groups 3 --tls --keys
+    dev kill leader --signal 19
+    dev start a1
+    dev down
+    support-bundle F
+    completion bash";
+
+fn parse(line: &str) -> Result<clap::ArgMatches, clap::Error> {
+    command_line().no_binary_name(true).try_get_matches_from(line.split_whitespace())
+}
+
+#[test]
+fn command_lines_of_scripts_are_understood() {
+    command_line().debug_assert();
+    for line in SCRIPT_COMMAND_LINES.lines().skip(1) {
+        parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    }
+}
+
+#[test]
+fn contradictions_and_missing_values_are_refused() {
+    for line in [
+        "dev up --nodes 0",
+        "dev kill",
+        "dev kill 1 --signal 99",
+        "dev --queue q up",
+        "node add --name 4",
+        "queue create q --retention 86400",
+        "queue create q --dead-letter-queue d",
+        "queue create q --trace --no-trace",
+        "queue create q --dedup-per-group --no-dedup-per-group",
+        "queue create q --group-batches --no-group-batches",
+        "queue send q body --lines",
+        "queue send q --lines --dedup-id d",
+        "queue rewind q --to 0",
+        "subscription create t s",
+        "subscription create t s --queue q --url u",
+        "subscription update t s",
+        "cert issue F --ca A",
+        "cert issue F --ca A --node 2 --client ops",
+        "cert issue F --ca A --client ops --valid-for 10000d",
+        "recover run",
+        "recover run 3 --data F",
+        "group rebalance --replicas 4",
+    ] {
+        assert!(parse(line).is_err(), "{line:?}");
+    }
+}
+
+#[test]
+fn every_command_has_a_description_and_valid_examples() {
+    assert_eq!(tercet_cli::faults_of_help(&command_line()), [""; 0]);
+}

@@ -1,0 +1,334 @@
+//! The one check of a cluster's health, from the status of its nodes. It serves the command line,
+//! the console and the metrics, and through them the alerts.
+//!
+//! A cluster is *healthy* if each Raft group can commit a write now and accepts sends, and every
+//! replica is running and up to date. It is *unavailable* if some group cannot commit or refuses
+//! sends. With any other problem it is *degraded*.
+//!
+//! A reason has the form "cause; next step". It has no figure that keeps changing, because it is
+//! also the label of an alert.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tercet_proto::admin::v1::{DiskHealth, GroupStatus, Role, StatusReply};
+use tercet_proto::limits::{MAX_LAG_ENTRIES, MIN_DISK_FREE_PERCENT};
+
+/// Why a node has no status of another.
+pub const UNREACHABLE: &str = "cannot be reached";
+
+/// A node's name, and its status or the reason why that could not be read.
+pub type NodeState<'a> = (&'a str, &'a Result<StatusReply, String>);
+
+/// The name of a responding node, and its replica of one group if it has one.
+type NodeReplica<'a> = (&'a str, Option<&'a GroupStatus>);
+
+/// The health of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HealthReport {
+    /// One line for each problem. Empty if the cluster is healthy.
+    pub reasons: Vec<String>,
+    /// What will become a problem, although the cluster may be healthy now.
+    pub warnings: Vec<String>,
+    /// Whether a group cannot commit, or refuses sends.
+    pub is_unavailable: bool,
+}
+
+impl HealthReport {
+    /// Whether there is no problem.
+    #[must_use]
+    pub const fn is_healthy(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    /// One word: healthy, degraded or unavailable.
+    #[must_use]
+    pub const fn summary(&self) -> &'static str {
+        match (self.is_healthy(), self.is_unavailable) {
+            (true, _) => "healthy",
+            (false, false) => "degraded",
+            (false, true) => "unavailable",
+        }
+    }
+
+    /// Adds the nodes of one kind of server. `kind` is `"queue "` or empty. It is put before the
+    /// words "group" and "node" in the reasons, as in "queue group 1: no leader".
+    pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
+        for (node, status) in nodes {
+            match status {
+                Err(reason) => self
+                    .reasons
+                    .push(format!("node {node} is down: {reason}; start it, or replace it")),
+                Ok(status) => self.add_disk(node, status),
+            }
+        }
+        let responding: Vec<(&str, &StatusReply)> = nodes
+            .iter()
+            .filter_map(|(node, status)| Some((*node, status.as_ref().ok()?)))
+            .collect();
+        if responding.iter().any(|(_, status)| status.directory_full) {
+            let reason = "all names are in use, so no queue or topic can be created; delete some";
+            self.reasons.push(reason.to_owned());
+        }
+        let groups = known_groups(responding.iter().map(|(_, status)| *status));
+        if groups.is_empty() && !nodes.is_empty() {
+            self.is_unavailable = true;
+            self.reasons.push(format!("no {kind}node has a group; start the nodes"));
+        }
+        for group in groups {
+            let replicas = responding.iter().map(|(node, status)| {
+                (*node, status.groups.iter().find(|replica| replica.group == group))
+            });
+            let replicas: Vec<NodeReplica> = replicas.collect();
+            self.add_group(&format!("{kind}group {group}"), &replicas, &responding);
+        }
+    }
+
+    fn add_disk(&mut self, node: &str, status: &StatusReply) {
+        let free_percent =
+            status.disk_free_bytes.saturating_mul(100).checked_div(status.disk_bytes);
+        if let Some(problem) = disk_problem(status) {
+            self.reasons.push(format!("node {node}: {problem}"));
+        } else if free_percent.is_some_and(|percent| percent < MIN_DISK_FREE_PERCENT) {
+            self.warnings.push(format!(
+                "node {node}: less than {MIN_DISK_FREE_PERCENT} % of the disk is free; add space"
+            ));
+        }
+    }
+
+    /// Adds the problems of one group. `group` is its name in the reasons, such as "queue group 1".
+    fn add_group(
+        &mut self,
+        group: &str,
+        replicas: &[NodeReplica],
+        responding: &[(&str, &StatusReply)],
+    ) {
+        let existing = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
+        let leaders: Vec<(&str, &GroupStatus)> =
+            existing.filter(|(_, replica)| replica.role() == Role::Leader).collect();
+        let leader = leader(leaders.iter().copied()).map(|(_, replica)| replica);
+        let members: Vec<&NodeReplica> =
+            replicas.iter().filter(|member| is_member(member, leader)).collect();
+        for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
+            self.reasons.push(format!("{group}: node {node} has no replica; read its log"));
+        }
+        let mut leaders_by_term: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        for (node, replica) in leaders {
+            leaders_by_term.entry(replica.term).or_default().push(node);
+        }
+        for (term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
+            self.reasons.push(format!(
+                "{group}: two leaders in term {term}: nodes {}; stop one of them",
+                nodes.join(", ")
+            ));
+        }
+        if let Some(outage) = outage(leader, responding) {
+            self.is_unavailable = true;
+            self.reasons.push(format!("{group}: {outage}"));
+        }
+        // These two are among the problems of the leader's replica.
+        self.is_unavailable |=
+            leader.is_some_and(|leader| !leader.halted.is_empty() || leader.read_only);
+        for (node, replica) in
+            members.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)))
+        {
+            // A sick disk explains why a replica does not keep up with the leader.
+            let has_sick_disk = responding.iter().any(|(other, status)| {
+                *other == node
+                    && matches!(status.disk_health(), DiskHealth::Slow | DiskHealth::Hanging)
+            });
+            let problems = replica_problems(replica, leader.filter(|_| !has_sick_disk));
+            self.reasons
+                .extend(problems.iter().map(|problem| format!("{group}: node {node} {problem}")));
+        }
+    }
+}
+
+/// What is wrong with a node's disk, and the next step.
+#[must_use]
+pub fn disk_problem(status: &StatusReply) -> Option<&'static str> {
+    match status.disk_health() {
+        DiskHealth::Unspecified | DiskHealth::Healthy => None,
+        DiskHealth::Slow => {
+            Some("the disk is slow; repair it, or raise --timer-scale on all nodes")
+        }
+        DiskHealth::NearlyFull => Some("the disk is nearly full; free or add space"),
+        DiskHealth::Hanging => Some("the disk hangs; repair it, or replace the node"),
+    }
+}
+
+/// Why a group with this leader cannot commit a write, or refuses sends.
+fn outage(
+    leader: Option<&GroupStatus>,
+    responding: &[(&str, &StatusReply)],
+) -> Option<&'static str> {
+    let Some(leader) = leader else {
+        return Some("no leader; start or undrain a majority of its voters");
+    };
+    let voters = leader.members.iter().filter(|member| member.is_voter);
+    let disk_of = |voter: &str| {
+        responding.iter().find(|(node, _)| *node == voter).map(|(_, status)| status.disk_health())
+    };
+    let disks: Vec<_> = voters.map(|voter| disk_of(&voter.node)).collect();
+    let writable = disks.iter().flatten().filter(|disk| **disk != DiskHealth::Hanging).count();
+    if disks.contains(&Some(DiskHealth::Hanging)) && writable <= disks.len() / 2 {
+        Some("no majority can write to its disk; repair the disks")
+    } else if leader.cut_off {
+        Some("no majority answers the leader; start its voters, or check the network")
+    } else if leader.stalled {
+        Some("writes wait, and none completes; check the disks and the network of its voters")
+    } else if leader.lacks_space {
+        Some("sends are refused because disks are nearly full; free or add space")
+    } else {
+        None
+    }
+}
+
+/// The groups that the nodes report. A group with all its nodes down appears only among the remote
+/// groups of other nodes.
+#[must_use]
+pub fn known_groups<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> BTreeSet<u32> {
+    let mut groups = BTreeSet::new();
+    for status in statuses {
+        groups.extend(status.groups.iter().map(|replica| replica.group));
+        groups.extend(&status.remote_groups);
+    }
+    groups
+}
+
+/// The leader of a group. If two replicas claim to lead, it is the one with the later term.
+#[must_use]
+pub fn leader<'a, N>(
+    replicas: impl IntoIterator<Item = (N, &'a GroupStatus)>,
+) -> Option<(N, &'a GroupStatus)> {
+    let leaders = replicas.into_iter().filter(|(_, replica)| replica.role() == Role::Leader);
+    leaders.min_by_key(|(_, replica)| Reverse(replica.term))
+}
+
+/// Whether a node is a member of the group, according to the leader. Without a leader, every node
+/// with a replica counts as a member.
+fn is_member((node, replica): &NodeReplica, leader: Option<&GroupStatus>) -> bool {
+    match leader {
+        Some(leader) => {
+            leader.members.is_empty() || leader.members.iter().any(|member| member.node == *node)
+        }
+        None => replica.is_some(),
+    }
+}
+
+/// The problems of a replica, each worded to follow the node's name.
+fn replica_problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> {
+    let mut problems = Vec::new();
+    if !replica.halted.is_empty() {
+        problems.push(format!(
+            "has halted: {}; see \"Halted groups\" in docs/operations.md",
+            replica.halted
+        ));
+    }
+    if !replica.repairing.is_empty() {
+        problems.push(format!(
+            "is repairing its replica: {}; if this repeats, replace the disk",
+            replica.repairing
+        ));
+    }
+    if replica.read_only {
+        problems.push("is read-only after a recovery; run: redpacket-app unlock".to_owned());
+    }
+    if matches!(replica.role(), Role::Stopped | Role::Unspecified) {
+        problems.push("has stopped; read its log".to_owned());
+    }
+    let Some(leader) = leader else { return problems };
+    if replica.leader != leader.leader || (replica.cut_off && replica.role() != Role::Leader) {
+        problems.push("does not follow the leader; check its network".to_owned());
+    }
+    if replica.stalled && replica.role() != Role::Leader {
+        problems.push("applies no entries; check its disk".to_owned());
+    }
+    let behind = leader.committed_index.saturating_sub(replica.applied_index);
+    if behind > MAX_LAG_ENTRIES {
+        problems.push(format!(
+            "is more than {MAX_LAG_ENTRIES} entries behind; if it stays behind, check its disk"
+        ));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tercet_proto::admin::v1::Member;
+
+    /// The reasons without their next steps, which all must have.
+    fn causes(report: &HealthReport) -> Vec<&str> {
+        report.reasons.iter().map(|reason| reason.split_once("; ").expect(reason).0).collect()
+    }
+
+    /// The report about three nodes with one group that node 1 leads.
+    fn report_after(change: fn(&mut [StatusReply; 3])) -> HealthReport {
+        let names = ["1", "2", "3"];
+        let members =
+            names.map(|node| Member { node: node.to_owned(), is_voter: true, ..Member::default() });
+        let mut statuses = [Role::Leader, Role::Follower, Role::Follower].map(|role| {
+            let (role, leader, members) = (role.into(), "1".to_owned(), members.to_vec());
+            let groups = vec![GroupStatus { role, leader, members, ..GroupStatus::default() }];
+            StatusReply { groups, disk_free_bytes: 50, disk_bytes: 100, ..StatusReply::default() }
+        });
+        change(&mut statuses);
+        let statuses = statuses.map(Ok);
+        let mut report = HealthReport::default();
+        report.add_nodes("", &names.into_iter().zip(&statuses).collect::<Vec<_>>());
+        report
+    }
+
+    #[test]
+    fn healthy_means_that_each_group_commits_and_accepts_sends() {
+        type Change = fn(&mut [StatusReply; 3]);
+        let table: [(Change, &str, &str); 12] = [
+            (
+                |[_, node, _]| node.set_disk_health(DiskHealth::Hanging),
+                "degraded",
+                "node 2: the disk hangs",
+            ),
+            (|[_, node, _]| node.set_disk_health(DiskHealth::Slow), "degraded", "is slow"),
+            (
+                |[_, node, _]| node.set_disk_health(DiskHealth::NearlyFull),
+                "degraded",
+                "nearly full",
+            ),
+            (|[_, node, _]| node.groups[0].cut_off = true, "degraded", "does not follow"),
+            (|[_, node, _]| node.groups[0].stalled = true, "degraded", "applies no entries"),
+            (|[node, ..]| node.directory_full = true, "degraded", "all names are in use"),
+            (|[node, ..]| node.groups[0].cut_off = true, "unavailable", "no majority answers"),
+            (|[node, ..]| node.groups[0].stalled = true, "unavailable", "writes wait"),
+            (|[node, ..]| node.groups[0].lacks_space = true, "unavailable", "sends are refused"),
+            (|[node, ..]| node.groups[0].read_only = true, "unavailable", "read-only"),
+            (|[node, ..]| node.groups[0].halted = "entry 7".to_owned(), "unavailable", "halted"),
+            (
+                |[_, others @ ..]| {
+                    others.iter_mut().for_each(|node| node.set_disk_health(DiskHealth::Hanging));
+                },
+                "unavailable",
+                "no majority can write",
+            ),
+        ];
+        for (change, summary, cause) in table {
+            let report = report_after(change);
+            assert_eq!(report.summary(), summary, "{report:?}");
+            assert!(causes(&report).iter().any(|text| text.contains(cause)), "{report:?}");
+        }
+        assert_eq!(report_after(|_| {}), HealthReport::default());
+        let low = report_after(|[node, ..]| node.disk_free_bytes = 9);
+        assert_eq!((low.summary(), low.warnings.len()), ("healthy", 1));
+    }
+
+    #[test]
+    fn a_group_with_all_its_nodes_down_is_unavailable() {
+        let groups = vec![GroupStatus { role: Role::Leader.into(), ..GroupStatus::default() }];
+        let up = Ok(StatusReply { groups, remote_groups: vec![2], ..StatusReply::default() });
+        let down = Err("timeout".to_owned());
+        let mut report = HealthReport::default();
+        report.add_nodes("", &[("1", &up), ("2", &down)]);
+        assert_eq!(causes(&report), ["node 2 is down: timeout", "group 2: no leader"]);
+        assert_eq!(report.summary(), "unavailable");
+    }
+}

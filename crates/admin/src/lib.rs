@@ -1,0 +1,7 @@
+//! What the servers and the operator's command must agree on to manage a cluster: its health, the
+//! placement and the comparison of replicas, and the files of a backup.
+
+pub mod backup;
+pub mod health;
+pub mod placement;
+pub mod replica_check;

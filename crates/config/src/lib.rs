@@ -1,0 +1,228 @@
+//! Reads the settings of a server. Each flag can also be a variable of the environment or a key of a
+//! TOML file: `--key-rate 5`, `TERCET_KEY_RATE=5` or `key-rate = 5`, in this order of precedence.
+//!
+//! The settings are defined once, as flags. Those of the file are appended to the command line, so
+//! that they pass the same checks.
+
+use std::ffi::OsString;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command, Parser};
+use toml::{Table, Value};
+
+/// The default HTTP port is the gRPC port plus this.
+const HTTP_PORT_OFFSET: u16 = 100;
+
+/// Why the settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum ConfigError {
+    #[error("{file}: {reason}")]
+    File { file: String, reason: String },
+    #[error("node {0} is not among the members; add --member {0}=HOST:PORT")]
+    NotMember(String),
+    #[error("cannot resolve {0}, the address of this node; name the one to listen on with --grpc")]
+    Unresolved(String),
+}
+
+/// A member is not written as `ID=HOST:PORT`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "expected a number from 1 and an address, as in 1=127.0.0.1:7101 or 1=queue-1.example:7101"
+)]
+pub struct MemberSyntaxError;
+
+/// The command line of a server with the settings `C`. These must have the fields `node`, `members`,
+/// `grpc` and `http`.
+#[must_use]
+pub fn command<C: Parser>() -> Command {
+    let file = Arg::new("config").long("config").value_name("FILE").help(
+        "TOML file with settings, named as these flags. The environment and flags override it",
+    );
+    C::command().arg(file).mut_args(|arg| {
+        let name = arg.get_long().unwrap_or_default().replace('-', "_").to_uppercase();
+        let delimiter = matches!(arg.get_action(), ArgAction::Append).then_some(',');
+        let has_default = ["grpc", "http"].contains(&arg.get_id().as_str());
+        let is_required = arg.is_required_set() && !has_default;
+        arg.env(format!("TERCET_{name}")).value_delimiter(delimiter).required(is_required)
+    })
+}
+
+/// Reads the settings. `program` is the name for help texts, and `flags` are the arguments after it.
+pub fn parse<C: Parser>(
+    program: &str,
+    flags: impl IntoIterator<Item = OsString>,
+) -> Result<C, clap::Error> {
+    let mut command = command::<C>().bin_name(program).no_binary_name(true);
+    let mut flags: Vec<OsString> = flags.into_iter().collect();
+    let given = command.clone().ignore_errors(true).try_get_matches_from(&flags)?;
+    let from_file = file_flags(&command, &given);
+    flags.extend(from_file.map_err(|error| command.error(ErrorKind::InvalidValue, error))?);
+    let addresses = default_addresses(&command.try_get_matches_from_mut(&flags)?);
+    flags.extend(addresses.map_err(|error| command.error(ErrorKind::InvalidValue, error))?);
+    C::from_arg_matches(&command.try_get_matches_from_mut(&flags)?)
+}
+
+/// The settings of the file as flags, except those that are in `given`.
+fn file_flags(command: &Command, given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
+    let Some(file) = given.get_one::<String>("config") else { return Ok(Vec::new()) };
+    let invalid = |reason: String| ConfigError::File { file: file.clone(), reason };
+    let text = std::fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
+    let table = text.parse::<Table>().map_err(|error| invalid(error.to_string()))?;
+    let mut flags = Vec::new();
+    for (key, value) in table {
+        let arg =
+            command.get_arguments().find(|arg| arg.get_long() == Some(&key) && key != "config");
+        let arg = arg.ok_or_else(|| invalid(format!("unknown setting {key:?}; see --help")))?;
+        let source = given.value_source(arg.get_id().as_str());
+        if source.is_some_and(|source| source != ValueSource::DefaultValue) {
+            continue;
+        }
+        match value {
+            Value::Boolean(is_set) if !arg.get_action().takes_values() => {
+                flags.extend(is_set.then(|| format!("--{key}").into()));
+            }
+            value => flags.extend(texts(value).iter().map(|text| format!("--{key}={text}").into())),
+        }
+    }
+    Ok(flags)
+}
+
+/// The values of a flag: one for each element of an array, and `KEY=VALUE` for each entry of a table.
+fn texts(value: Value) -> Vec<String> {
+    match value {
+        Value::String(text) => vec![text],
+        Value::Integer(number) => vec![number.to_string()],
+        Value::Float(number) => vec![number.to_string()],
+        Value::Boolean(is_set) => vec![is_set.to_string()],
+        Value::Datetime(time) => vec![time.to_string()],
+        Value::Array(values) => values.into_iter().flat_map(texts).collect(),
+        Value::Table(table) => {
+            let entry = |(key, value)| format!("{key}={}", texts(value).join(","));
+            table.into_iter().map(entry).collect()
+        }
+    }
+}
+
+/// The flags `--grpc` and `--http`, if they are missing. They follow from this node's member address.
+fn default_addresses(given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
+    let mut flags = Vec::new();
+    let mut address = if let Some(grpc) = given.get_one::<SocketAddr>("grpc") {
+        *grpc
+    } else {
+        let node = given.get_one::<u64>("node").copied().unwrap_or_default();
+        let mut members = given.get_many::<(u64, String)>("members").into_iter().flatten();
+        let own = members.find(|(member, _)| *member == node);
+        let (_, own) = own.ok_or_else(|| ConfigError::NotMember(node.to_string()))?;
+        let resolved = own.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
+        let grpc = resolved.ok_or_else(|| ConfigError::Unresolved(own.clone()))?;
+        flags.push(format!("--grpc={grpc}").into());
+        grpc
+    };
+    if !given.contains_id("http") {
+        address.set_port(address.port().wrapping_add(HTTP_PORT_OFFSET));
+        flags.push(format!("--http={address}").into());
+    }
+    Ok(flags)
+}
+
+/// Parses `ID=HOST:PORT`. A host name is resolved for each connection, so its IP address may change.
+pub fn parse_member(text: &str) -> Result<(u64, String), MemberSyntaxError> {
+    let (id, address) = text.split_once('=').ok_or(MemberSyntaxError)?;
+    let id = id.parse::<u64>().ok().filter(|id| *id > 0).ok_or(MemberSyntaxError)?;
+    let is_host_name = |host: &str| {
+        !host.is_empty() && host.bytes().all(|c| c.is_ascii_alphanumeric() || b".-".contains(&c))
+    };
+    let has_host_name = address
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| is_host_name(host) && port.parse::<u16>().is_ok());
+    if !has_host_name && address.parse::<SocketAddr>().is_err() {
+        return Err(MemberSyntaxError);
+    }
+    Ok((id, address.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Settings {
+        #[arg(long)]
+        node: u64,
+        #[arg(long = "member", value_parser = parse_member, required = true)]
+        members: Vec<(u64, String)>,
+        #[arg(long)]
+        grpc: SocketAddr,
+        #[arg(long)]
+        http: SocketAddr,
+        #[arg(long, default_value_t = 1)]
+        rate: u32,
+        #[arg(long)]
+        plain: bool,
+    }
+
+    const MEMBERS: &str = "[member]\n1 = '127.0.0.1:7101'\n2 = '127.0.0.2:7102'";
+
+    fn read(settings: &str, flags: &str) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        std::fs::write(&file, format!("{settings}\n{MEMBERS}")).expect("the file is written");
+        let flags = format!("--config {} {flags}", file.path().display());
+        let parsed = parse::<Settings>("server", flags.split_whitespace().map(OsString::from));
+        let Settings { node, members, grpc, http, rate, plain } =
+            parsed.map_err(|error| error.to_string())?;
+        Ok(format!("{node} {} {grpc} {http} {rate} {plain}", members.len()))
+    }
+
+    #[test]
+    fn flags_override_the_file_and_the_addresses_have_defaults() {
+        for (settings, flags, expected) in [
+            ("node = 1", "", "1 2 127.0.0.1:7101 127.0.0.1:7201 1 false"),
+            (
+                "node = 1\nrate = 5\nplain = true",
+                "--node 2",
+                "2 2 127.0.0.2:7102 127.0.0.2:7202 5 true",
+            ),
+            ("grpc = '[::1]:1'", "--node 3 --member 3=h:1", "3 1 [::1]:1 [::1]:101 1 false"),
+            ("node = 1\nhttp = '[::1]:1'", "--rate 7", "1 2 127.0.0.1:7101 [::1]:1 7 false"),
+        ] {
+            assert_eq!(read(settings, flags).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn an_invalid_setting_is_named() {
+        for (settings, expected) in [
+            ("node = 1\nrat = 5", "unknown setting \"rat\""),
+            ("node = 1\nrate = 'fast'", "--rate"),
+            ("node = 1\nplain = 'yes'", "--plain"),
+            ("node = 3", "node 3 is not among the members"),
+            ("", "--node"),
+            ("node =", "line 1"),
+        ] {
+            let error = read(settings, "").expect_err(settings);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_an_id_and_an_address() {
+        assert_eq!(parse_member("2=127.0.0.1:7"), Ok((2, "127.0.0.1:7".to_owned())));
+        assert_eq!(parse_member("2=queue-2.nodes:7"), Ok((2, "queue-2.nodes:7".to_owned())));
+        assert!(parse_member("2=[::1]:7").is_ok());
+        for bad in [
+            "",
+            "2",
+            "0=127.0.0.1:7",
+            "x=127.0.0.1:7",
+            "2=host",
+            "2=127.0.0.1",
+            "2=:7",
+            "2=a b:7",
+            "2=host:99999",
+        ] {
+            assert!(parse_member(bad).is_err(), "{bad:?}");
+        }
+    }
+}

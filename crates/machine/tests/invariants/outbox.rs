@@ -1,0 +1,183 @@
+//! Tests of the outbox and the inbox. Records between groups arrive once and in order. The epoch of
+//! a source rises when it is restored from a backup, and the target then rejects records of older
+//! epochs.
+
+use bytes::Bytes;
+use tercet_machine::{
+    Answer, DeliveryReply, Destination, GroupId, Layout as _, OutboxStream, RequestId,
+    SystemCommand,
+};
+
+use crate::counter::{CounterCommand, TestHost, command, number};
+
+const SOURCE: GroupId = GroupId(1);
+const TARGET: GroupId = GroupId(2);
+
+fn post(host: &mut TestHost, target: Destination, record: u64) {
+    host.apply(1, RequestId::NONE, &command(CounterCommand::Post(target, record)));
+}
+
+fn acknowledge(host: &mut TestHost, target: Destination, upto: u64) {
+    host.apply_system(2, SystemCommand::Acknowledge { target, upto });
+}
+
+/// The records that wait for `target`.
+fn waiting(host: &TestHost, target: Destination) -> Vec<(u64, Bytes)> {
+    let records =
+        host.host.outbox_records(target, 1 << 20, &host.store).expect("memory does not fail");
+    records.into_iter().map(|record| (record.sequence, record.bytes)).collect()
+}
+
+fn deliver(host: &mut TestHost, epoch: u64, first: u64, records: &[u64]) -> (u64, Option<String>) {
+    deliver_on(host, OutboxStream(0), (epoch, first), records)
+}
+
+fn deliver_on(
+    host: &mut TestHost,
+    stream: OutboxStream,
+    (epoch, first): (u64, u64),
+    records: &[u64],
+) -> (u64, Option<String>) {
+    let records = records.iter().map(|record| number(*record)).collect();
+    let deliver = SystemCommand::Deliver { source: SOURCE, stream, epoch, first, records };
+    match host.apply_system(5, deliver) {
+        Answer::Reply(reply) => {
+            let DeliveryReply { applied, refused } =
+                DeliveryReply::from_bytes(&reply).expect("it decodes");
+            (applied, refused)
+        }
+        Answer::Refused(refusal) => panic!("refused: {refusal}"),
+    }
+}
+
+fn outdated() -> Option<String> {
+    Some("the epoch of the source is outdated".to_owned())
+}
+
+#[test]
+fn target_applies_each_record_once_and_in_order() {
+    // Input: the epoch, the first sequence number and the records of a delivery.
+    // Expected: the last applied number, the reason for a rejection, the sum of received records.
+    type Case = (u64, u64, &'static [u64], u64, Option<String>, u64);
+    let table: [Case; 10] = [
+        (1, 1, &[10, 20], 2, None, 30),
+        (1, 1, &[10, 20], 2, None, 30),
+        (1, 2, &[20, 30], 3, None, 60),
+        (1, 5, &[50], 3, Some("record 4 is missing".to_owned()), 60),
+        (1, u64::MAX, &[50], 3, Some("record 4 is missing".to_owned()), 60),
+        (1, 4, &[], 3, None, 60),
+        (1, 4, &[1, 13, 2], 4, Some("record 13 is rejected".to_owned()), 61),
+        (2, 1, &[100], 1, None, 161),
+        (1, 5, &[7], 0, outdated(), 161),
+        (2, 2, &[1000], 2, None, 1161),
+    ];
+    let mut host = TestHost::new();
+    for (step, (epoch, first, records, applied, refused, sum)) in table.into_iter().enumerate() {
+        assert_eq!(deliver(&mut host, epoch, first, records), (applied, refused), "step {step}");
+        assert_eq!(host.received(), sum, "step {step}");
+        host.reload();
+    }
+}
+
+#[test]
+fn source_keeps_each_record_until_it_is_acknowledged() {
+    let (mut host, target) = (TestHost::new(), Destination::from(TARGET));
+    for record in [4, 5, 6] {
+        post(&mut host, target, record);
+    }
+    post(&mut host, SOURCE.into(), 1);
+    assert_eq!(waiting(&host, target), [(1, number(4)), (2, number(5)), (3, number(6))]);
+    for (upto, first) in [(1, 2), (1, 2), (0, 2), (2, 3)] {
+        acknowledge(&mut host, target, upto);
+        host.reload();
+        assert_eq!(waiting(&host, target).first().map(|record| record.0), Some(first), "{upto}");
+    }
+    acknowledge(&mut host, target, 99);
+    assert_eq!(waiting(&host, target), [], "numbers above the last record are ignored");
+    post(&mut host, target, 7);
+    assert_eq!(waiting(&host, target), [(4, number(7))], "the sequence has no gap");
+    let status = host.host.outbox_status();
+    let status: Vec<_> = status.iter().map(|status| (status.target, status.waiting)).collect();
+    assert_eq!(status, [(SOURCE.into(), 1), (target, 1)]);
+}
+
+#[test]
+fn delivery_is_limited_by_bytes_but_never_empty() {
+    let mut host = TestHost::new();
+    for record in 0..5 {
+        post(&mut host, TARGET.into(), record);
+    }
+    for (max_bytes, count) in [(0, 1), (8, 1), (16, 2), (1000, 5)] {
+        let records = host.host.outbox_records(TARGET, max_bytes, &host.store);
+        assert_eq!(records.expect("memory does not fail").len(), count, "{max_bytes} bytes");
+    }
+}
+
+#[test]
+fn rejected_record_delays_only_its_own_stream() {
+    let [first, second, third] = [1, 2, 3].map(OutboxStream);
+    let mut host = TestHost::new();
+    let rejected = Some("record 13 is rejected".to_owned());
+    assert_eq!(deliver_on(&mut host, first, (1, 1), &[13]), (0, rejected.clone()));
+    assert_eq!(deliver_on(&mut host, second, (1, 1), &[5, 6]), (2, None));
+    host.reload();
+    assert_eq!(
+        deliver_on(&mut host, first, (1, 1), &[13]),
+        (0, rejected),
+        "each stream has its own sequence numbers"
+    );
+    assert_eq!(
+        deliver_on(&mut host, second, (1, 1), &[5, 6]),
+        (2, None),
+        "duplicates are detected per stream"
+    );
+    assert_eq!(host.received(), 11);
+    assert_eq!(deliver_on(&mut host, third, (2, 1), &[1]), (1, None), "a newer epoch is accepted");
+    assert_eq!(
+        deliver_on(&mut host, second, (1, 3), &[7]),
+        (0, outdated()),
+        "the old epoch is rejected on all streams"
+    );
+    host.reload();
+    assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (0, outdated()), "after a restart");
+    assert_eq!(deliver_on(&mut host, second, (2, 1), &[9]), (1, None));
+    assert_eq!(host.received(), 21);
+}
+
+#[test]
+fn streams_to_one_group_have_separate_records() {
+    let mut host = TestHost::new();
+    let [first, second] =
+        [1, 2].map(|stream| Destination { group: TARGET, stream: OutboxStream(stream) });
+    for (target, record) in [(first, 4), (second, 5), (first, 6)] {
+        post(&mut host, target, record);
+    }
+    acknowledge(&mut host, second, 1);
+    host.reload();
+    let status = host.host.outbox_status();
+    let status: Vec<_> = status.iter().map(|status| (status.target, status.waiting)).collect();
+    assert_eq!(status, [(first, 2)]);
+    assert_eq!(waiting(&host, first), [(1, number(4)), (2, number(6))]);
+    assert!(host.host.has_outbox_records());
+    acknowledge(&mut host, first, 2);
+    assert!(!host.host.has_outbox_records());
+}
+
+#[test]
+fn restored_source_sends_waiting_records_again_under_the_next_epoch() {
+    let mut host = TestHost::new();
+    for record in [4, 5, 6] {
+        post(&mut host, TARGET.into(), record);
+    }
+    acknowledge(&mut host, TARGET.into(), 1);
+    let changes = tercet_machine::restart_outbox(&host.store).expect("the rows decode");
+    host.store.commit(&changes);
+    host.reload();
+    assert_eq!(waiting(&host, TARGET.into()), [(1, number(5)), (2, number(6))]);
+    assert_eq!(host.host.outbox_epoch(), 2);
+    // A target that applied some of them under the old epoch applies them again.
+    let mut target = TestHost::new();
+    assert_eq!(deliver(&mut target, 1, 1, &[4, 5]), (2, None));
+    assert_eq!(deliver(&mut target, 2, 1, &[5, 6]), (2, None));
+    assert_eq!(target.received(), 4 + 5 + 5 + 6);
+}

@@ -1,0 +1,42 @@
+//! The network side of both servers: listeners, TLS, limits of connections, and the shutdown.
+//!
+//! ```text
+//!  ca.crt, tls.crt, tls.key ─> CertReloader ─┬─> Acceptor   incoming connections ─> PeerStream
+//!                                            └─> Connector  outgoing connections
+//!  ConnectionLimiter, Budget, SharedBudget: limits on connections and memory
+//!  Shutdown: the order in which a server ends its connections
+//! ```
+
+mod acceptor;
+mod body;
+mod budget;
+mod connection_limiter;
+mod cross_site;
+mod http_server;
+mod identity;
+mod incoming;
+mod limits;
+mod listeners;
+mod peer_stream;
+mod server_connection;
+mod shutdown;
+mod socket;
+mod write_timeout;
+
+pub use acceptor::Acceptor;
+pub use body::{BodyError, BodyLimits, LimitedBody};
+pub use budget::{Budget, BudgetPermit, SharedBudget};
+pub use connection_limiter::{ConnectionLimiter, Protection};
+pub use cross_site::{cross_site, is_own_host};
+pub use http_server::{HttpLimits, serve_http_connection};
+pub use identity::TlsIdentity;
+pub use incoming::{Incoming, listen};
+pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
+pub use peer_stream::{PeerInfo, PeerStream};
+pub use server_connection::{ConnectionTimeouts, ServerConnection};
+pub use shutdown::{InFlight, Shutdown};
+pub use socket::Socket;
+pub use tercet_tls::{
+    AUTHORITY_FILE, CERT_CHECK_INTERVAL, CERTIFICATE_FILE, CertName, CertReloader, CertStatus,
+    Connector, KEY_FILE, Protocol, Stream, TlsError,
+};

@@ -1,0 +1,37 @@
+//! Limits and timeouts of connections.
+
+use std::time::Duration;
+
+/// Length of the system's accept queue. Linux shortens it to `net.core.somaxconn`.
+pub(crate) const LISTEN_BACKLOG: u32 = 32_768;
+/// A server logs a warning if its limit of open files allows fewer connections.
+pub(crate) const EXPECTED_CONNECTIONS: usize = 16_000;
+/// The limit of connections, divided by this, is kept free of protected clients. It is the room for
+/// nodes, for probes, and for clients that have not authenticated yet.
+pub(crate) const UNPROTECTED_DIVISOR: usize = 16;
+/// The least such room. Each node has about five connections to each other one.
+pub(crate) const MIN_UNPROTECTED: usize = 32;
+/// An unprotected connection that has transferred this many bytes is a stranger's. A TLS handshake
+/// and a signed request with a small body take less.
+pub(crate) const STRANGER_BYTES: usize = 16 * 1024;
+/// Connections of strangers, in total and of one address. A further one evicts the oldest.
+pub(crate) const MAX_STRANGERS: usize = 4_096;
+pub(crate) const MAX_STRANGERS_PER_ADDRESS: usize = 1_024;
+/// Interval between log messages while the limit of connections is reached.
+pub(crate) const FULL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for calls in flight, and for clients to read their responses.
+pub(crate) const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause after a failed `accept`, for example without free file descriptors. Also the time
+/// for an evicted connection to close, before another one is evicted.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Accepted connections that the server has not taken yet.
+pub(crate) const MAX_PENDING_CONNECTIONS: usize = 64;
+/// Interval between log messages about rejected connections.
+pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for a rejected client to read the TLS alert before its connection is closed.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum number of bytes that are read and discarded before a rejected connection is closed.
+pub(crate) const MAX_DRAIN_BYTES: usize = 64 * 1024;
+
+const _: () = assert!(MAX_STRANGERS_PER_ADDRESS < MAX_STRANGERS);
+const _: () = assert!(EXPECTED_CONNECTIONS - EXPECTED_CONNECTIONS / UNPROTECTED_DIVISOR >= 15_000);

@@ -1,0 +1,142 @@
+//! A connection, plain or with TLS, and the identity of its peer.
+
+use std::io::{Error, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsStream;
+use tonic::transport::server::Connected;
+
+use crate::connection_limiter::Protection;
+use crate::socket::Socket;
+use tercet_tls::CertName;
+use tercet_tls::names;
+
+/// A TCP connection, with or without TLS.
+#[derive(Debug)]
+pub struct PeerStream {
+    transport: Transport,
+    peer: PeerInfo,
+}
+
+#[derive(Debug)]
+enum Transport {
+    Plain(Socket),
+    Tls(Box<TlsStream<Socket>>),
+}
+
+/// The other end of a connection.
+#[derive(Clone, Debug, Default)]
+pub struct PeerInfo {
+    /// The peer's address.
+    pub address: Option<SocketAddr>,
+    /// The names in the peer's certificate. Empty if the peer has no certificate.
+    pub names: Arc<[CertName]>,
+    /// A server protects the connection when a caller has authenticated on it. Until then it can be
+    /// closed to make room for new ones.
+    pub protection: Protection,
+}
+
+impl PeerInfo {
+    /// The `caller` in audit logs, such as `certificate client operator`. Only local peers may make
+    /// audited calls without credentials, so a peer without a certificate is `loopback`.
+    #[must_use]
+    pub fn caller_name(&self) -> String {
+        let name = self.names.first();
+        name.map_or_else(|| "loopback".to_owned(), |name| format!("certificate {name}"))
+    }
+}
+
+impl PeerStream {
+    /// A connection without TLS.
+    pub(crate) fn plain(stream: Socket) -> Self {
+        let peer = PeerInfo {
+            address: stream.peer_address(),
+            names: Arc::default(),
+            protection: stream.protection(),
+        };
+        Self { transport: Transport::Plain(stream), peer }
+    }
+
+    pub(crate) fn encrypted(stream: TlsStream<Socket>) -> Self {
+        let (tcp, connection) = stream.get_ref();
+        let leaf = connection.peer_certificates().and_then(<[_]>::first);
+        let peer = PeerInfo {
+            address: tcp.peer_address(),
+            names: leaf.map(names).unwrap_or_default().into(),
+            protection: tcp.protection(),
+        };
+        Self { transport: Transport::Tls(Box::new(stream)), peer }
+    }
+
+    /// The other end of the connection.
+    #[must_use]
+    pub fn peer(&self) -> &PeerInfo {
+        &self.peer
+    }
+
+    fn transport(self: Pin<&mut Self>) -> Pin<&mut (dyn ReadWrite + 'static)> {
+        match &mut self.get_mut().transport {
+            Transport::Plain(stream) => Pin::new(stream),
+            Transport::Tls(stream) => Pin::new(&mut **stream),
+        }
+    }
+}
+
+trait ReadWrite: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> ReadWrite for T {}
+
+impl AsyncRead for PeerStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<Result<(), Error>> {
+        self.transport().poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for PeerStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<Result<usize, Error>> {
+        self.transport().poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<Result<usize, Error>> {
+        self.transport().poll_write_vectored(context, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match &self.transport {
+            Transport::Plain(stream) => stream.is_write_vectored(),
+            Transport::Tls(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.transport().poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.transport().poll_shutdown(context)
+    }
+}
+
+impl Connected for PeerStream {
+    type ConnectInfo = PeerInfo;
+
+    fn connect_info(&self) -> PeerInfo {
+        self.peer.clone()
+    }
+}

@@ -1,0 +1,255 @@
+//! The cluster epoch keeps the former members of a cluster out after a disaster recovery.
+//!
+//! A recovery turns one surviving node into a cluster of its own, and gives it a new epoch.
+//! Messages between nodes carry the sender's epoch. A blank node, which has no data yet, adopts the
+//! epoch of the cluster that first writes to it.
+//!
+//! ```text
+//!  members 1 2 3, never recovered     epoch none
+//!  node 3 is recovered alone          epoch 1-5f3a…, partly random; in every message of node 3
+//!  blank node 4 is added by node 3    takes the epoch of the first vote, entry or snapshot
+//! ```
+//! A lost member still has its own votes, terms and entries. If it came back, it could become the
+//! leader of node 3 and undo writes that were acknowledged since the recovery. So messages of
+//! another epoch are refused. Only the status request `Hello` is answered, because it changes
+//! nothing, and its response shows a lost member that the cluster was recovered without it.
+//!
+//! Invariant: a node that has any data never takes the epoch of a peer.
+
+use std::fmt;
+use std::io;
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// How many low bits of an epoch are random. The higher bits count the recoveries.
+const RANDOM_BITS: u32 = 48;
+/// A refused node may call many times a second, so the warning is logged only this often.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The number of recoveries of a cluster, and a random id of the last one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterEpoch(u64);
+
+tercet_machine::newtype!(ClusterEpoch(u64));
+
+impl ClusterEpoch {
+    /// The epoch of a cluster that was never recovered.
+    pub(crate) const NONE: Self = Self(0);
+
+    pub(crate) const fn from_number(number: u64) -> Self {
+        Self(number)
+    }
+
+    pub(crate) const fn number(self) -> u64 {
+        self.0
+    }
+
+    /// The epoch after one more recovery.
+    pub(crate) const fn next(self, random: u64) -> Self {
+        let recoveries = self.recoveries().saturating_add(1);
+        Self(recoveries << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1))
+    }
+
+    /// Whether `other` has had more recoveries than this epoch.
+    pub(crate) const fn is_before(self, other: Self) -> bool {
+        self.recoveries() < other.recoveries()
+    }
+
+    const fn recoveries(self) -> u64 {
+        self.0 >> RANDOM_BITS
+    }
+}
+
+impl fmt::Display for ClusterEpoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::NONE {
+            return f.write_str("none");
+        }
+        write!(f, "{}-{:012x}", self.recoveries(), self.0 & ((1 << RANDOM_BITS) - 1))
+    }
+}
+
+impl FromStr for ClusterEpoch {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (recoveries, random) = text.split_once('-').ok_or(())?;
+        let (recoveries, random) = (recoveries.parse::<u16>(), u64::from_str_radix(random, 16));
+        match (recoveries, random) {
+            (Ok(recoveries @ 1..), Ok(random)) if random >> RANDOM_BITS == 0 => {
+                Ok(Self(u64::from(recoveries) << RANDOM_BITS | random))
+            }
+            _ => Err(()),
+        }
+    }
+}
+
+/// Stores an epoch durably.
+type StoreEpoch = dyn Fn(ClusterEpoch) -> io::Result<()> + Send + Sync;
+
+/// Holds the cluster epoch of a running node, and checks the epochs of incoming requests against
+/// it.
+pub(crate) struct EpochGuard {
+    /// This node's epoch. It is `None` while the node is blank and has not joined a cluster.
+    own: Mutex<Option<ClusterEpoch>>,
+    store: Box<StoreEpoch>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl Default for EpochGuard {
+    /// A guard that stores nothing, for nodes that no other cluster can reach.
+    fn default() -> Self {
+        Self::new(Some(ClusterEpoch::NONE), |_| Ok(()))
+    }
+}
+
+impl EpochGuard {
+    /// `own` is this node's epoch, or `None` for a blank node. `store` is called when a blank node
+    /// adopts the epoch of a recovered cluster.
+    pub(crate) fn new(
+        own: Option<ClusterEpoch>,
+        store: impl Fn(ClusterEpoch) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        Self { own: Mutex::new(own), store: Box::new(store), warned_at: Mutex::new(None) }
+    }
+
+    /// This node's epoch.
+    pub(crate) fn own(&self) -> ClusterEpoch {
+        self.own.lock().unwrap_or_default()
+    }
+
+    /// Whether this node has no data and has not joined a cluster.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.own.lock().is_none()
+    }
+
+    /// Whether a node with epoch `peer_epoch` can belong to this node's cluster.
+    pub(crate) fn is_compatible(&self, peer_epoch: ClusterEpoch) -> bool {
+        self.own.lock().is_none_or(|own| own == peer_epoch)
+    }
+
+    /// Whether a recovery to epoch `peer_epoch` has made this node's data obsolete.
+    pub(crate) fn is_superseded_by(&self, peer_epoch: ClusterEpoch) -> bool {
+        self.own.lock().is_some_and(|own| own.is_before(peer_epoch))
+    }
+
+    /// Checks the epoch of a request. `writes` is true if the request stores something on this
+    /// node. A blank node accepts any epoch, and adopts the epoch of the first request that writes.
+    /// Fails for another cluster's epoch, or if the adopted epoch cannot be stored.
+    pub(crate) fn admit(&self, peer_epoch: ClusterEpoch, writes: bool) -> Result<(), String> {
+        let mut own = self.own.lock();
+        match *own {
+            Some(cluster_epoch) if cluster_epoch == peer_epoch => Ok(()),
+            Some(cluster_epoch) => {
+                self.warn(cluster_epoch, peer_epoch);
+                Err(format!(
+                    "cluster epoch mismatch (this node {cluster_epoch}, the caller {peer_epoch}): \
+                     one of the nodes was recovered without the other; empty the data directory of \
+                     the superseded node, and add it with a new node id"
+                ))
+            }
+            None if !writes => Ok(()),
+            None => {
+                if peer_epoch != ClusterEpoch::NONE {
+                    (self.store)(peer_epoch)
+                        .map_err(|error| format!("cannot store the cluster epoch: {error}"))?;
+                    tracing::info!(cluster_epoch = %peer_epoch, "joining a recovered cluster");
+                }
+                *own = Some(peer_epoch);
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes a blank node part of a new cluster, which was never recovered. Call this before the
+    /// node stores its first data, so that it cannot adopt the epoch of another cluster later.
+    pub(crate) fn adopt_initial_epoch(&self) -> Result<(), String> {
+        self.admit(ClusterEpoch::NONE, true)
+    }
+
+    fn warn(&self, own: ClusterEpoch, peer_epoch: ClusterEpoch) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(%own, %peer_epoch, "refused a node with another cluster epoch");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn epoch_round_trips_as_text() {
+        let first = ClusterEpoch::NONE.next(u64::MAX);
+        assert_eq!(first.to_string(), "1-ffffffffffff");
+        assert_eq!(first.next(0x5f3a).to_string(), "2-000000005f3a");
+        for cluster_epoch in [first, first.next(7)] {
+            assert_eq!(cluster_epoch.to_string().parse(), Ok(cluster_epoch));
+            assert_eq!(ClusterEpoch::from_number(cluster_epoch.number()), cluster_epoch);
+        }
+        for bad in ["", "none", "1", "0-000000000001", "1-", "x-1", "70000-1", "1-1000000000000"] {
+            assert_eq!(bad.parse::<ClusterEpoch>(), Err(()), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn epochs_are_ordered_by_the_number_of_recoveries() {
+        let (first, sibling) = (ClusterEpoch::NONE.next(1), ClusterEpoch::NONE.next(2));
+        assert!(ClusterEpoch::NONE.is_before(first) && first.is_before(first.next(0)));
+        assert!(
+            !first.is_before(ClusterEpoch::NONE)
+                && !first.is_before(sibling)
+                && !first.is_before(first)
+        );
+    }
+
+    #[test]
+    fn blank_node_joins_only_the_first_cluster() {
+        let cluster_epoch = ClusterEpoch::NONE.next(5);
+        for (first, second) in [
+            (ClusterEpoch::NONE, cluster_epoch),
+            (cluster_epoch, ClusterEpoch::NONE),
+            (cluster_epoch, ClusterEpoch::NONE.next(6)),
+        ] {
+            let stored = Arc::new(Mutex::new(Vec::new()));
+            let store = Arc::clone(&stored);
+            let epoch_guard = Arc::new(EpochGuard::new(None, move |cluster_epoch| {
+                store.lock().push(cluster_epoch);
+                Ok(())
+            }));
+            assert!(!epoch_guard.is_superseded_by(cluster_epoch), "a blank node has lost nothing");
+            assert_eq!(epoch_guard.admit(second, false), Ok(()), "a read-only request");
+            assert!(
+                epoch_guard.is_blank()
+                    && epoch_guard.is_compatible(first)
+                    && epoch_guard.is_compatible(second)
+            );
+            assert_eq!(epoch_guard.admit(first, true), Ok(()));
+            assert!(
+                !epoch_guard.is_blank()
+                    && epoch_guard.is_compatible(first)
+                    && !epoch_guard.is_compatible(second)
+            );
+            assert_eq!(epoch_guard.admit(first, true), Ok(()));
+            let refused = epoch_guard.admit(second, true).expect_err("it is another cluster");
+            assert!(refused.contains("epoch mismatch"), "{refused}");
+            assert_eq!(epoch_guard.own(), first);
+            let expected: Vec<_> =
+                [first].into_iter().filter(|first| *first != ClusterEpoch::NONE).collect();
+            assert_eq!(*stored.lock(), expected, "epoch none is the default, and is not stored");
+        }
+    }
+
+    #[test]
+    fn epoch_is_not_adopted_if_it_cannot_be_stored() {
+        let epoch_guard = Arc::new(EpochGuard::new(None, |_| Err(io::Error::other("full"))));
+        assert!(epoch_guard.admit(ClusterEpoch::NONE.next(1), true).is_err());
+        assert_eq!(epoch_guard.admit(ClusterEpoch::NONE, true), Ok(()), "the node is still blank");
+    }
+}

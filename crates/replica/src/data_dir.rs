@@ -1,0 +1,130 @@
+//! The files of a node's data directory. A marker is an empty file that records a fact by its
+//! existence. Every other file has checksums.
+//!
+//! ```text
+//!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
+//!  STORE_IDS         the store ids of this node and of its peers (see `store_id`)
+//!  LOCK              locked while the process runs, and written to probe the disk
+//!  DRAINED           marker: an operator has drained this node, so it must lead no group
+//!  RESTORING         marker: the restore of a backup is under way, or was interrupted
+//!  RESTORED          marker: a backup was restored
+//!  RECOVERING        marker: a disaster recovery is under way, or was interrupted
+//!  RECOVERING.epoch  marker: that recovery has already stored its new cluster epoch
+//!  READONLY-1 …      marker: group 1 was recovered, and accepts no writes until it is checked
+//!  log/              the Raft log of all groups
+//!  log.synced        where the log begins, and how far it was synced
+//!  group-0/ …        the rows (key-value pairs) of each group's state machine
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use tercet_machine::GroupId;
+
+use crate::errors::StartError;
+
+pub(crate) const IDENTITY: &str = "IDENTITY";
+pub(crate) const LOCK: &str = "LOCK";
+pub(crate) const LOG: &str = "log";
+pub(crate) const RECOVERING: &str = "RECOVERING";
+pub(crate) const RESTORING: &str = "RESTORING";
+pub(crate) const DRAINED: &str = "DRAINED";
+const READ_ONLY_PREFIX: &str = "READONLY-";
+const GROUP_DIR_PREFIX: &str = "group-";
+
+/// The directory with the rows of a group.
+pub(crate) fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
+    data_dir.join(format!("{GROUP_DIR_PREFIX}{}", group.0))
+}
+
+/// The groups that have rows in a data directory.
+pub(crate) fn groups_in(data_dir: &Path) -> io::Result<BTreeSet<GroupId>> {
+    let mut groups = BTreeSet::new();
+    for entry in fs::read_dir(data_dir)? {
+        let name = entry?.file_name();
+        let number = name
+            .to_string_lossy()
+            .strip_prefix(GROUP_DIR_PREFIX)
+            .and_then(|digits| digits.parse().ok());
+        groups.extend(number.map(GroupId));
+    }
+    Ok(groups)
+}
+
+/// Locks a data directory by its lock file.
+pub(crate) fn lock_data_dir(lock: File) -> Result<File, StartError> {
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => Err(StartError::InUse),
+        Err(TryLockError::Error(error)) => Err(error.into()),
+    }
+}
+
+/// The marker of a group that accepts no writes.
+pub(crate) fn read_only_marker(id: GroupId) -> String {
+    format!("{READ_ONLY_PREFIX}{}", id.0)
+}
+
+/// Fails if a directory that has groups lacks a file that is created before the first group. Such
+/// a file was lost, and a new one would hide the loss.
+pub(crate) fn check_complete(data_dir: &Path) -> io::Result<()> {
+    let has_log = || fs::read_dir(data_dir.join(LOG)).is_ok_and(|mut files| files.next().is_some());
+    if groups_in(data_dir)?.is_empty() {
+        Ok(())
+    } else if !data_dir.join(IDENTITY).exists() {
+        Err(damaged_file(&data_dir.join(IDENTITY), "it is missing"))
+    } else if !has_log() {
+        Err(damaged_file(&data_dir.join(LOG), "it is missing or empty"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The error for a file that a start cannot trust.
+pub(crate) fn damaged_file(path: &Path, reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {reason}", path.display()))
+}
+
+fn checksum_line(text: &str) -> String {
+    format!("sum {:08x}", crc32fast::hash(text.as_bytes()))
+}
+
+/// Reads the text that [`replace_file`] has written. Returns `None` if the file does not exist.
+/// Fails with `InvalidData` if its checksum is wrong.
+pub fn read_file(path: &Path) -> io::Result<Option<String>> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes?,
+    };
+    match String::from_utf8_lossy(&bytes).trim_end().rsplit_once('\n') {
+        Some((text, last)) if last == checksum_line(text) => Ok(Some(text.to_owned())),
+        _ => Err(damaged_file(path, "its checksum is wrong")),
+    }
+}
+
+/// Replaces a file by `text` and a line with its checksum. After a crash the file has either the
+/// old or the new content.
+pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
+    let temporary_path = path.with_extension("new");
+    let mut file = File::create(&temporary_path)?;
+    file.write_all(format!("{text}\n{}\n", checksum_line(text)).as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary_path, path)?;
+    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}
+
+/// Creates a marker, durably.
+pub(crate) fn create_marker(data_dir: &Path, name: &str) -> io::Result<()> {
+    File::create(data_dir.join(name))?.sync_all()?;
+    File::open(data_dir)?.sync_all()
+}
+
+/// Removes a marker, durably. It is no error if the marker does not exist.
+pub(crate) fn remove_marker(data_dir: &Path, name: &str) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(name)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::open(data_dir)?.sync_all(),
+    }
+}

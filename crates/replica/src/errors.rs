@@ -1,0 +1,142 @@
+//! The errors of starting a node, and of restoring or recovering its data directory.
+
+use tercet_machine::{GroupId, LoadError};
+
+/// Why a node or one of its groups does not start. Each needs an operator; none is retried.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory cannot be read or written.
+    #[error("data directory: {0}")]
+    DataDir(#[from] std::io::Error),
+    /// Another process uses the data directory.
+    #[error("the data directory is in use by another process")]
+    InUse,
+    /// The data directory belongs to another node.
+    #[error("the data directory belongs to node {found}, but this is node {expected}")]
+    WrongNode {
+        /// The node id in the data directory.
+        found: u64,
+        /// This node.
+        expected: u64,
+    },
+    /// The identity file of the data directory cannot be parsed.
+    #[error("the IDENTITY file of the data directory is not valid: {0:?}")]
+    WrongFormat(String),
+    /// The data directory, or a group in it, was written by a newer release. A feature level is the
+    /// version of the formats that a release can read.
+    #[error(
+        "the data directory has feature level {found}, but this release supports only up to \
+         {supported}: start the newer release again, or replace this node"
+    )]
+    NewerFeatureLevel {
+        /// The level of the data.
+        found: u32,
+        /// The highest level of this build.
+        supported: u32,
+    },
+    /// The log of all groups has lost synced data.
+    #[error("the log is damaged, and this node must be replaced: {0}")]
+    LogDamaged(String),
+    /// The log or the rows of a group are damaged.
+    #[error("group {} is damaged on this node and must be replaced: {reason}", .group.0)]
+    Damaged {
+        /// The group.
+        group: GroupId,
+        /// The damage.
+        reason: String,
+    },
+    /// The log ends before an entry that this node has acknowledged.
+    #[error(
+        "group {group} has lost entries on this node (its log ends at {last}, but it acknowledged \
+         {acknowledged}): it must not vote with this node id again; remove the node, and add it \
+         with a new id",
+        group = .group.0
+    )]
+    LostEntries {
+        /// The group.
+        group: GroupId,
+        /// The last index in this node's log.
+        last: u64,
+        /// The index that was acknowledged.
+        acknowledged: u64,
+    },
+    /// This is not the data directory that the node ran with before: a peer remembers another store
+    /// id (the random id of a data directory) or a higher start counter for this node.
+    #[error(
+        "the data directory was replaced: it is {found} the one that node {by} remembers, so \
+         acknowledged data may be missing; put the original back, or use `tercet node replace` \
+         with a blank node and a new id"
+    )]
+    DataDirReplaced {
+        /// The id of the peer that detected the replacement.
+        by: u64,
+        /// How this directory differs, for the message: "an older copy of" or "different from".
+        found: &'static str,
+    },
+    /// The cluster lost its majority, and another node was recovered without this one.
+    #[error(
+        "this node is superseded: the node at {address} was recovered without it after the loss \
+         of a majority; keep the data directory if lost writes must be looked up, and add a blank \
+         node with a new id"
+    )]
+    Superseded {
+        /// The peer's address.
+        address: String,
+    },
+    /// A recovery of the data directory did not finish.
+    #[error("a recovery was interrupted: run `tercet recover run` again")]
+    RecoveryInterrupted,
+    /// A group could not be recovered. The recovery remains unfinished.
+    #[error("the recovery of group {} failed, and is unfinished: {reason}", .group.0)]
+    RecoveryFailed {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        reason: String,
+    },
+    /// A recovery is not needed or not possible.
+    #[error("nothing was recovered: {0}")]
+    Recover(String),
+    /// A restore from a backup did not finish.
+    #[error("a restore was interrupted: empty the data directory, and restore the backup again")]
+    RestoreInterrupted,
+    /// The backup is incomplete, or does not fit this cluster.
+    #[error("nothing was restored: {0}")]
+    Backup(String),
+    /// A group of a backup cannot be installed.
+    #[error("group {group} cannot be restored: {reason}", group = .group.0)]
+    Restore {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        reason: String,
+    },
+    /// Raft refused to start.
+    #[error("raft: {0}")]
+    Raft(String),
+}
+
+impl StartError {
+    /// The error for a log that does not open.
+    pub(crate) fn log(error: std::io::Error) -> Self {
+        if error.kind() == std::io::ErrorKind::InvalidData {
+            Self::LogDamaged(error.to_string())
+        } else {
+            error.into()
+        }
+    }
+
+    /// The error for rows from which the state machine cannot be loaded.
+    pub(crate) fn load(group: GroupId, error: &LoadError) -> Self {
+        match error {
+            LoadError::Newer { found, supported } => {
+                Self::NewerFeatureLevel { found: found.0, supported: supported.0 }
+            }
+            error => Self::damaged(group, error),
+        }
+    }
+
+    pub(crate) fn damaged(group: GroupId, error: &dyn std::fmt::Display) -> Self {
+        Self::Damaged { group, reason: error.to_string() }
+    }
+}

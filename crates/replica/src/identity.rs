@@ -1,0 +1,234 @@
+//! The identity file of a data directory. It records the node's id, the feature level (the version
+//! of the stored formats), and the cluster epoch (see [`crate::cluster_epoch`]).
+//!
+//! ```text
+//!  feature-level 1
+//!  node 3
+//!  epoch 1-00000000beef       only if the cluster was recovered
+//!  sum 1a2b3c4d               the checksum of the lines above
+//! ```
+//! The file has the highest feature level of anything in the directory. It is written before the
+//! first data of a new level, so that an older build refuses to start before it reads anything.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tercet_machine::FeatureLevel;
+use tokio::time::Instant;
+
+use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
+use crate::data_dir::{IDENTITY, read_file, replace_file};
+use crate::errors::StartError;
+use crate::store_id::StoreIds;
+use crate::volume::Volume;
+
+/// Stores a feature level durably, before data of that level is written.
+pub(crate) type LevelRecorder = Arc<dyn Fn(FeatureLevel) -> io::Result<()> + Send + Sync>;
+
+/// The facts about a node and its data directory that its groups share.
+#[derive(Clone)]
+pub(crate) struct NodeMetadata {
+    /// The feature level of this build.
+    pub feature_level: FeatureLevel,
+    pub record_level: LevelRecorder,
+    /// The cluster epoch of the data directory, which identifies its cluster after a recovery.
+    pub epoch_guard: Arc<EpochGuard>,
+    /// The identities of this and other data directories.
+    pub store_ids: Arc<StoreIds>,
+    /// When the node started.
+    pub started: Instant,
+    pub volume: Volume,
+}
+
+impl NodeMetadata {
+    /// The metadata of a node that supports the latest feature level and has no data directory, as
+    /// in tests and simulations.
+    pub(crate) fn latest() -> Self {
+        Self {
+            feature_level: FeatureLevel::LATEST,
+            record_level: Arc::new(|_| Ok(())),
+            epoch_guard: Arc::default(),
+            store_ids: Arc::default(),
+            started: Instant::now(),
+            volume: Volume::unlimited(),
+        }
+    }
+}
+
+/// The content of an identity file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DataDirIdentity {
+    pub node: u64,
+    pub feature_level: FeatureLevel,
+    pub cluster_epoch: ClusterEpoch,
+}
+
+impl DataDirIdentity {
+    /// Reads the identity of a data directory. Returns `None` if the directory has no identity file
+    /// yet.
+    pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
+        let text = read_file(&data_dir.join(IDENTITY))?;
+        text.map(|text| Self::parse(&text).ok_or(StartError::WrongFormat(text))).transpose()
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let level = lines.next()?.strip_prefix("feature-level ")?.parse().ok()?;
+        let node = lines.next()?.strip_prefix("node ")?.parse().ok()?;
+        let cluster_epoch = match lines.next() {
+            Some(line) => line.strip_prefix("epoch ")?.parse().ok()?,
+            None => ClusterEpoch::NONE,
+        };
+        Some(Self { node, feature_level: FeatureLevel(level), cluster_epoch })
+    }
+
+    fn write(self, path: &Path) -> io::Result<()> {
+        let Self { node, feature_level, cluster_epoch } = self;
+        let mut text = format!("feature-level {}\nnode {node}", feature_level.0);
+        if cluster_epoch != ClusterEpoch::NONE {
+            text.push_str(&format!("\nepoch {cluster_epoch}"));
+        }
+        replace_file(path, &text)
+    }
+
+    /// Fails if the directory has data that a build with level `supported` cannot read.
+    pub(crate) fn check_supported(&self, supported: FeatureLevel) -> Result<(), StartError> {
+        match self.feature_level > supported {
+            true => Err(StartError::NewerFeatureLevel {
+                found: self.feature_level.0,
+                supported: supported.0,
+            }),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The identity file of a running node.
+pub(crate) struct IdentityFile {
+    path: PathBuf,
+    content: Mutex<DataDirIdentity>,
+}
+
+impl IdentityFile {
+    /// Writes the identity of a new data directory, or checks the existing one. `supported` is the
+    /// highest feature level of this build.
+    pub(crate) fn open(
+        data_dir: &Path,
+        node: u64,
+        supported: FeatureLevel,
+    ) -> Result<Arc<Self>, StartError> {
+        let path = data_dir.join(IDENTITY);
+        let content = match DataDirIdentity::read(data_dir)? {
+            Some(existing) => existing,
+            None => {
+                let feature_level = FeatureLevel::FIRST;
+                let new =
+                    DataDirIdentity { node, feature_level, cluster_epoch: ClusterEpoch::NONE };
+                new.write(&path)?;
+                new
+            }
+        };
+        content.check_supported(supported)?;
+        if content.node != node {
+            return Err(StartError::WrongNode { found: content.node, expected: node });
+        }
+        Ok(Arc::new(Self { path, content: Mutex::new(content) }))
+    }
+
+    pub(crate) fn level_recorder(self: &Arc<Self>) -> LevelRecorder {
+        let identity = Arc::clone(self);
+        Arc::new(move |level| {
+            identity.update(|content| content.feature_level = level.max(content.feature_level))
+        })
+    }
+
+    /// Makes the guard for this directory's cluster epoch. A directory without data (`is_blank`)
+    /// and without a stored epoch adopts the epoch of the cluster that it joins.
+    pub(crate) fn epoch_guard(self: &Arc<Self>, is_blank: bool) -> EpochGuard {
+        let (identity, cluster_epoch) = (Arc::clone(self), self.content.lock().cluster_epoch);
+        let own = (!is_blank || cluster_epoch != ClusterEpoch::NONE).then_some(cluster_epoch);
+        EpochGuard::new(own, move |cluster_epoch| identity.set_cluster_epoch(cluster_epoch))
+    }
+
+    /// Stores a cluster epoch durably.
+    pub(crate) fn set_cluster_epoch(&self, cluster_epoch: ClusterEpoch) -> io::Result<()> {
+        self.update(|content| content.cluster_epoch = cluster_epoch)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut DataDirIdentity)) -> io::Result<()> {
+        let mut content = self.content.lock();
+        let mut updated = *content;
+        change(&mut updated);
+        if updated != *content {
+            updated.write(&self.path)?;
+            *content = updated;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(text: &str, supported: u32) -> Result<Arc<IdentityFile>, StartError> {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        replace_file(&dir.path().join(IDENTITY), text).expect("written");
+        IdentityFile::open(dir.path(), 3, FeatureLevel(supported))
+    }
+
+    #[test]
+    fn only_its_node_and_no_older_build_opens_a_data_directory() {
+        assert!(open("feature-level 1\nnode 3\n", 1).is_ok());
+        assert!(open("feature-level 1\nnode 3\n", 2).is_ok());
+        assert!(open("feature-level 2\nnode 3\n", 2).is_ok());
+        assert!(open("feature-level 1\nnode 3\nepoch 2-00000000beef\n", 1).is_ok());
+        assert!(matches!(
+            open("feature-level 2\nnode 3\n", 1),
+            Err(StartError::NewerFeatureLevel { found: 2, supported: 1 })
+        ));
+        assert!(matches!(
+            open("feature-level 1\nnode 4\n", 1),
+            Err(StartError::WrongNode { found: 4, expected: 3 })
+        ));
+        let invalid = ["", "feature-level x\nnode 3\n", "feature-level 1\nnode 3\nepoch beef\n"];
+        for text in invalid {
+            assert!(matches!(open(text, 1), Err(StartError::WrongFormat(_))), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn identity_file_has_a_golden_text() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let identity = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("a new directory");
+        let cluster_epoch = ClusterEpoch::NONE.next(0xbeef);
+        identity.set_cluster_epoch(cluster_epoch).expect("written");
+        identity.level_recorder()(FeatureLevel(2)).expect("written");
+        let text = std::fs::read_to_string(dir.path().join(IDENTITY)).expect("the file");
+        assert_eq!(text, "feature-level 2\nnode 3\nepoch 1-00000000beef\nsum a63211cc\n");
+        let content = DataDirIdentity::read(dir.path()).expect("read").expect("it exists");
+        let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_epoch };
+        assert_eq!(content, expected);
+        let reopened = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("it opens");
+        assert_eq!(
+            reopened.epoch_guard(true).own(),
+            cluster_epoch,
+            "a blank node stays in its cluster"
+        );
+    }
+
+    #[test]
+    fn feature_level_of_a_data_directory_never_decreases() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let identity = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("a new directory");
+        let record = identity.level_recorder();
+        for (level, expected) in [(1, 1), (4, 4), (2, 4)] {
+            record(FeatureLevel(level)).expect("written");
+            let content = DataDirIdentity::read(dir.path()).expect("read").expect("it exists");
+            assert_eq!(content.feature_level, FeatureLevel(expected), "after {level}");
+        }
+        assert!(IdentityFile::open(dir.path(), 3, FeatureLevel(3)).is_err(), "an older build");
+    }
+}

@@ -1,0 +1,271 @@
+//! The log in segment files: passes jobs to the writer, and reads entries by their positions in the
+//! index.
+//!
+//! Only the writer thread changes the files and the index. Reads run on the caller's thread, and
+//! return frames: encoded entries with their checksums.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::thread;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use tercet_machine::GroupId;
+
+use super::disk::{LogDir, damaged};
+use super::footer::GroupMetadata;
+use super::index::{EntryPosition, EntryRun, GroupEntries, SegmentIndex};
+use super::record::{RECORD_HEADER_BYTES, RecordKind};
+use super::scan::{BlockReader, scan_log};
+use super::scrub::scrub_step;
+use super::writer::{LogWriter, log_position};
+use crate::codec;
+use crate::log::cache::TailBudget;
+use crate::log::engine::{
+    BodyLocation, GroupLogState, LogEngine, LogJob, LogScrubStep, ScrubPosition,
+};
+use crate::log::fsync_stats::FsyncHistogram;
+use crate::log::read_buffer::{BodyRange, ReadBuffer};
+use crate::log::sync_marker::SyncMarker;
+use crate::volume::Volume;
+
+/// The log of a process.
+pub(crate) struct SegmentLog {
+    index: Arc<RwLock<SegmentIndex>>,
+    /// The writer's queue. `None` if the log is read-only, and during `drop`.
+    jobs: Option<Sender<LogJob>>,
+    writer: Option<thread::JoinHandle<()>>,
+    tail_budget: Arc<TailBudget>,
+}
+
+impl Drop for SegmentLog {
+    /// Waits for the writer, so that the log can be opened again.
+    fn drop(&mut self) {
+        drop(self.jobs.take());
+        if let Some(writer) = self.writer.take()
+            && writer.join().is_err()
+        {
+            tracing::error!("the log's writer has panicked");
+        }
+    }
+}
+
+impl SegmentLog {
+    /// Opens or creates the log and starts its writer. An `InvalidData` error means damage, or that
+    /// synced records are missing.
+    pub(crate) fn open_on(
+        volume: Volume,
+        path: &Path,
+        histogram: Arc<FsyncHistogram>,
+    ) -> io::Result<Self> {
+        let dir = LogDir::open(path, volume.space().segment_bytes(), None)?;
+        Self::start_writer(dir.on(volume), path, histogram)
+    }
+
+    /// Opens a log on a volume that never lacks space.
+    #[cfg(test)]
+    pub(crate) fn open(path: &Path, histogram: Arc<FsyncHistogram>) -> io::Result<Self> {
+        Self::open_on(Volume::unlimited(), path, histogram)
+    }
+
+    /// Opens a log with segments of another size, and with a hook for fsyncs.
+    #[cfg(test)]
+    pub(super) fn open_with(
+        path: &Path,
+        histogram: Arc<FsyncHistogram>,
+        segment_bytes: u64,
+        sync_hook: Option<super::disk::SyncHook>,
+    ) -> io::Result<Self> {
+        Self::start_writer(LogDir::open(path, segment_bytes, sync_hook)?, path, histogram)
+    }
+
+    fn start_writer(dir: LogDir, path: &Path, histogram: Arc<FsyncHistogram>) -> io::Result<Self> {
+        let writer = LogWriter::open(dir, &marker_path(path))?;
+        let index = writer.index();
+        let (jobs, queue) = channel();
+        let thread = thread::Builder::new().name("log-writer".into());
+        let writer = thread.spawn(move || writer.run(&queue, &histogram))?;
+        Ok(Self { index, jobs: Some(jobs), writer: Some(writer), tail_budget: Arc::default() })
+    }
+
+    /// Opens a log without changing it, for a recovery. All submitted jobs fail. The sync marker may
+    /// be missing.
+    pub(crate) fn open_read_only(path: &Path) -> io::Result<Self> {
+        let (scanned, marker) = (scan_log(&LogDir::open_read_only(path))?, marker_path(path));
+        if marker.exists() {
+            SyncMarker::check(&marker, scanned.extent())?;
+        }
+        let index = Arc::new(RwLock::new(scanned.index));
+        Ok(Self { index, jobs: None, writer: None, tail_budget: Arc::default() })
+    }
+
+    /// If the sync marker is missing, accepts the log as it is. Only a recovery may do this, because
+    /// the log may have lost acknowledged entries.
+    pub(crate) fn replace_lost_sync_marker(path: &Path) -> io::Result<()> {
+        if !marker_path(path).exists() {
+            let scanned = scan_log(&LogDir::open_read_only(path))?;
+            SyncMarker::create(&marker_path(path), scanned.extent())?;
+        }
+        Ok(())
+    }
+
+    /// Opens a log with small segments.
+    #[cfg(test)]
+    pub(crate) fn open_small(path: &Path, segment_bytes: u64) -> io::Result<Self> {
+        Self::open_with(path, Arc::default(), segment_bytes, None)
+    }
+
+    /// Whether no group has anything in the log.
+    pub(crate) fn is_blank(&self) -> bool {
+        let is_blank = |entries: &GroupEntries| {
+            let metadata = &entries.metadata;
+            entries.runs.is_empty() && metadata.vote.is_none() && metadata.purged.is_none()
+        };
+        self.index.read().groups.values().all(is_blank)
+    }
+
+    /// The oldest segment. Holding the result has the same effect as a read in progress.
+    #[cfg(test)]
+    pub(super) fn oldest_segment(&self) -> Arc<super::disk::Segment> {
+        let index = self.index.read();
+        Arc::clone(index.segments.front().expect("a log has a segment"))
+    }
+
+    /// Those of the entries `index..to` that are in the same segment as entry `index`. Returns
+    /// `None` if the log has none of `index..to`, and fails if it lacks `index` but has a later
+    /// one.
+    fn find_run(&self, group: GroupId, index: u64, to: u64) -> io::Result<Option<EntryRun>> {
+        let segments = self.index.read();
+        let Some(entries) = segments.groups.get(&group) else { return Ok(None) };
+        match entries.run(index) {
+            Some(run) => Ok(Some(run.slice(index, to))),
+            None if entries
+                .runs
+                .iter()
+                .any(|run| run.first_index > index && run.first_index < to) =>
+            {
+                Err(io::Error::other(format!("group {}: entry {index} is missing", group.0)))
+            }
+            None => Ok(None),
+        }
+    }
+}
+
+fn marker_path(log_dir: &Path) -> PathBuf {
+    log_dir.with_extension("synced")
+}
+
+impl LogEngine for SegmentLog {
+    fn submit(&self, job: LogJob) {
+        let rejected = match &self.jobs {
+            Some(jobs) => jobs.send(job).err().map(|error| error.0),
+            None => Some(job),
+        };
+        if let Some(done) = rejected.and_then(|job| job.done) {
+            done(Err(io::Error::other("the log's writer has stopped")));
+        }
+    }
+
+    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
+        let (mut frames, mut bytes, mut next) = (Vec::new(), 0, from);
+        while next < to {
+            let Some(run) = self.find_run(group, next, to)? else { break };
+            let mut blocks = BlockReader::new(&run.segment)?;
+            for offset in &run.offsets {
+                let record = blocks.record(*offset)?;
+                let frame = record.filter(|(header, _)| {
+                    (header.kind, header.group) == (RecordKind::Entry, group)
+                });
+                let Some((_, frame)) = frame else {
+                    if !frames.is_empty() {
+                        return Ok(frames);
+                    }
+                    let what = format!("the record of entry {next} of group {}", group.0);
+                    return Err(run.segment.damaged(what));
+                };
+                bytes += frame.len();
+                if bytes > max_bytes && !frames.is_empty() {
+                    return Ok(frames);
+                }
+                frames.push(frame);
+                next += 1;
+            }
+        }
+        Ok(frames)
+    }
+
+    fn read_slice(
+        &self,
+        group: GroupId,
+        location: &BodyLocation,
+        buffer: &ReadBuffer,
+    ) -> io::Result<Option<Bytes>> {
+        let position = self.index.read().find(group, location.index);
+        let Some(EntryPosition { segment, offset, synced_end }) = position else {
+            return Ok(None);
+        };
+        let payload_offset =
+            u64::from(offset) + (RECORD_HEADER_BYTES + codec::FRAME_HEADER_BYTES) as u64;
+        let body_offset = payload_offset + u64::from(location.offset);
+        let body = BodyRange {
+            position: log_position(&segment, body_offset),
+            bytes: location.bytes as usize,
+            synced_bytes: usize::try_from(synced_end.saturating_sub(body_offset))
+                .unwrap_or(usize::MAX),
+        };
+        buffer.read(body, |bytes| segment.read_into(body_offset, bytes)).map(Some)
+    }
+
+    fn start(&self, group: GroupId) -> io::Result<GroupLogState> {
+        let (metadata, first, next) = {
+            let index = self.index.read();
+            let Some(entries) = index.groups.get(&group) else {
+                return Ok(GroupLogState::default());
+            };
+            (
+                entries.metadata,
+                entries.runs.front().map(|run| run.first_index),
+                entries.next_index(),
+            )
+        };
+        let purged = metadata.purged.as_ref().map(|id| id.index);
+        if let (Some(first), Some(purged)) = (first, purged)
+            && first != purged + 1
+        {
+            let group = group.0;
+            return Err(damaged(format!("group {group}: the log has a gap before entry {first}")));
+        }
+        let last = match (first, next) {
+            (Some(_), Some(next)) => {
+                let invalid = |error: &dyn std::fmt::Display| {
+                    damaged(format!("group {}: entry {}: {error}", group.0, next - 1))
+                };
+                let frames = self.read(group, next - 1, next, usize::MAX)?;
+                let frame = frames.first().ok_or_else(|| invalid(&"missing"))?;
+                Some(codec::read_entry(frame).map_err(|error| invalid(&error))?.log_id)
+            }
+            _ => metadata.purged,
+        };
+        let GroupMetadata { vote, committed, purged } = metadata;
+        Ok(GroupLogState { vote, committed, purged, last })
+    }
+
+    fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
+        self.index.read().first_within(group, bytes)
+    }
+
+    fn bytes(&self) -> u64 {
+        let index = self.index.read();
+        index.segments.front().map_or(0, |oldest| index.end - oldest.base)
+    }
+
+    fn scrub(&self, from: ScrubPosition, max_bytes: u64) -> LogScrubStep {
+        scrub_step(&self.index, from, max_bytes)
+    }
+
+    fn tail_budget(&self) -> Arc<TailBudget> {
+        Arc::clone(&self.tail_budget)
+    }
+}

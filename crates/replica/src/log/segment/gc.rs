@@ -1,0 +1,147 @@
+//! Garbage collection of segments: frees old segments that a few groups pin.
+//!
+//! A group that is halted or stopped purges nothing. Its old entries would pin all segments since
+//! then, with the entries of all other groups. So they are copied to the end of the log:
+//!
+//! ```text
+//!  1 2 3 │ 4 5 … 19 │ 20 21 … 33      1 to 3 have entries of such a group, no group needs 4 to 19
+//!  └─┬─┘
+//!    └─ copied in small steps ─> output file ─> segment 34; then 1 to 19 are deleted
+//! ```
+//! The log's writer copies one step after each write. The output file gets a segment's name only
+//! when it is complete and synced. Its footer marks all earlier entries of the copied groups as
+//! truncated. So after a crash the log is correct whether or not the old segments still exist.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use tercet_machine::GroupId;
+
+use super::batch::{EncodedBatch, RecordBatch, RecordedChange};
+use super::disk::{LogDir, Segment};
+use super::footer::{GroupFooter, GroupMetadata};
+use super::index::{EntryPosition, SegmentIndex};
+use super::record::{
+    LogChange, RECORD_HEADER_BYTES, RECORD_PREFIX_BYTES, RecordHeader, RecordKind,
+    SEGMENT_HEADER_BYTES,
+};
+use crate::codec::{self, CHECKSUM_BYTES, Frame};
+use crate::limits::GC_STEP_BYTES;
+use crate::log::engine::LogOp;
+
+/// Each copied entry counts as at least this many bytes, because a disk reads whole blocks.
+const DISK_BLOCK_BYTES: usize = 4096;
+
+/// A garbage collection in progress, which copies all entries of some groups.
+pub(super) struct SegmentGc {
+    /// The output file. It is not part of the log until [`Self::finish`].
+    pub file: Segment,
+    /// The offset at which the records in the output file end.
+    end: u64,
+    /// The copied entries of each group.
+    copies: BTreeMap<GroupId, GroupFooter>,
+}
+
+impl SegmentGc {
+    /// Begins a copy in an empty file.
+    pub(super) fn new(file: Segment, index: &SegmentIndex, groups: &[GroupId]) -> Self {
+        let copy = |group: &GroupId| {
+            let first_index = index.groups.get(group)?.runs.front()?.first_index;
+            let footer = GroupFooter {
+                group: *group,
+                truncated_from: 0,
+                first_index,
+                offsets: Vec::new(),
+                metadata: GroupMetadata::default(),
+            };
+            Some((*group, footer))
+        };
+        let copies = groups.iter().filter_map(copy).collect();
+        Self { file, end: SEGMENT_HEADER_BYTES as u64, copies }
+    }
+
+    /// Copies the next entries, about [`GC_STEP_BYTES`]. Returns false if there are none.
+    pub(super) fn copy_step(&mut self, index: &SegmentIndex) -> io::Result<bool> {
+        let mut batch = RecordBatch::new(self.file.header.salt, self.end);
+        let mut remaining_bytes = GC_STEP_BYTES;
+        for (group, copy) in &self.copies {
+            let mut entry_index = next_index_to_copy(copy);
+            while remaining_bytes > 0
+                && let Some(EntryPosition { segment, offset, .. }) = index.find(*group, entry_index)
+            {
+                let frame = read_frame(&segment, offset, *group)?;
+                remaining_bytes = remaining_bytes.saturating_sub(frame.len().max(DISK_BLOCK_BYTES));
+                let frame = Frame {
+                    head: frame.slice(..CHECKSUM_BYTES),
+                    payload: frame.slice(CHECKSUM_BYTES..),
+                };
+                batch.add(*group, &LogOp::Append { index: entry_index, frame })?;
+                entry_index += 1;
+            }
+        }
+        let EncodedBatch { parts, changes, end } = batch.finish();
+        u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
+        self.file.write(self.end, &parts)?;
+        for RecordedChange { group, offset, .. } in changes {
+            if let Some(copy) = self.copies.get_mut(&group) {
+                copy.offsets.push(offset);
+            }
+        }
+        let has_copied = end > self.end;
+        self.end = end;
+        Ok(has_copied)
+    }
+
+    /// Whether a record of the log may remove entries that were copied. The copy is useless then.
+    pub(super) fn is_outdated_by(&self, record: &RecordedChange) -> bool {
+        matches!(record.change, LogChange::Truncate { .. } | LogChange::Purge { .. })
+            && self.copies.contains_key(&record.group)
+    }
+
+    /// Whether all entries of the groups are copied.
+    pub(super) fn is_complete(&self, index: &SegmentIndex) -> bool {
+        self.copies
+            .iter()
+            .all(|(group, copy)| index.next_index(*group) == Some(next_index_to_copy(copy)))
+    }
+
+    /// Turns the copy into segment `number`. Returns it with its footer and the end of its records.
+    pub(super) fn finish(
+        self,
+        dir: &LogDir,
+        index: &SegmentIndex,
+        number: u64,
+    ) -> io::Result<(Segment, Vec<GroupFooter>, u64)> {
+        let Self { file, end, mut copies } = self;
+        let footer = index.groups.iter().filter_map(|(group, entries)| {
+            Some(GroupFooter { metadata: entries.metadata, ..copies.remove(group)? })
+        });
+        let footer: Vec<GroupFooter> = footer.collect();
+        let segment = dir.add_gc_output(file, number, index.end, end, &footer)?;
+        Ok((segment, footer, end))
+    }
+}
+
+fn next_index_to_copy(copy: &GroupFooter) -> u64 {
+    copy.first_index + copy.offsets.len() as u64
+}
+
+/// Reads the frame (checksum and encoded entry) in the record at `offset`. A frame with a wrong
+/// checksum is returned unchanged, so that readers of the copy still notice the damage.
+fn read_frame(segment: &Segment, offset: u32, group: GroupId) -> io::Result<Bytes> {
+    let offset_u64 = u64::from(offset);
+    let prefix = segment.read(offset_u64, RECORD_PREFIX_BYTES)?;
+    let header = RecordHeader::read(&prefix, segment.header.salt, offset)
+        .filter(|header| (header.kind, header.group) == (RecordKind::Entry, group))
+        .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
+    let frame_offset = offset_u64 + RECORD_HEADER_BYTES as u64;
+    let read = || segment.read(frame_offset, header.frame_bytes as usize);
+    let frame = read()?;
+    if codec::verify_checksum(&frame).is_ok() {
+        return Ok(frame);
+    }
+    // The damage may be only in the page cache, so the frame is read again from the disk.
+    segment.drop_cache(0, None);
+    read()
+}

@@ -1,0 +1,181 @@
+//! Scrubbing of the log: reads the sealed (no longer written) segments in the background, to find
+//! damage while other members still have the entries.
+//!
+//! A step checks the records of some entries. At the end of a segment its header and footer are
+//! checked, because the next start needs them. Purged and truncated entries are skipped, and so is
+//! the newest segment. The index is not locked while the disk is read.
+
+use std::io;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use tercet_machine::GroupId;
+
+use super::disk::Segment;
+use super::index::SegmentIndex;
+use super::record::{RECORD_HEADER_BYTES, RECORD_PREFIX_BYTES, RecordHeader, RecordKind};
+use super::scan::BlockReader;
+use crate::codec::CHECKSUM_BYTES;
+use crate::log::engine::{LogScrubStep, ScrubPosition};
+
+/// The most entries of one group that a step checks.
+const MAX_ENTRIES_PER_STEP: usize = 4096;
+/// Bytes of an entry that are read at a time.
+const READ_BYTES: usize = 256 * 1024;
+
+/// Some entries of a segment, sorted by offset.
+struct EntriesToScrub {
+    segment: Arc<Segment>,
+    /// The offset of the record, the group and the log index of each entry.
+    entries: Vec<(u32, GroupId, u64)>,
+    /// Whether the segment has no entries after these.
+    ends_segment: bool,
+}
+
+/// Checks about `max_bytes` of the log, beginning at `from`.
+pub(super) fn scrub_step(
+    index: &RwLock<SegmentIndex>,
+    from: ScrubPosition,
+    max_bytes: u64,
+) -> LogScrubStep {
+    let next = next_entries(&index.read(), from);
+    let Some(EntriesToScrub { segment, entries, ends_segment }) = next else {
+        return LogScrubStep::default();
+    };
+    let number = segment.header.number;
+    if from.segment != number || from.offset == 0 {
+        // The page cache may have bytes that the disk has lost.
+        segment.drop_cache(0, None);
+    }
+    let mut step = LogScrubStep::default();
+    let mut blocks = BlockReader::new(&segment);
+    let mut next_offset =
+        entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
+    let mut has_checked_all = true;
+    for (offset, group, entry_index) in &entries {
+        if step.bytes >= max_bytes {
+            (next_offset, has_checked_all) = (*offset, false);
+            break;
+        }
+        let checked = match &mut blocks {
+            Ok(blocks) => check_record(blocks, &segment, *offset, *group),
+            Err(error) => Err(error.kind().into()),
+        };
+        step.bytes += checked.as_ref().map_or(RECORD_PREFIX_BYTES as u64, |bytes| *bytes);
+        if let Err(error) = checked {
+            tracing::error!(
+                segment = number,
+                offset,
+                group = group.0,
+                entry = entry_index,
+                %error,
+                "a log entry is damaged"
+            );
+            step.damaged.push((*group, *entry_index));
+        }
+    }
+    step.next = Some(ScrubPosition { segment: number, offset: next_offset });
+    if ends_segment && has_checked_all {
+        step.bytes += check_header_and_footer(&segment, &mut step.damaged, index);
+        step.next = Some(ScrubPosition { segment: number + 1, offset: 0 });
+    }
+    let first_offset = entries.first().map_or(0, |(offset, _, _)| u64::from(*offset));
+    segment.drop_cache(first_offset, NonZeroU64::new(step.bytes));
+    // Entries that were removed meanwhile are not needed any more.
+    let index = index.read();
+    step.damaged.retain(|(group, entry_index)| {
+        index.groups.get(group).is_some_and(|entries| entries.run(*entry_index).is_some())
+    });
+    step
+}
+
+/// The next entries to check at or after `from`, all from one segment. Returns `None` if all sealed
+/// segments were checked.
+fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToScrub> {
+    let sealed_count = index.segments.len().checked_sub(1)?;
+    let mut segments = index.segments.iter().take(sealed_count);
+    let segment = segments.find(|segment| segment.header.number >= from.segment)?;
+    let number = segment.header.number;
+    let first_offset = if number == from.segment { from.offset } else { 0 };
+    // The step ends at `last_offset`, the lowest offset at which a group reaches
+    // `MAX_ENTRIES_PER_STEP`. Otherwise the next step would skip entries of that group.
+    let (mut entries, mut last_offset) = (Vec::new(), None);
+    for (group, group_entries) in &index.groups {
+        let runs = &group_entries.runs;
+        let position = runs.partition_point(|run| run.segment.header.number < number);
+        let Some(run) = runs.get(position).filter(|run| Arc::ptr_eq(&run.segment, segment)) else {
+            continue;
+        };
+        let skipped = run.offsets.partition_point(|offset| *offset < first_offset);
+        let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES_PER_STEP);
+        let count_before = entries.len();
+        entries
+            .extend(offsets.map(|(nth, offset)| (*offset, *group, run.first_index + nth as u64)));
+        if entries.len() - count_before == MAX_ENTRIES_PER_STEP {
+            let last = entries.last().map(|(offset, _, _)| *offset);
+            last_offset = last_offset.into_iter().chain(last).min();
+        }
+    }
+    entries.retain(|(offset, _, _)| last_offset.is_none_or(|last_offset| *offset <= last_offset));
+    entries.sort_unstable();
+    Some(EntriesToScrub {
+        segment: Arc::clone(segment),
+        entries,
+        ends_segment: last_offset.is_none(),
+    })
+}
+
+/// Checks the record of an entry. Returns its size.
+fn check_record(
+    blocks: &mut BlockReader<'_>,
+    segment: &Segment,
+    offset: u32,
+    group: GroupId,
+) -> io::Result<u64> {
+    let prefix = blocks.read(u64::from(offset), RECORD_PREFIX_BYTES)?;
+    let header = RecordHeader::read(&prefix, segment.header.salt, offset)
+        .filter(|header| (header.kind, header.group) == (RecordKind::Entry, group))
+        .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
+    let mut read_offset = u64::from(offset) + RECORD_PREFIX_BYTES as u64;
+    let mut remaining_bytes = header.frame_bytes as usize - CHECKSUM_BYTES;
+    let mut hash = crc32fast::Hasher::new();
+    while remaining_bytes > 0 {
+        let bytes = blocks.read(read_offset, remaining_bytes.min(READ_BYTES))?;
+        if bytes.is_empty() {
+            return Err(segment.damaged("a record is truncated"));
+        }
+        hash.update(&bytes);
+        remaining_bytes -= bytes.len();
+        read_offset += bytes.len() as u64;
+    }
+    if hash.finalize().to_be_bytes() != prefix[RECORD_HEADER_BYTES..] {
+        return Err(segment.damaged("the checksum of a record is wrong"));
+    }
+    Ok(header.record_bytes() as u64)
+}
+
+/// Checks the header and the footer of a segment. If one is damaged, the next start would fail, so
+/// the segment must be deleted first. To force that purge, each group's last entry in this or an
+/// earlier segment is reported as damaged. Returns the bytes read.
+fn check_header_and_footer(
+    segment: &Segment,
+    damaged: &mut Vec<(GroupId, u64)>,
+    index: &RwLock<SegmentIndex>,
+) -> u64 {
+    let header = segment.read_header();
+    let footer = segment.footer();
+    let end = footer.as_ref().ok().and_then(|footer| footer.as_ref().map(|(_, end)| *end));
+    let is_header_valid = header.as_ref().is_ok_and(|header| *header == segment.header);
+    if is_header_valid && let Some(end) = end {
+        return segment.file_bytes().unwrap_or(end).saturating_sub(end);
+    }
+    let number = segment.header.number;
+    tracing::error!(segment = number, "the header or the footer of a log segment is damaged");
+    for (group, entries) in &index.read().groups {
+        let after = entries.runs.partition_point(|run| run.segment.header.number <= number);
+        let run = after.checked_sub(1).and_then(|at| entries.runs.get(at));
+        damaged.extend(run.map(|run| (*group, run.end() - 1)));
+    }
+    0
+}

@@ -1,0 +1,336 @@
+//! The log's writer thread. It writes all waiting jobs, syncs them with one fsync, and then calls
+//! their callbacks.
+//!
+//! ```text
+//!  jobs ─> RecordBatch ─> pwritev ─> fdatasync ─> index ─> done(job) … ─> housekeeping
+//!                            └ segment is full: footer, fsync, next segment
+//! ```
+//! After the callbacks comes the housekeeping. It records the synced position (see `sync_marker`),
+//! deletes unneeded segments, fills the space for the next writes with zeros, and does a step of
+//! garbage collection (see `gc`).
+//!
+//! After a failed write or fsync the writer stops. Only the next start can find out what the disk
+//! has.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Instant;
+
+use parking_lot::RwLock;
+use rand::TryRngCore as _;
+use tercet_machine::GroupId;
+
+use super::batch::{EncodedBatch, NextIndexes, RecordBatch, RecordedChange};
+use super::disk::{LogDir, Segment};
+use super::gc::SegmentGc;
+use super::index::{PinningGroups, SegmentIndex};
+use super::record::{LogChange, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::scan::{ScannedLog, scan_log};
+use crate::limits::{MAX_FSYNC_BYTES, MIN_GC_SEGMENTS, PREZERO_BYTES, SMALL_WRITE_BYTES};
+use crate::log::engine::{LogJob, LogOp};
+use crate::log::fsync_stats::{Fsync, FsyncHistogram};
+use crate::log::sync_marker::SyncMarker;
+use crate::raft_types::LogId;
+
+/// Zeros are written ahead after this many small writes in a row.
+const PREZERO_AFTER_SMALL_WRITES: u32 = 8;
+
+pub(super) struct LogWriter {
+    dir: LogDir,
+    marker: SyncMarker,
+    index: Arc<RwLock<SegmentIndex>>,
+    segment: Arc<Segment>,
+    /// Where the next record is written.
+    end: u64,
+    /// The file's blocks before this offset were written before, so they need no zeros.
+    initialized_end: u64,
+    consecutive_small_writes: u32,
+    /// Whether entries were purged or truncated since segments were last deleted.
+    may_have_unneeded_segments: bool,
+    gc: Option<SegmentGc>,
+    /// The length of the log at which a new `gc` can begin.
+    next_gc_at: u64,
+}
+
+impl LogWriter {
+    /// Reads and checks the log, and begins a new segment. An `InvalidData` error means damage.
+    pub(super) fn open(dir: LogDir, marker: &Path) -> io::Result<Self> {
+        let scanned = scan_log(&dir)?;
+        let extent = scanned.extent();
+        SyncMarker::check(marker, extent)?;
+        let ScannedLog { index, end, is_sealed } = scanned;
+        let newest = index.segments.back().cloned();
+        if let Some(newest) = newest.as_ref().filter(|_| !is_sealed) {
+            dir.write_footer(newest, end, &index.footer())?;
+        }
+        // After a kill, the end of the log was in the page cache until the footer synced it.
+        let marker = SyncMarker::create(marker, extent)?;
+        let number = newest.map_or(1, |newest| newest.header.number + 1);
+        dir.delete_gc_output()?;
+        let (segment, end) = create_segment(&dir, &index, number)?;
+        let mut writer = Self {
+            dir,
+            marker,
+            index: Arc::new(RwLock::new(index)),
+            segment,
+            end,
+            initialized_end: 0,
+            consecutive_small_writes: 0,
+            may_have_unneeded_segments: false,
+            gc: None,
+            next_gc_at: 0,
+        };
+        writer.begin_segment()?;
+        Ok(writer)
+    }
+
+    pub(super) fn index(&self) -> Arc<RwLock<SegmentIndex>> {
+        Arc::clone(&self.index)
+    }
+
+    /// Writes jobs until the queue is closed. After a failure all later jobs fail.
+    pub(super) fn run(mut self, queue: &Receiver<LogJob>, histogram: &FsyncHistogram) {
+        let mut failure: Option<String> = None;
+        let stop = |error: io::Error| {
+            tracing::error!(%error, "the log cannot be written any more");
+            error.to_string()
+        };
+        while let Ok(first) = queue.recv() {
+            let mut bytes = first.bytes();
+            let mut jobs = vec![first];
+            while bytes < MAX_FSYNC_BYTES {
+                let Ok(next) = queue.try_recv() else { break };
+                bytes += next.bytes();
+                jobs.push(next);
+            }
+            if failure.is_none() {
+                failure = self.write(&jobs, histogram).err().map(stop);
+            }
+            for done in jobs.into_iter().filter_map(|job| job.done) {
+                done(failure.as_ref().map_or(Ok(()), |text| Err(io::Error::other(text.clone()))));
+            }
+            if failure.is_none() {
+                failure = self.do_housekeeping().err().map(stop);
+            }
+        }
+    }
+
+    /// Does the work that callers need not wait for. It runs after their callbacks.
+    fn do_housekeeping(&mut self) -> io::Result<()> {
+        self.update_marker()?;
+        if std::mem::take(&mut self.may_have_unneeded_segments) {
+            self.delete_unneeded_segments()?;
+        }
+        self.write_zeros_ahead()?;
+        self.run_gc_step()
+    }
+
+    /// Writes zeros where the next small writes go. The first fsync of a block takes twice as long
+    /// as later ones, because the file system also records that the block was written. Between
+    /// large writes zeros would cost more than they save.
+    fn write_zeros_ahead(&mut self) -> io::Result<()> {
+        // The second limit matters only in tests, which use small segments.
+        let bytes = PREZERO_BYTES.min(self.dir.segment_bytes() / 8);
+        let from = self.initialized_end.max(self.end);
+        let has_enough_zeros = from >= self.end + bytes / 2;
+        if self.consecutive_small_writes < PREZERO_AFTER_SMALL_WRITES
+            || has_enough_zeros
+            || from + bytes > self.dir.segment_bytes()
+        {
+            return Ok(());
+        }
+        self.segment.write_zeros(from..from + bytes)?;
+        self.dir.sync(&self.segment)?;
+        self.initialized_end = from + bytes;
+        Ok(())
+    }
+
+    fn update_marker(&mut self) -> io::Result<()> {
+        self.marker.set_end(log_position(&self.segment, self.end))
+    }
+
+    /// Writes and syncs jobs.
+    fn write(&mut self, jobs: &[LogJob], histogram: &FsyncHistogram) -> io::Result<()> {
+        if self.end >= self.dir.segment_bytes() {
+            self.rotate_segment()?;
+        }
+        let EncodedBatch { parts, changes, end } = self.encode(jobs)?.finish();
+        let bytes = end - self.end;
+        if bytes == 0 {
+            return Ok(());
+        }
+        let began = Instant::now();
+        self.segment.write(self.end, &parts)?;
+        self.dir.sync(&self.segment)?;
+        let fsync = Fsync { began, ended: Instant::now() };
+        histogram.record(fsync.ended.saturating_duration_since(began));
+        let entries = changes.iter().filter_map(|record| match record.change {
+            LogChange::Entry { index } => Some((record.group, index)),
+            _ => None,
+        });
+        histogram.record_entries(fsync, entries);
+        let is_outdated =
+            |gc: &mut SegmentGc| changes.iter().any(|change| gc.is_outdated_by(change));
+        if self.gc.take_if(is_outdated).is_some() {
+            self.dir.delete_gc_output()?;
+        }
+        let mut index = self.index.write();
+        for RecordedChange { group, change, offset } in changes {
+            index.apply(group, change, offset)?;
+        }
+        index.end += bytes;
+        self.end = end;
+        let is_small = bytes <= SMALL_WRITE_BYTES;
+        self.consecutive_small_writes =
+            if is_small { self.consecutive_small_writes.saturating_add(1) } else { 0 };
+        Ok(())
+    }
+
+    fn encode(&mut self, jobs: &[LogJob]) -> io::Result<RecordBatch> {
+        let index = self.index.read();
+        let mut batch = RecordBatch::new(self.segment.header.salt, self.end);
+        let mut next_indexes = NextIndexes::default();
+        // The last commit index of each group in this batch. An unchanged one is not written.
+        let mut committed: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
+        for job in jobs {
+            for op in &job.ops {
+                next_indexes.apply(&index, job.group, op)?;
+                self.may_have_unneeded_segments |=
+                    matches!(op, LogOp::Purge { .. } | LogOp::TruncateFrom { .. });
+                if let LogOp::Committed(id) = op {
+                    let stored = || index.groups.get(&job.group).map(|log| log.metadata.committed);
+                    let previous = committed.insert(job.group, *id).or_else(stored);
+                    if previous == Some(*id) {
+                        continue;
+                    }
+                }
+                batch.add(job.group, op)?;
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Seals the full segment, and continues in a new one.
+    fn rotate_segment(&mut self) -> io::Result<()> {
+        self.dir.write_footer(&self.segment, self.end, &self.index.read().footer())?;
+        let mut number = self.segment.header.number + 1;
+        if self.finish_gc(number)? {
+            number += 1;
+        }
+        (self.segment, self.end) = create_segment(&self.dir, &self.index.read(), number)?;
+        self.begin_segment()?;
+        self.start_gc()
+    }
+
+    /// Begins to copy entries to the end of the log, if groups pin old segments, and the disk has
+    /// room.
+    fn start_gc(&mut self) -> io::Result<()> {
+        let index = self.index.read();
+        if self.gc.is_some() || index.end < self.next_gc_at {
+            return Ok(());
+        }
+        let min_pinned_bytes = MIN_GC_SEGMENTS * self.dir.segment_bytes();
+        let Some(pinning) = index.find_pinning_groups(min_pinned_bytes) else { return Ok(()) };
+        let PinningGroups { groups, needed_bytes, pinned_bytes } = pinning;
+        // If this attempt fails, the next one waits until the log has grown by `pinned_bytes`.
+        self.next_gc_at = index.end + pinned_bytes;
+        if self.dir.free_bytes() < needed_bytes + min_pinned_bytes {
+            tracing::error!(
+                ?groups,
+                kept_bytes = pinned_bytes,
+                "groups keep old log segments, and the disk has no room to copy their entries"
+            );
+            return Ok(());
+        }
+        tracing::info!(
+            ?groups,
+            kept_bytes = pinned_bytes,
+            "groups keep old segments of the log: their entries are copied to its end"
+        );
+        self.gc = Some(SegmentGc::new(self.dir.create_gc_output(random_salt()?)?, &index, &groups));
+        Ok(())
+    }
+
+    /// Copies some entries for garbage collection. If an entry cannot be copied, the collection is
+    /// abandoned and the old segments stay.
+    fn run_gc_step(&mut self) -> io::Result<()> {
+        let Some(gc) = &mut self.gc else { return Ok(()) };
+        let has_copied = gc.copy_step(&self.index.read());
+        match has_copied {
+            Ok(false) => Ok(()),
+            Ok(true) => self.dir.sync(&gc.file),
+            Err(error) => {
+                tracing::error!(%error, "entries in old segments of the log cannot be copied");
+                self.gc = None;
+                self.dir.delete_gc_output()
+            }
+        }
+    }
+
+    /// Turns the output of garbage collection into segment `number`, if it is complete. The copied
+    /// groups then need no earlier segment. Returns whether there is a new segment.
+    fn finish_gc(&mut self, number: u64) -> io::Result<bool> {
+        let is_complete = |gc: &mut SegmentGc| gc.is_complete(&self.index.read());
+        let Some(gc) = self.gc.take_if(is_complete) else { return Ok(false) };
+        let (segment, footer, end) = gc.finish(&self.dir, &self.index.read(), number)?;
+        self.next_gc_at = 0;
+        let mut index = self.index.write();
+        index.add_sealed(segment, footer)?;
+        index.end += end;
+        Ok(true)
+    }
+
+    /// Continues in the segment that was just created.
+    fn begin_segment(&mut self) -> io::Result<()> {
+        {
+            let mut index = self.index.write();
+            index.end += self.end;
+            index.begin_segment(Arc::clone(&self.segment));
+        }
+        self.initialized_end = self.segment.recycled_bytes;
+        self.update_marker()?;
+        self.delete_unneeded_segments()
+    }
+
+    fn delete_unneeded_segments(&mut self) -> io::Result<()> {
+        let unneeded: Vec<_> = std::iter::from_fn(|| self.index.write().pop_unneeded()).collect();
+        if let Some(last) = unneeded.last() {
+            self.marker.set_oldest_segment(last.header.number + 1)?;
+        }
+        unneeded.into_iter().try_for_each(|segment| self.dir.delete_segment(segment))?;
+        self.dir.release_spares_if_short()
+    }
+}
+
+/// Creates a segment that begins with the metadata of all groups.
+fn create_segment(
+    dir: &LogDir,
+    index: &SegmentIndex,
+    number: u64,
+) -> io::Result<(Arc<Segment>, u64)> {
+    let salt = random_salt()?;
+    let mut batch = RecordBatch::new(salt, SEGMENT_HEADER_BYTES as u64);
+    for (group, entries) in &index.groups {
+        let vote = entries.metadata.vote.map(LogOp::Vote);
+        let purge = entries.metadata.purged.map(|upto| LogOp::Purge { upto });
+        let committed = Some(LogOp::Committed(entries.metadata.committed));
+        for op in [vote, purge, committed].iter().flatten() {
+            batch.add(*group, op)?;
+        }
+    }
+    let EncodedBatch { parts, end, .. } = batch.finish();
+    let segment = dir.create_segment(SegmentHeader { number, salt }, index.end, &parts)?;
+    Ok((Arc::new(segment), end))
+}
+
+fn random_salt() -> io::Result<u64> {
+    rand::rngs::OsRng.try_next_u64().map_err(io::Error::other)
+}
+
+/// A position in the whole log as one number that only grows: the segment's number and an offset.
+pub(super) fn log_position(segment: &Segment, offset: u64) -> u64 {
+    segment.header.number << 32 | offset
+}

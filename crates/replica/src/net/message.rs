@@ -1,0 +1,738 @@
+//! The messages of the replication protocol and their binary formats.
+//!
+//! ```text
+//!  request:    version u8 = 1 | group u32 | kind u8 | body
+//!  response:   0 | body,   or   1 | error text
+//! ```
+//! Decoding never panics. An invalid request is answered with an error.
+
+use bytes::Bytes;
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
+use tercet_machine::{
+    Answer, BodyRef, DecodeError, FeatureLevel, GroupId, Layout, Reader, RequestId, Tagged, Writer,
+};
+
+use super::vectored::{VectoredMessage, VectoredWriter};
+use crate::cluster_epoch::ClusterEpoch;
+use crate::codec;
+use crate::disk_health::DiskHealth;
+use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
+use crate::state::SnapshotFile;
+
+const VERSION: u8 = 1;
+const MAX_APPEND_ENTRIES: usize = 1 << 20;
+const MAX_SNAPSHOT_FILES: usize = 100_000;
+/// An upper bound of the bytes of a message, not counting its entries or other payload.
+const MESSAGE_HEAD_BYTES: usize = 256;
+/// Bytes of an entry in a message, not counting its commands: the frame header and a length.
+const ENTRY_HEAD_BYTES: usize = codec::FRAME_HEADER_BYTES + 4;
+
+/// The byte that identifies each kind of [`Request`] on the wire.
+mod kind {
+    pub(super) const VOTE: u8 = 1;
+    pub(super) const PRE_VOTE: u8 = 2;
+    pub(super) const TRANSFER_LEADER: u8 = 3;
+    pub(super) const APPEND: u8 = 4;
+    pub(super) const SNAPSHOT_OFFER: u8 = 5;
+    pub(super) const SNAPSHOT_CHUNK: u8 = 6;
+    pub(super) const SNAPSHOT_INSTALL: u8 = 7;
+    pub(super) const PROPOSE: u8 = 8;
+    pub(super) const HELLO: u8 = 9;
+    pub(super) const READ_INDEX: u8 = 10;
+    pub(super) const BODY: u8 = 11;
+    pub(super) const MEMBERSHIP_INFO: u8 = 12;
+    pub(super) const FORWARDED_CALL: u8 = 13;
+    pub(super) const ENTRY: u8 = 14;
+    pub(super) const FETCH_SNAPSHOT: u8 = 15;
+    pub(super) const CLAIM_LEADERSHIP: u8 = 16;
+    pub(super) const HEALTH: u8 = 17;
+}
+
+/// A request from one node to another.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Vote(VoteRequest<Config>),
+    PreVote(VoteRequest<Config>),
+    TransferLeader(TransferLeaderRequest<Config>),
+    Append(AppendEntriesRequest<Config>),
+    /// Starts or resumes a snapshot transfer. The response has the received bytes of each file.
+    SnapshotOffer {
+        id: u64,
+        files: Vec<SnapshotFile>,
+    },
+    SnapshotChunk {
+        id: u64,
+        name: String,
+        offset: u64,
+        chunk: Bytes,
+    },
+    SnapshotInstall {
+        id: u64,
+        vote: Vote,
+        meta: SnapshotMeta,
+    },
+    /// A command that is forwarded to the leader.
+    Propose {
+        request: RequestId,
+        /// For the leader's admission controller.
+        priority: u64,
+        /// Whether `command` is a `tercet_machine::SystemCommand`, and not one of the state machine.
+        is_system: bool,
+        command: Bytes,
+    },
+    /// Requests the leader's read index.
+    ReadIndex,
+    /// Requests the payload of a queue message, to repair a damaged copy.
+    Body {
+        body: BodyRef,
+    },
+    /// Requests the frame of a committed entry for a repair.
+    Entry {
+        index: u64,
+    },
+    /// Requests the receiver's state as a [`Hello`]. `node` is the sender.
+    Hello {
+        node: u64,
+    },
+    /// Requests the committed membership and the leader. Only members answer.
+    MembershipInfo,
+    /// The sender `node` cannot apply an entry (it is halted), and requests a snapshot from the
+    /// leader.
+    FetchSnapshot {
+        node: u64,
+    },
+    /// The sender `node` is the group's preferred leader, and requests a leader transfer to itself.
+    ClaimLeadership {
+        node: u64,
+    },
+    /// Reports the health of the sender `node`, and requests that of the receiver as a
+    /// [`PeerHealth`].
+    Health {
+        node: u64,
+        disk: DiskHealth,
+    },
+    /// A call that one process forwards to another. It is opaque to this crate.
+    ForwardedCall {
+        payload: Bytes,
+    },
+}
+
+/// The response to [`Request::Hello`]: the state of the responding node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct Hello {
+    /// The group has a membership, on this node or on others.
+    pub is_initialized: bool,
+    /// The sender of the request is a voter.
+    pub is_voter: bool,
+    /// An operator has drained the responding node, so it refuses to become the leader.
+    pub is_drained: bool,
+    /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
+    pub acknowledged: Option<u64>,
+    /// The wall clock in milliseconds.
+    pub wall_ms: u64,
+    /// The highest supported feature level.
+    pub max_feature_level: FeatureLevel,
+    /// The last applied index.
+    pub applied: u64,
+    /// The responding node's cluster epoch.
+    pub cluster_epoch: ClusterEpoch,
+}
+
+impl Tagged for Hello {
+    const IGNORES_UNKNOWN_FIELDS: bool = true;
+}
+
+/// The response to [`Request::Health`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct PeerHealth {
+    pub disk: DiskHealth,
+    pub is_drained: bool,
+    pub is_halted: bool,
+    pub term: u64,
+    /// The leader, if the responding node is in contact with it.
+    pub leader: Option<u64>,
+}
+
+impl Tagged for PeerHealth {
+    const IGNORES_UNKNOWN_FIELDS: bool = true;
+}
+
+/// The response to [`Request::Propose`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ProposeResponse {
+    Applied {
+        answer: Answer,
+        log_id: LogId,
+        /// How loaded the leader is, in the encoding of its admission controller.
+        load_hint: u64,
+    },
+    /// Not applied: the node is not the leader, or is stopping. The sender tries the next leader.
+    NotLeader,
+    /// Not applied: the leader refused the command for this reason.
+    NotApplied(String),
+    /// It may have been applied, or may be later.
+    Unknown(String),
+    /// Not applied: the leader's admission controller rejected it.
+    Overloaded { load_hint: u64 },
+}
+
+tercet_machine::layout!(enum ProposeResponse {
+    0 => Applied { answer, log_id with log_id_layout, load_hint },
+    1 => NotLeader,
+    2 => NotApplied(text),
+    3 => Unknown(text),
+    4 => Overloaded { load_hint },
+});
+
+/// `LogId` is a type of openraft, so this crate cannot implement `Layout` for it.
+mod log_id_layout {
+    pub(super) use crate::codec::read_log_id as decode;
+
+    pub(super) fn encode(id: &super::LogId, out: &mut tercet_machine::Writer) {
+        crate::codec::write_log_id(out, id);
+    }
+}
+
+impl Request {
+    pub(crate) fn encode(&self, group: GroupId) -> Bytes {
+        self.encode_vectored(group).join()
+    }
+
+    /// Encodes the request without copying large entries.
+    pub(crate) fn encode_vectored(&self, group: GroupId) -> VectoredMessage {
+        let mut writer = VectoredWriter::with_capacity(self.size_hint());
+        let out = &mut writer.out;
+        out.u8(VERSION);
+        out.u32(group.0);
+        match self {
+            Self::Vote(vote) => write_vote_request(out, kind::VOTE, vote),
+            Self::PreVote(vote) => write_vote_request(out, kind::PRE_VOTE, vote),
+            Self::TransferLeader(transfer) => {
+                out.u8(kind::TRANSFER_LEADER);
+                codec::write_vote(out, transfer.from_leader());
+                out.u64(*transfer.to_node_id());
+                codec::write_optional_log_id(out, transfer.last_log_id());
+            }
+            Self::Append(append) => write_append(&mut writer, append),
+            Self::SnapshotOffer { id, files } => {
+                out.u8(kind::SNAPSHOT_OFFER);
+                out.u64(*id);
+                out.len(files.len());
+                for file in files {
+                    out.str(&file.name);
+                    out.u64(file.bytes);
+                }
+            }
+            Self::SnapshotChunk { id, name, offset, chunk } => {
+                out.u8(kind::SNAPSHOT_CHUNK);
+                out.u64(*id);
+                out.str(name);
+                out.u64(*offset);
+                out.u32(crc32fast::hash(chunk));
+                out.bytes(chunk);
+            }
+            Self::SnapshotInstall { id, vote, meta } => {
+                out.u8(kind::SNAPSHOT_INSTALL);
+                out.u64(*id);
+                codec::write_vote(out, vote);
+                codec::write_snapshot_meta(out, meta);
+            }
+            Self::Propose { request, priority, is_system, command } => {
+                out.u8(kind::PROPOSE);
+                request.encode(out);
+                out.u64(*priority);
+                out.bool(*is_system);
+                out.bytes(command);
+            }
+            Self::ReadIndex => out.u8(kind::READ_INDEX),
+            Self::Body { body } => {
+                out.u8(kind::BODY);
+                body.encode(out);
+            }
+            Self::Entry { index } => {
+                out.u8(kind::ENTRY);
+                out.u64(*index);
+            }
+            Self::Hello { node } => {
+                out.u8(kind::HELLO);
+                out.u64(*node);
+            }
+            Self::MembershipInfo => out.u8(kind::MEMBERSHIP_INFO),
+            Self::FetchSnapshot { node } => {
+                out.u8(kind::FETCH_SNAPSHOT);
+                out.u64(*node);
+            }
+            Self::ClaimLeadership { node } => {
+                out.u8(kind::CLAIM_LEADERSHIP);
+                out.u64(*node);
+            }
+            Self::Health { node, disk } => {
+                out.u8(kind::HEALTH);
+                out.u64(*node);
+                disk.encode(out);
+            }
+            Self::ForwardedCall { payload } => {
+                out.u8(kind::FORWARDED_CALL);
+                out.bytes(payload);
+            }
+        }
+        writer.finish()
+    }
+
+    /// An upper bound of the bytes that encoding copies. Large entries are not copied.
+    fn size_hint(&self) -> usize {
+        MESSAGE_HEAD_BYTES
+            + match self {
+                Self::Append(append) => {
+                    let copied = |entry| {
+                        VectoredWriter::copied(codec::payload_bytes(entry)) + ENTRY_HEAD_BYTES
+                    };
+                    append.entries.iter().map(copied).sum()
+                }
+                Self::SnapshotChunk { chunk, .. } => chunk.len(),
+                Self::Propose { command, .. } => command.len(),
+                Self::ForwardedCall { payload } => payload.len(),
+                _ => 0,
+            }
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Result<(GroupId, Self), DecodeError> {
+        let mut input = Reader::new(bytes);
+        let version = input.u8()?;
+        if version != VERSION {
+            return Err(DecodeError::Unknown { what: "protocol version", tag: version });
+        }
+        let group = GroupId(input.u32()?);
+        let request = match input.u8()? {
+            kind::VOTE => Self::Vote(read_vote_request(&mut input)?),
+            kind::PRE_VOTE => Self::PreVote(read_vote_request(&mut input)?),
+            kind::TRANSFER_LEADER => {
+                let (from, to) = (codec::read_vote(&mut input)?, input.u64()?);
+                Self::TransferLeader(TransferLeaderRequest::new(
+                    from,
+                    to,
+                    codec::read_optional_log_id(&mut input)?,
+                ))
+            }
+            kind::APPEND => Self::Append(read_append(&mut input)?),
+            kind::SNAPSHOT_OFFER => {
+                Self::SnapshotOffer { id: input.u64()?, files: read_files(&mut input)? }
+            }
+            kind::SNAPSHOT_CHUNK => {
+                let (id, name, offset, checksum) =
+                    (input.u64()?, input.str()?, input.u64()?, input.u32()?);
+                let chunk = input.bytes()?;
+                if crc32fast::hash(&chunk) != checksum {
+                    return Err(DecodeError::Invalid("checksum of a snapshot chunk"));
+                }
+                Self::SnapshotChunk { id, name, offset, chunk }
+            }
+            kind::SNAPSHOT_INSTALL => Self::SnapshotInstall {
+                id: input.u64()?,
+                vote: codec::read_vote(&mut input)?,
+                meta: codec::read_snapshot_meta(&mut input)?,
+            },
+            kind::PROPOSE => {
+                let request = RequestId::decode(&mut input)?;
+                let (priority, is_system) = (input.u64()?, input.bool()?);
+                Self::Propose { request, priority, is_system, command: input.bytes()? }
+            }
+            kind::HELLO => Self::Hello { node: input.u64()? },
+            kind::READ_INDEX => Self::ReadIndex,
+            kind::BODY => Self::Body { body: BodyRef::decode(&mut input)? },
+            kind::MEMBERSHIP_INFO => Self::MembershipInfo,
+            kind::FORWARDED_CALL => Self::ForwardedCall { payload: input.bytes()? },
+            kind::ENTRY => Self::Entry { index: input.u64()? },
+            kind::FETCH_SNAPSHOT => Self::FetchSnapshot { node: input.u64()? },
+            kind::CLAIM_LEADERSHIP => Self::ClaimLeadership { node: input.u64()? },
+            kind::HEALTH => {
+                Self::Health { node: input.u64()?, disk: DiskHealth::decode(&mut input)? }
+            }
+            tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
+        };
+        input.end()?;
+        Ok((group, request))
+    }
+}
+
+fn write_vote_request(out: &mut Writer, kind: u8, request: &VoteRequest<Config>) {
+    out.u8(kind);
+    codec::write_vote(out, &request.vote);
+    codec::write_optional_log_id(out, request.last_log_id.as_ref());
+    out.bool(request.leadership_transfer);
+}
+
+fn read_vote_request(input: &mut Reader) -> Result<VoteRequest<Config>, DecodeError> {
+    let mut request =
+        VoteRequest::new(codec::read_vote(input)?, codec::read_optional_log_id(input)?);
+    request.leadership_transfer = input.bool()?;
+    Ok(request)
+}
+
+fn write_append(writer: &mut VectoredWriter, append: &AppendEntriesRequest<Config>) {
+    let out = &mut writer.out;
+    out.u8(kind::APPEND);
+    codec::write_vote(out, &append.vote);
+    codec::write_optional_log_id(out, append.prev_log_id.as_ref());
+    codec::write_optional_log_id(out, append.leader_commit.as_ref());
+    out.len(append.entries.len());
+    for entry in &append.entries {
+        let frame = codec::Frame::of(entry);
+        writer.out.len(frame.len());
+        writer.out.raw(&frame.head);
+        writer.add(&frame.payload);
+    }
+}
+
+fn read_append(input: &mut Reader) -> Result<AppendEntriesRequest<Config>, DecodeError> {
+    let vote = codec::read_vote(input)?;
+    let prev_log_id = codec::read_optional_log_id(input)?;
+    let leader_commit = codec::read_optional_log_id(input)?;
+    let mut entries = Vec::new();
+    for _ in 0..input.count(MAX_APPEND_ENTRIES)? {
+        entries.push(codec::read_entry(&input.bytes()?)?);
+    }
+    Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+}
+
+fn read_files(input: &mut Reader) -> Result<Vec<SnapshotFile>, DecodeError> {
+    let mut files = Vec::new();
+    for _ in 0..input.count(MAX_SNAPSHOT_FILES)? {
+        files.push(SnapshotFile { name: input.str()?, bytes: input.u64()? });
+    }
+    Ok(files)
+}
+
+pub(crate) fn write_vote_response(response: &VoteResponse<Config>) -> Bytes {
+    let mut out = Writer::default();
+    codec::write_vote(&mut out, &response.vote);
+    out.bool(response.vote_granted);
+    codec::write_optional_log_id(&mut out, response.last_log_id.as_ref());
+    out.finish()
+}
+
+pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse<Config>, DecodeError> {
+    let mut input = Reader::new(body);
+    let (vote, is_granted) = (codec::read_vote(&mut input)?, input.bool()?);
+    Ok(VoteResponse::new(vote, codec::read_optional_log_id(&mut input)?, is_granted))
+}
+
+/// A follower's response to one append request.
+pub(crate) type AppendResult = Result<Option<LogId>, StreamAppendError<Config>>;
+
+pub(crate) fn write_append_result(result: &AppendResult) -> Bytes {
+    let mut out = Writer::default();
+    match result {
+        Ok(matched) => {
+            out.u8(0);
+            codec::write_optional_log_id(&mut out, matched.as_ref());
+        }
+        Err(StreamAppendError::Conflict(at)) => {
+            out.u8(1);
+            codec::write_log_id(&mut out, at);
+        }
+        Err(StreamAppendError::HigherVote(vote)) => {
+            out.u8(2);
+            codec::write_vote(&mut out, vote);
+        }
+    }
+    out.finish()
+}
+
+pub(crate) fn read_append_result(body: Bytes) -> Result<AppendResult, DecodeError> {
+    let mut input = Reader::new(body);
+    Ok(match input.u8()? {
+        0 => Ok(codec::read_optional_log_id(&mut input)?),
+        1 => Err(StreamAppendError::Conflict(codec::read_log_id(&mut input)?)),
+        2 => Err(StreamAppendError::HigherVote(codec::read_vote(&mut input)?)),
+        tag => return Err(DecodeError::Unknown { what: "append result", tag }),
+    })
+}
+
+/// Encodes the response to [`Request::SnapshotOffer`]: the received bytes of each file.
+pub(crate) fn write_snapshot_progress(offsets: &[u64]) -> Bytes {
+    let mut out = Writer::default();
+    for offset in offsets {
+        out.u64(*offset);
+    }
+    out.finish()
+}
+
+pub(crate) fn read_snapshot_progress(body: Bytes, files: usize) -> Result<Vec<u64>, DecodeError> {
+    let mut input = Reader::new(body);
+    (0..files).map(|_| input.u64()).collect()
+}
+
+/// Encodes the response to [`Request::SnapshotInstall`]: the receiver's vote.
+pub(crate) fn write_install_response(vote: &Vote) -> Bytes {
+    let mut out = Writer::default();
+    codec::write_vote(&mut out, vote);
+    out.finish()
+}
+
+pub(crate) fn read_install_response(body: Bytes) -> Result<Vote, DecodeError> {
+    codec::read_vote(&mut Reader::new(body))
+}
+
+/// Encodes a response.
+pub(crate) fn write_response(response: Result<Bytes, String>) -> Bytes {
+    let mut out = Writer::default();
+    match response {
+        Ok(body) => {
+            out.u8(0);
+            out.raw(&body);
+        }
+        Err(text) => {
+            out.u8(1);
+            out.raw(text.as_bytes());
+        }
+    }
+    out.finish()
+}
+
+/// Decodes a response: its body, or the error text.
+pub(crate) fn read_response(response: Bytes) -> Result<Bytes, String> {
+    let mut input = Reader::new(response);
+    let status = input.u8().map_err(|error| error.to_string())?;
+    let left = input.left();
+    let body = input.raw(left).map_err(|error| error.to_string())?;
+    if status == 0 { Ok(body) } else { Err(String::from_utf8_lossy(&body).into_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
+    use openraft::{EntryPayload, Membership};
+    use tercet_machine::SessionRefusal;
+
+    use super::*;
+    use crate::raft_types::{Entry, Payload, StoredMembership};
+
+    const GROUP: GroupId = GroupId(7);
+    /// The protocol version and the group.
+    const HEADER: &str = "01 00000007";
+    const VOTE: &str = "0000000000000005 0000000000000004 01";
+    const LOG_ID: &str = "0000000000000001 0000000000000002 0000000000000003";
+    const EIGHT: &str = "0000000000000008";
+    const NINE: &str = "0000000000000009";
+    /// The text `hi` with its length.
+    const HI: &str = "00000002 6869";
+
+    /// An encoded value, the same after decoding and encoding it again, and the golden bytes.
+    type Row = (Bytes, Bytes, String);
+
+    fn vote() -> Vote {
+        Vote { leader_id: LeaderId { term: 5, node_id: 4 }, committed: true }
+    }
+
+    fn log_id() -> LogId {
+        LogId::new(LeaderId { term: 1, node_id: 2 }, 3)
+    }
+
+    fn hi() -> Bytes {
+        Bytes::from_static(b"hi")
+    }
+
+    fn request_row(request: &Request, golden: &str) -> Row {
+        let encoded = request.encode(GROUP);
+        let (group, decoded) = Request::decode(encoded.clone()).expect(golden);
+        (encoded, decoded.encode(group), format!("{HEADER} {golden}"))
+    }
+
+    fn layout_row<T: Layout>(value: &T, golden: &str) -> Row {
+        let encoded = value.to_bytes();
+        let decoded = T::from_bytes(&encoded).expect(golden);
+        (encoded, decoded.to_bytes(), golden.to_owned())
+    }
+
+    fn raft_requests() -> Vec<Row> {
+        let mut transfer_vote = VoteRequest::<Config>::new(vote(), Some(log_id()));
+        transfer_vote.leadership_transfer = true;
+        let transfer = TransferLeaderRequest::<Config>::new(vote(), 8, Some(log_id()));
+        let entry = Entry { log_id: log_id(), payload: EntryPayload::Normal(Payload::new(hi())) };
+        let append = AppendEntriesRequest::<Config> {
+            vote: vote(),
+            prev_log_id: None,
+            entries: vec![entry],
+            leader_commit: Some(log_id()),
+        };
+        let files = vec![SnapshotFile { name: "hi".to_owned(), bytes: 9 }];
+        let nodes = BTreeMap::from([(9, BasicNode { addr: "hi".to_owned() })]);
+        let membership =
+            Membership::new(vec![BTreeSet::from([9])], nodes).expect("a valid membership");
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id()),
+            last_membership: StoredMembership::new(None, membership),
+        };
+        let members = format!("00000001 00000001 {NINE} 00000001 {NINE} {HI}");
+        vec![
+            request_row(&Request::Vote(transfer_vote), &format!("01 {VOTE} 01 {LOG_ID} 01")),
+            request_row(
+                &Request::PreVote(VoteRequest::new(vote(), None)),
+                &format!("02 {VOTE} 00 00"),
+            ),
+            request_row(
+                &Request::TransferLeader(transfer),
+                &format!("03 {VOTE} {EIGHT} 01 {LOG_ID}"),
+            ),
+            request_row(
+                &Request::Append(append),
+                &format!("04 {VOTE} 00 01 {LOG_ID} 00000001 0000001f 191b0ae0 {LOG_ID} 01 6869"),
+            ),
+            request_row(
+                &Request::SnapshotOffer { id: 8, files },
+                &format!("05 {EIGHT} 00000001 {HI} {NINE}"),
+            ),
+            request_row(
+                &Request::SnapshotChunk { id: 8, name: "a".to_owned(), offset: 9, chunk: hi() },
+                &format!("06 {EIGHT} 00000001 61 {NINE} d8932aac {HI}"),
+            ),
+            request_row(
+                &Request::SnapshotInstall { id: 8, vote: vote(), meta },
+                &format!("07 {EIGHT} {VOTE} 01 {LOG_ID} 00 {members}"),
+            ),
+        ]
+    }
+
+    fn other_requests() -> Vec<Row> {
+        let propose = |request, is_system| Request::Propose {
+            request,
+            priority: 9,
+            is_system,
+            command: hi(),
+        };
+        let id = RequestId { session: 1, sequence: 2, owner: 3, digest: 4 };
+        let id_bytes = "0000000000000001 0000000000000002 0000000000000003 0000000000000004";
+        vec![
+            request_row(&propose(id, false), &format!("08 {id_bytes} {NINE} 00 {HI}")),
+            request_row(
+                &propose(RequestId::NONE, true),
+                &format!("08 0000000000000000 {NINE} 01 {HI}"),
+            ),
+            request_row(&Request::Hello { node: 8 }, &format!("09 {EIGHT}")),
+            request_row(&Request::ReadIndex, "0a"),
+            request_row(&Request::Body { body: BodyRef(8) }, &format!("0b {EIGHT}")),
+            request_row(&Request::MembershipInfo, "0c"),
+            request_row(&Request::ForwardedCall { payload: hi() }, &format!("0d {HI}")),
+            request_row(&Request::Entry { index: 8 }, &format!("0e {EIGHT}")),
+            request_row(&Request::FetchSnapshot { node: 8 }, &format!("0f {EIGHT}")),
+            request_row(&Request::ClaimLeadership { node: 8 }, &format!("10 {EIGHT}")),
+            request_row(
+                &Request::Health { node: 8, disk: DiskHealth::Hanging },
+                &format!("11 {EIGHT} 03"),
+            ),
+        ]
+    }
+
+    fn raft_responses() -> Vec<Row> {
+        let vote_row = |last_log_id: Option<LogId>, is_granted: bool, golden: String| {
+            let encoded = write_vote_response(&VoteResponse::new(vote(), last_log_id, is_granted));
+            let decoded = read_vote_response(encoded.clone()).expect("it decodes");
+            (encoded, write_vote_response(&decoded), golden)
+        };
+        let append_row = |result: AppendResult, golden: String| {
+            let encoded = write_append_result(&result);
+            let decoded = read_append_result(encoded.clone()).expect("it decodes");
+            (encoded, write_append_result(&decoded), golden)
+        };
+        let progress = write_snapshot_progress(&[8, 9]);
+        let offsets = read_snapshot_progress(progress.clone(), 2).expect("it decodes");
+        let installed = write_install_response(&vote());
+        let receiver_vote = read_install_response(installed.clone()).expect("it decodes");
+        vec![
+            vote_row(None, true, format!("{VOTE} 01 00")),
+            vote_row(Some(log_id()), false, format!("{VOTE} 00 01 {LOG_ID}")),
+            append_row(Ok(None), "00 00".to_owned()),
+            append_row(Ok(Some(log_id())), format!("00 01 {LOG_ID}")),
+            append_row(Err(StreamAppendError::Conflict(log_id())), format!("01 {LOG_ID}")),
+            append_row(Err(StreamAppendError::HigherVote(vote())), format!("02 {VOTE}")),
+            (progress, write_snapshot_progress(&offsets), format!("{EIGHT} {NINE}")),
+            (installed, write_install_response(&receiver_vote), VOTE.to_owned()),
+        ]
+    }
+
+    /// `MembershipInfo` has a golden test in its own module.
+    fn other_responses() -> Vec<Row> {
+        let status_row = |response: Result<Bytes, String>, golden: &str| {
+            let encoded = write_response(response);
+            (encoded.clone(), write_response(read_response(encoded)), golden.to_owned())
+        };
+        let applied = |answer| ProposeResponse::Applied { answer, log_id: log_id(), load_hint: 9 };
+        let refused_row = |refusal: SessionRefusal, tag: &str| {
+            layout_row(&applied(Answer::Refused(refusal)), &format!("00 01 {tag} {LOG_ID} {NINE}"))
+        };
+        let hello = Hello {
+            is_initialized: true,
+            is_voter: false,
+            is_drained: false,
+            acknowledged: None,
+            wall_ms: 8,
+            max_feature_level: FeatureLevel(2),
+            applied: 9,
+            cluster_epoch: ClusterEpoch::NONE,
+        };
+        let recovered = Hello {
+            is_voter: true,
+            acknowledged: Some(9),
+            cluster_epoch: ClusterEpoch::NONE.next(0xbeef),
+            ..hello
+        };
+        let health = PeerHealth {
+            disk: DiskHealth::NearlyFull,
+            is_drained: true,
+            is_halted: false,
+            term: 8,
+            leader: Some(9),
+        };
+        vec![
+            layout_row(&health, &format!("02 01 00 {EIGHT} 01 {NINE}")),
+            status_row(Ok(Bytes::new()), "00"),
+            status_row(Ok(hi()), "00 6869"),
+            status_row(Err("hi".to_owned()), "01 6869"),
+            layout_row(&hello, &format!("01 00 00 00 {EIGHT} 00000002 {NINE} 0000000000000000")),
+            layout_row(
+                &recovered,
+                &format!("01 01 00 01 {NINE} {EIGHT} 00000002 {NINE} 000100000000beef"),
+            ),
+            layout_row(&applied(Answer::Reply(hi())), &format!("00 00 {HI} {LOG_ID} {NINE}")),
+            refused_row(SessionRefusal::RequestTooOld, "01"),
+            refused_row(SessionRefusal::TooManySessions, "02"),
+            refused_row(SessionRefusal::RequestIdReused, "03"),
+            layout_row(&ProposeResponse::NotLeader, "01"),
+            layout_row(&ProposeResponse::NotApplied("hi".to_owned()), &format!("02 {HI}")),
+            layout_row(&ProposeResponse::Unknown("hi".to_owned()), &format!("03 {HI}")),
+            layout_row(&ProposeResponse::Overloaded { load_hint: 9 }, &format!("04 {NINE}")),
+            // The response to `ReadIndex`.
+            layout_row(&8_u64, EIGHT),
+            // The responses to `Body` and `Entry`.
+            layout_row(&Some(hi()), &format!("01 {HI}")),
+            layout_row(&None::<Bytes>, "00"),
+        ]
+    }
+
+    #[test]
+    fn messages_have_golden_bytes() {
+        let table = [raft_requests(), other_requests(), raft_responses(), other_responses()];
+        for (encoded, round_trip, golden) in table.concat() {
+            let hex: String = encoded.iter().map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(hex, golden.replace(' ', ""));
+            assert_eq!(round_trip, encoded, "the round trip of {golden}");
+        }
+    }
+
+    #[test]
+    fn every_request_kind_has_golden_bytes() {
+        let table = [raft_requests(), other_requests()].concat();
+        for kind in 0..=u8::MAX {
+            let head = [VERSION, 0, 0, 0, 7, kind];
+            let decoded = Request::decode(Bytes::copy_from_slice(&head));
+            let is_known = !matches!(decoded, Err(DecodeError::Unknown { .. }));
+            let has_row = table.iter().any(|(encoded, ..)| encoded.starts_with(&head));
+            assert_eq!(has_row, is_known, "kind {kind}");
+        }
+    }
+}

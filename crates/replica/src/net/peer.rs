@@ -1,0 +1,412 @@
+//! The client side: sends openraft's requests to one peer over a transport.
+
+use std::future::{Future, ready};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::impls::BasicNode;
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use tercet_machine::{DecodeError, GroupId};
+use tokio::time::{Instant, sleep_until};
+
+use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
+use super::commit_notifier::coalesce_commits;
+use super::heartbeat_acks::HeartbeatAcks;
+use super::heartbeat_sender::HeartbeatSender;
+use super::message::{
+    AppendResult, Request, read_append_result, read_response, read_vote_response,
+};
+use super::snapshot::{SnapshotRecipient, send_snapshot};
+use super::transport::{ConnectionClass, Transport, TransportError, call};
+use crate::codec;
+use crate::raft_types::{Config, Snapshot, Vote};
+use crate::state::SnapshotData;
+
+/// The pause between calls to an unreachable peer. It is short, so that the peer catches up soon
+/// after a restart.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Makes a [`Peer`] for each member of a group.
+pub(crate) struct Peers {
+    pub group: GroupId,
+    pub transport: Arc<dyn Transport>,
+    /// The last index of this node's log.
+    pub last_index: Arc<AtomicU64>,
+    /// Entries up to this index are purged even if a slow follower still needs them.
+    pub purge_limit: Arc<AtomicU64>,
+    pub catch_up: Arc<CatchUpThrottle>,
+    pub heartbeat_acks: Arc<HeartbeatAcks>,
+    pub heartbeat_timeout: Duration,
+}
+
+impl Peers {
+    fn peer(&self, class: ConnectionClass, target: u64, node: &BasicNode) -> Peer {
+        self.transport.register_peer(target, &node.addr);
+        let heartbeat_sender = HeartbeatSender::new(
+            self.group,
+            node.addr.clone(),
+            Arc::clone(&self.transport),
+            self.heartbeat_timeout,
+        );
+        Peer {
+            group: self.group,
+            class,
+            node: target,
+            address: node.addr.clone(),
+            transport: Arc::clone(&self.transport),
+            last_index: Arc::clone(&self.last_index),
+            purge_limit: Arc::clone(&self.purge_limit),
+            catch_up: Arc::clone(&self.catch_up),
+            heartbeat_sender: Arc::new(heartbeat_sender),
+            heartbeat_acks: Arc::clone(&self.heartbeat_acks),
+        }
+    }
+}
+
+impl RaftNetworkFactory<Config> for Peers {
+    type Network = Peer;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
+        self.peer(ConnectionClass::Log, target, node)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
+        self.peer(ConnectionClass::Control, target, node)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> Peer {
+        self.peer(ConnectionClass::Snapshot, target, node)
+    }
+}
+
+/// One peer, for one group and one connection class.
+pub(crate) struct Peer {
+    group: GroupId,
+    class: ConnectionClass,
+    node: u64,
+    address: String,
+    transport: Arc<dyn Transport>,
+    last_index: Arc<AtomicU64>,
+    purge_limit: Arc<AtomicU64>,
+    catch_up: Arc<CatchUpThrottle>,
+    heartbeat_sender: Arc<HeartbeatSender>,
+    heartbeat_acks: Arc<HeartbeatAcks>,
+}
+
+impl Peer {
+    async fn send_control_request(
+        &self,
+        request: &Request,
+        option: &RPCOption,
+    ) -> Result<Bytes, RPCError<Config>> {
+        // Votes and transfers must not queue behind entries.
+        let response = call(
+            &*self.transport,
+            ConnectionClass::Control,
+            &self.address,
+            request.encode(self.group),
+            option.hard_ttl(),
+        )
+        .await;
+        response.map_err(|error| rpc_error(&error))
+    }
+
+    /// Sends a heartbeat. openraft drops this future after one heartbeat interval, which would
+    /// cancel the request before a busy peer has read it. So the request runs in its own task.
+    async fn send_heartbeat(
+        &self,
+        heartbeat: AppendEntriesRequest<Config>,
+    ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
+        let (leader_id, sent) = (heartbeat.vote.leader_id, Instant::now());
+        let heartbeat_sender = Arc::clone(&self.heartbeat_sender);
+        let (heartbeat_acks, node) = (Arc::clone(&self.heartbeat_acks), self.node);
+        let task = tokio::spawn(async move {
+            let response =
+                heartbeat_sender.send(heartbeat).await.map_err(|error| rpc_error(&error))?;
+            if response.is_ok() {
+                heartbeat_acks.record_ack(leader_id, node, sent);
+            }
+            Ok::<_, RPCError<Config>>(response)
+        });
+        task.await.map_err(|error| network_error(error.to_string()))?
+    }
+}
+
+/// Fails for a follower that is behind `purge_limit`, which ends its append stream. Raft then
+/// purges the log and sends the follower a snapshot.
+fn check_purge_limit(
+    response: AppendResult,
+    purge_limit: u64,
+) -> Result<AppendResult, RPCError<Config>> {
+    let is_too_far_behind = matches!(&response, Ok(Some(matched)) if matched.index < purge_limit);
+    if is_too_far_behind {
+        Err(network_error("the follower is too far behind".to_owned()))
+    } else {
+        Ok(response)
+    }
+}
+
+/// Whether a request is empty although committed entries follow its position. openraft makes such
+/// requests without end if the entries for a stream were purged. openraft notices that the
+/// follower has received a snapshot only when that stream ends.
+fn lacks_purged_entries(append: &AppendEntriesRequest<Config>) -> bool {
+    append.entries.is_empty() && append.leader_commit > append.prev_log_id
+}
+
+fn append_info(append: &AppendEntriesRequest<Config>, last_index: u64) -> AppendInfo {
+    let bytes = append.entries.iter().map(|entry| codec::payload_bytes(entry) as u64).sum();
+    let committed = append.leader_commit.as_ref().map_or(0, |id| id.index);
+    let last = append.entries.last().map_or(committed, |entry| entry.log_id.index);
+    AppendInfo { bytes, entries: append.entries.len() as u64, last, committed, last_index }
+}
+
+impl RaftNetworkV2<Config> for Peer {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Config>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
+        let input = futures::stream::iter([rpc]);
+        let mut responses = self.stream_append(input, option).await?;
+        let no_answer = || {
+            RPCError::Network(NetworkError::from_string(
+                "the append stream ended without an answer",
+            ))
+        };
+        responses.next().await.ok_or_else(no_answer)?.map(AppendEntriesResponse::from)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>,
+            RPCError<Config>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
+    {
+        let (group, last_index, throttle) = (
+            self.group,
+            Arc::clone(&self.last_index),
+            StreamThrottle::new(Arc::clone(&self.catch_up)),
+        );
+        let purge_limit = Arc::clone(&self.purge_limit);
+        Box::pin(async move {
+            // The stream is opened only after the first request has arrived. openraft's backoff
+            // delays that request, so opening earlier would reconnect to a dead peer in a busy
+            // loop. `input` is fused, because it may end before its first request and must not be
+            // polled after that.
+            let mut input = input.fuse();
+            let first = input.next().await;
+            // openraft sends only heartbeats to a peer of the class `Control`, one per stream.
+            if let (ConnectionClass::Control, Some(heartbeat)) = (self.class, &first) {
+                let response = self.send_heartbeat(heartbeat.clone()).await?;
+                return Ok(futures::stream::iter([Ok(response)]).boxed());
+            }
+            // The purge limit applies only to streams that start with entries. A follower that is
+            // receiving a snapshot still gets commit notifications, which must not fail.
+            let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
+            // The first request is always sent, because it may be a probe.
+            let later = input.take_while(|append| ready(!lacks_purged_entries(append)));
+            let requests = coalesce_commits(futures::stream::iter(first).chain(later));
+            let throttled = requests.scan(throttle, move |throttle, append| {
+                let due = throttle
+                    .due(append_info(&append, last_index.load(Ordering::Relaxed)), Instant::now());
+                async move {
+                    // Most requests are due at once, and need no timer.
+                    if due > Instant::now() {
+                        sleep_until(due).await;
+                    }
+                    Some(append)
+                }
+            });
+            let messages =
+                throttled.map(move |append| Request::Append(append).encode_vectored(group)).boxed();
+            let opened = self.transport.stream(self.class, &self.address, messages);
+            let responses = opened.await.map_err(|error| rpc_error(&error))?;
+            let read = move |response: Result<Bytes, TransportError>| {
+                let body = read_response(response.map_err(|error| rpc_error(&error))?)
+                    .map_err(network_error)?;
+                let response = read_append_result(body).map_err(bad_response)?;
+                check_purge_limit(
+                    response,
+                    if has_entries { purge_limit.load(Ordering::Relaxed) } else { 0 },
+                )
+            };
+            Ok(responses.map(read).boxed())
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Config>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        read_vote_response(self.send_control_request(&Request::Vote(rpc), &option).await?)
+            .map_err(bad_response)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Config>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        read_vote_response(self.send_control_request(&Request::PreVote(rpc), &option).await?)
+            .map_err(bad_response)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
+        let to = SnapshotRecipient {
+            group: self.group,
+            transport: &*self.transport,
+            address: &self.address,
+        };
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = send_snapshot(&to, vote, snapshot, option.hard_ttl()) => sent,
+        }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_PAUSE)))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<Config>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
+        self.send_control_request(&Request::TransferLeader(req), &option).await.map(|_| Ok(()))
+    }
+}
+
+/// Raft backs off from an unreachable peer, and retries a broken connection at once.
+fn rpc_error(error: &TransportError) -> RPCError<Config> {
+    match error {
+        TransportError::Unreachable { .. } => RPCError::Unreachable(Unreachable::new(error)),
+        TransportError::Broken { .. } => RPCError::Network(NetworkError::new(error)),
+    }
+}
+
+fn network_error(text: String) -> RPCError<Config> {
+    RPCError::Network(NetworkError::from_string(text))
+}
+
+fn bad_response(error: DecodeError) -> RPCError<Config> {
+    RPCError::Network(NetworkError::from_string(format!(
+        "the peer's response does not decode: {error}"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use openraft::impls::leader_id_adv::LeaderId;
+
+    use super::super::message::{write_append_result, write_response};
+    use super::super::transport::ResponseStream;
+    use super::super::vectored::VectoredMessage;
+    use super::*;
+    use crate::raft_types::LogId;
+
+    const LEADER: LeaderId<u64, u64> = LeaderId { term: 1, node_id: 1 };
+
+    fn at(index: u64) -> LogId {
+        LogId::new(LEADER, index)
+    }
+
+    /// Accepts every append request on a stream.
+    struct AcceptingFollower;
+
+    impl Transport for AcceptingFollower {
+        fn call(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            _: Bytes,
+        ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+            std::future::pending().boxed()
+        }
+
+        fn stream(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            requests: BoxStream<'static, VectoredMessage>,
+        ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
+            let accept = |_| Ok(write_response(Ok(write_append_result(&Ok(None)))));
+            ready(Ok(requests.map(accept).boxed())).boxed()
+        }
+
+        fn wait_until_gone(&self, _: &str) -> BoxFuture<'static, ()> {
+            std::future::pending().boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn append_stream_ends_when_its_entries_are_purged() {
+        let peers = Peers {
+            group: GroupId(1),
+            transport: Arc::new(AcceptingFollower),
+            last_index: Arc::default(),
+            purge_limit: Arc::default(),
+            catch_up: Arc::default(),
+            heartbeat_acks: Arc::default(),
+            heartbeat_timeout: RETRY_PAUSE,
+        };
+        let mut peer = peers.peer(ConnectionClass::Log, 2, &BasicNode::default());
+        // Five empty requests after entry 7. They are commit notifications, unless later entries
+        // are committed.
+        for (committed, sent) in [(6, 5), (7, 5), (8, 1)] {
+            let requests = futures::stream::iter(0..5).then(move |_| async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                AppendEntriesRequest {
+                    vote: Vote { leader_id: LEADER, committed: true },
+                    prev_log_id: Some(at(7)),
+                    entries: Vec::new(),
+                    leader_commit: Some(at(committed)),
+                }
+            });
+            let responses = peer.stream_append(requests.boxed(), RPCOption::new(RETRY_PAUSE)).await;
+            assert_eq!(responses.expect("the stream opens").count().await, sent, "{committed}");
+        }
+    }
+
+    #[test]
+    fn log_is_not_kept_for_a_follower_behind_the_purge_limit() {
+        for (purge_limit, matched, is_kept) in
+            [(0, 0, true), (100, 99, false), (100, 100, true), (100, 5000, true)]
+        {
+            let response = check_purge_limit(Ok(Some(at(matched))), purge_limit);
+            assert_eq!(response.is_ok(), is_kept, "{purge_limit} {matched}: {response:?}");
+        }
+        assert!(
+            check_purge_limit(Ok(None), 100).is_ok(),
+            "the follower's position is not known yet"
+        );
+    }
+}

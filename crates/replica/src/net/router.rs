@@ -1,0 +1,306 @@
+//! The server side: checks the messages of peers, and routes them to their groups.
+//!
+//! A message is refused if it names another sender than the peer's certificate, if a data directory
+//! was replaced ([`crate::store_id`]), or if the peer has another cluster epoch
+//! ([`crate::cluster_epoch`]).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
+use openraft::raft::AppendEntriesRequest;
+use parking_lot::RwLock;
+use tercet_machine::GroupId;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::message::{AppendResult, Request, write_append_result, write_response};
+use super::peer_identity::PeerIdentity;
+use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
+use crate::raft_types::Config;
+
+/// Refusals are delayed by this time. The sender retries at once, and would otherwise spin.
+const REFUSAL_DELAY: Duration = Duration::from_millis(200);
+const STORE_MISMATCH: &str = "node identity mismatch: a data directory was replaced";
+
+/// The requests that a group serves, without the type of its state machine.
+pub(crate) trait GroupRpc: Send + Sync + 'static {
+    /// Handles a single request that `peer` is authorized to send.
+    fn handle(&self, peer: PeerIdentity, request: Request) -> BoxFuture<'_, Result<Bytes, String>>;
+
+    /// Handles append requests in order.
+    fn append(
+        &self,
+        requests: BoxStream<'static, AppendEntriesRequest<Config>>,
+    ) -> BoxStream<'static, Result<AppendResult, String>>;
+}
+
+/// Runs calls that other nodes forward to this process.
+pub trait ForwardedCallHandler: Send + Sync + 'static {
+    /// Runs a call. `payload` and the response are opaque to this crate. The future is dropped if
+    /// the caller gives up.
+    fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
+}
+
+/// The sender of a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sender {
+    pub peer: PeerIdentity,
+    pub cluster_epoch: ClusterEpoch,
+    /// Neither node's data directory was replaced: each has the store id that its peer remembers.
+    pub stores_match: bool,
+}
+
+impl Sender {
+    /// A sender without authentication or identity, as in simulations.
+    const ANONYMOUS: Self = Self {
+        peer: PeerIdentity::Anonymous,
+        cluster_epoch: ClusterEpoch::NONE,
+        stores_match: true,
+    };
+}
+
+/// Routes messages to the groups of this process.
+#[derive(Default)]
+pub(crate) struct GroupRouter {
+    groups: RwLock<BTreeMap<GroupId, Arc<dyn GroupRpc>>>,
+    forwarded_calls: RwLock<Option<Arc<dyn ForwardedCallHandler>>>,
+    closed: watch::Sender<bool>,
+    epoch_guard: Arc<EpochGuard>,
+}
+
+impl GroupRouter {
+    /// A router that checks cluster epochs.
+    pub(crate) fn new(epoch_guard: Arc<EpochGuard>) -> Self {
+        Self { epoch_guard, ..Self::default() }
+    }
+
+    pub(crate) fn add(&self, group: GroupId, handler: Arc<dyn GroupRpc>) {
+        self.groups.write().insert(group, handler);
+    }
+
+    /// Removes a group, so that requests for it fail.
+    pub(crate) fn remove(&self, group: GroupId) {
+        self.groups.write().remove(&group);
+    }
+
+    pub(crate) fn set_forwarded_call_handler(
+        &self,
+        forwarded_calls: Arc<dyn ForwardedCallHandler>,
+    ) {
+        *self.forwarded_calls.write() = Some(forwarded_calls);
+    }
+
+    /// Removes all groups, and ends the requests in progress. Raft may never answer a request that
+    /// arrived during its shutdown, and the server would wait for it. The handler of forwarded
+    /// calls stays, so that it can answer later ones as not applied.
+    pub(crate) fn close(&self) {
+        self.groups.write().clear();
+        self.closed.send_replace(true);
+    }
+
+    /// Completes after [`Self::close`].
+    pub(crate) fn wait_closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut closed = self.closed.subscribe();
+        async move {
+            // A dropped router counts as closed.
+            let _ = closed.wait_for(|closed| *closed).await;
+        }
+    }
+
+    /// Runs `work`. Returns `None` if the router is closed first. Then `work` is cancelled, and may
+    /// or may not have had an effect.
+    pub(super) async fn while_open<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = work => Some(result),
+            () = self.wait_closed() => None,
+        }
+    }
+
+    pub(crate) fn epoch_guard(&self) -> &EpochGuard {
+        &self.epoch_guard
+    }
+
+    fn find(&self, group: GroupId) -> Result<Arc<dyn GroupRpc>, String> {
+        let handler = self.groups.read().get(&group).map(Arc::clone);
+        handler.ok_or_else(|| format!("group {} is not open on this node", group.0))
+    }
+
+    /// As [`Self::call_from`], for an anonymous sender.
+    pub(crate) async fn call(&self, message: Bytes) -> Bytes {
+        self.call_from(Sender::ANONYMOUS, message).await
+    }
+
+    /// Handles one message. After an error the request may still have had an effect.
+    pub(crate) async fn call_from(&self, sender: Sender, message: Bytes) -> Bytes {
+        let response = self.while_open(self.handle(sender, message)).await;
+        write_response(response.unwrap_or_else(|| Err("the node has stopped".to_owned())))
+    }
+
+    async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, String> {
+        let (group, request) = Request::decode(message).map_err(|error| error.to_string())?;
+        if let Request::ForwardedCall { payload } = request {
+            let writes = false;
+            self.epoch_guard.admit(sender.cluster_epoch, writes)?;
+            let forwarded_calls = self
+                .forwarded_calls
+                .read()
+                .clone()
+                .ok_or("this node accepts no forwarded calls")?;
+            return forwarded_calls.run(payload).await;
+        }
+        let handler = self.find(group)?;
+        self.authorize(sender, &request).await?;
+        handler.handle(sender.peer, request).await
+    }
+
+    /// Checks the sender's certificate, store id and cluster epoch. For `Hello` only the
+    /// certificate is checked.
+    async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), String> {
+        sender.peer.authorize(request)?;
+        if matches!(request, Request::Hello { .. }) {
+            return Ok(());
+        }
+        // A node without data adopts the sender's cluster epoch only from a request that writes to
+        // it.
+        let is_vote = matches!(request, Request::Vote(_) | Request::PreVote(_));
+        let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
+        let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
+        let admitted = match sender.stores_match {
+            true => self.epoch_guard.admit(sender.cluster_epoch, writes),
+            false => Err(STORE_MISMATCH.to_owned()),
+        };
+        if admitted.is_err() {
+            sleep(REFUSAL_DELAY).await;
+        }
+        admitted
+    }
+
+    /// As [`Self::stream_from`], for an anonymous sender.
+    pub(crate) async fn stream(
+        &self,
+        messages: BoxStream<'static, Bytes>,
+    ) -> BoxStream<'static, Bytes> {
+        self.stream_from(Sender::ANONYMOUS, messages).await
+    }
+
+    /// Handles a stream of append messages. All must be for the group of the first.
+    pub(crate) async fn stream_from(
+        &self,
+        sender: Sender,
+        messages: BoxStream<'static, Bytes>,
+    ) -> BoxStream<'static, Bytes> {
+        let peer = sender.peer;
+        let mut messages = messages.take_until(self.wait_closed().boxed());
+        let Some(first) = messages.next().await else { return futures::stream::empty().boxed() };
+        let opened = match Request::decode(first) {
+            Ok((group, request)) => match self.find(group) {
+                Ok(handler) => {
+                    self.authorize(sender, &request).await.map(|()| (handler, group, request))
+                }
+                Err(text) => Err(text),
+            },
+            Err(error) => Err(error.to_string()),
+        };
+        let (handler, group, first) = match opened {
+            Ok((handler, group, Request::Append(first))) => (handler, group, first),
+            Ok(_) => return error_stream("a stream carries append requests only".to_owned()),
+            Err(text) => return error_stream(text),
+        };
+        // A message that does not decode ends the stream: the leader opens a new one.
+        let rest = messages.scan((), move |(), message| {
+            futures::future::ready(match Request::decode(message) {
+                Ok((message_group, request))
+                    if message_group == group && peer.authorize(&request).is_ok() =>
+                {
+                    match request {
+                        Request::Append(append) => Some(append),
+                        _ => None,
+                    }
+                }
+                _ => None,
+            })
+        });
+        let requests = futures::stream::iter([first]).chain(rest).boxed();
+        let responses = handler.append(requests).take_until(self.wait_closed().boxed());
+        responses
+            .map(|result| write_response(result.map(|result| write_append_result(&result))))
+            .boxed()
+    }
+}
+
+fn error_stream(text: String) -> BoxStream<'static, Bytes> {
+    async move { write_response(Err(text)) }.into_stream().boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::pending;
+    use openraft::impls::leader_id_adv::LeaderId;
+
+    use super::super::message::read_response;
+    use super::*;
+    use crate::raft_types::Vote;
+
+    const GROUP: GroupId = GroupId(1);
+
+    /// A group that answers nothing.
+    struct Silent;
+
+    impl GroupRpc for Silent {
+        fn handle(
+            &self,
+            _peer: PeerIdentity,
+            _request: Request,
+        ) -> BoxFuture<'_, Result<Bytes, String>> {
+            pending().boxed()
+        }
+
+        fn append(
+            &self,
+            _requests: BoxStream<'static, AppendEntriesRequest<Config>>,
+        ) -> BoxStream<'static, Result<AppendResult, String>> {
+            futures::stream::pending().boxed()
+        }
+    }
+
+    fn router_with_silent_group() -> GroupRouter {
+        let router = GroupRouter::default();
+        router.add(GROUP, Arc::new(Silent));
+        router
+    }
+
+    #[tokio::test]
+    async fn close_ends_pending_calls() {
+        let router = router_with_silent_group();
+        let mut response = router.call(Request::ReadIndex.encode(GROUP)).boxed();
+        assert!((&mut response).now_or_never().is_none(), "the group is silent");
+        router.close();
+        let response = response.now_or_never().expect("the call has ended");
+        assert_eq!(read_response(response), Err("the node has stopped".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn close_ends_pending_streams() {
+        let router = router_with_silent_group();
+        let vote = Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: true };
+        let append = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let message = Request::Append(append).encode(GROUP);
+        let mut responses = router
+            .stream(futures::stream::iter([message]).chain(futures::stream::pending()).boxed())
+            .await;
+        assert!(responses.next().now_or_never().is_none(), "the group is silent");
+        router.close();
+        assert_eq!(responses.next().now_or_never(), Some(None));
+    }
+}

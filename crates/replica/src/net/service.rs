@@ -1,0 +1,119 @@
+//! The replication service as a server mounts it. It authenticates the peer before it reads any
+//! byte of a request's body. With TLS the peer needs a node certificate. Without TLS it must
+//! connect from a loopback address.
+//!
+//! The check is here and not in each server, because a caller of this service can write any command
+//! to any group.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, ready};
+use http::{Extensions, Request, Response};
+use http_body::Body;
+use tercet_net::{BodyError, BodyLimits, LimitedBody, PeerInfo, SharedBudget, is_loopback};
+use tonic::Status;
+use tonic::codegen::{Bytes, Service, StdError};
+use tonic::server::NamedService;
+use tonic::transport::server::TcpConnectInfo;
+
+use super::grpc::{GrpcHandler, NodeTls};
+use super::peer_identity::PeerIdentity;
+use super::wire::replication_server::ReplicationServer;
+use crate::limits::{
+    MAX_MESSAGE_BYTES, MAX_PEER_BUFFER_BYTES, MAX_TOTAL_PEER_BUFFER_BYTES, MESSAGE_TIMEOUT,
+};
+
+/// The path of the only call that streams its requests.
+const APPEND_PATH: &str = "/tercet.replica.v1.Replication/Append";
+
+/// The service that peers call. Add it to the server that listens on the node's address.
+#[derive(Clone)]
+pub struct ReplicationService {
+    handler: ReplicationServer<GrpcHandler>,
+    tls: Option<NodeTls>,
+    /// Limits the memory for partly received messages, for each peer and in total.
+    buffer_budget: Arc<SharedBudget>,
+}
+
+impl ReplicationService {
+    pub(crate) fn new(handler: GrpcHandler, tls: Option<NodeTls>) -> Self {
+        let handler = ReplicationServer::new(handler)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let buffer_budget =
+            Arc::new(SharedBudget::new(MAX_TOTAL_PEER_BUFFER_BYTES, MAX_PEER_BUFFER_BYTES));
+        Self { handler, tls, buffer_budget }
+    }
+
+    /// Authenticates the peer of a connection. Fails unless it is a node of this cluster.
+    fn authenticate(&self, connection: &Extensions) -> Result<PeerIdentity, Status> {
+        let info = connection.get::<PeerInfo>().cloned().unwrap_or_default();
+        let tcp = connection.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+        let address = info.address.or(tcp);
+        let (peer, text) = match &self.tls {
+            Some(tls) => (
+                tls.node(&info).map(PeerIdentity::Node),
+                "replication requires a node certificate of this cluster",
+            ),
+            None => (
+                address
+                    .filter(|address| is_loopback(address.ip()))
+                    .map(|_| PeerIdentity::Anonymous),
+                "without TLS only nodes on this machine may replicate: give every node \
+                 certificates with --tls",
+            ),
+        };
+        if peer.is_some() {
+            info.protection.for_node();
+        }
+        peer.ok_or_else(|| {
+            // Logged at debug level, because any client could otherwise flood the log.
+            tracing::debug!(?address, names = ?info.names, text, "refused a replication call");
+            Status::permission_denied(text)
+        })
+    }
+}
+
+impl<B> Service<Request<B>> for ReplicationService
+where
+    B: Body<Data = Bytes, Error: Into<StdError>> + Unpin + Send + 'static,
+{
+    type Response = Response<tonic::body::Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let peer = match self.authenticate(request.extensions()) {
+            Ok(peer) => peer,
+            Err(status) => return ready(Ok(status.into_http())).boxed(),
+        };
+        request.extensions_mut().insert(peer);
+        let limits = BodyLimits {
+            budget: self.buffer_budget.of(&peer.number().to_string()),
+            timeout: MESSAGE_TIMEOUT,
+            is_stream: request.uri().path() == APPEND_PATH,
+            to_status: body_error,
+        };
+        self.handler.call(request.map(|body| LimitedBody::new(body, limits)))
+    }
+}
+
+impl NamedService for ReplicationService {
+    const NAME: &'static str = <ReplicationServer<GrpcHandler> as NamedService>::NAME;
+}
+
+fn body_error(error: BodyError) -> Status {
+    match error {
+        BodyError::BudgetExhausted => {
+            Status::resource_exhausted("too many bytes from this node are in flight")
+        }
+        BodyError::TimedOut => Status::deadline_exceeded("the message did not arrive in time"),
+    }
+}

@@ -1,0 +1,311 @@
+//! Snapshot transfers between nodes, in three steps.
+//!
+//! The sender offers a list of files, and the receiver answers how many bytes of each file it
+//! already has from an earlier attempt. Then the sender sends the remaining bytes in chunks.
+//! Finally it requests the installation.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::errors::{NetworkError, StreamingError, Unreachable};
+use openraft::raft::SnapshotResponse;
+use tercet_machine::{GroupId, Layout as _, Writer};
+use tokio::time::timeout;
+
+use super::message::{
+    Request, read_install_response, read_snapshot_progress, write_snapshot_progress,
+};
+use super::peer_identity::PeerIdentity;
+use super::transport::{ConnectionClass, Transport, TransportError, call};
+use crate::blocking::{run_blocking, run_in_place};
+use crate::limits::SNAPSHOT_CHUNK_BYTES;
+use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
+use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
+
+/// The shortest timeout of the last step. An installation opens a database and loads a state
+/// machine, so it may take longer than a chunk.
+const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A snapshot that is being received.
+pub(crate) struct IncomingSnapshot {
+    /// Only this peer may add to it.
+    pub from: PeerIdentity,
+    pub id: u64,
+    pub files: Vec<SnapshotFile>,
+    pub writer: SnapshotWriter,
+}
+
+/// What a receiver does with an offer that arrives while a snapshot transfer is in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OfferDecision {
+    /// It is the same snapshot, and the transfer resumes.
+    Resume,
+    /// It replaces the other snapshot.
+    Replace,
+}
+
+impl OfferDecision {
+    /// Decides about the `offered` snapshot while the `current` one is in transfer. Each is given
+    /// by its sender and its id. Fails if another node tries to replace a transfer from the leader.
+    pub(crate) fn of(
+        current: (PeerIdentity, u64),
+        offered: (PeerIdentity, u64),
+        leader: Option<u64>,
+    ) -> Result<Self, String> {
+        if current == offered {
+            return Ok(Self::Resume);
+        }
+        let is_from_leader = leader.is_some_and(|leader| current.0 == PeerIdentity::Node(leader));
+        if current.0 != offered.0 && is_from_leader {
+            return Err("a snapshot transfer from the leader is in progress".to_owned());
+        }
+        Ok(Self::Replace)
+    }
+}
+
+impl IncomingSnapshot {
+    /// The sender and the snapshot's id, which each chunk must match.
+    pub(crate) const fn key(&self) -> (PeerIdentity, u64) {
+        (self.from, self.id)
+    }
+
+    /// The received bytes of each file, which the sender can skip.
+    pub(crate) fn progress(&self) -> Bytes {
+        let offsets: Vec<u64> =
+            self.files.iter().map(|file| self.writer.received(&file.name)).collect();
+        write_snapshot_progress(&offsets)
+    }
+
+    /// Syncs and returns the snapshot. Fails if it is not complete. This blocks the thread.
+    pub(crate) fn finish(self) -> Result<SnapshotData, String> {
+        match self.files.iter().find(|file| self.writer.received(&file.name) != file.bytes) {
+            Some(file) => Err(format!("snapshot file {} is not complete", file.name)),
+            None => self.writer.finish().map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// The receiver of a snapshot.
+pub(crate) struct SnapshotRecipient<'a> {
+    pub group: GroupId,
+    pub transport: &'a dyn Transport,
+    pub address: &'a str,
+}
+
+impl SnapshotRecipient<'_> {
+    async fn send(
+        &self,
+        request: &Request,
+        time_limit: Duration,
+    ) -> Result<Bytes, StreamingError<Config>> {
+        let response = call(
+            self.transport,
+            ConnectionClass::Snapshot,
+            self.address,
+            request.encode(self.group),
+            time_limit,
+        )
+        .await;
+        response.map_err(|error| streaming_error(&error))
+    }
+
+    /// Checks that the node is reachable. An error response counts too, because a node without data
+    /// answers with one.
+    async fn check_reachable(&self, time_limit: Duration) -> Result<(), StreamingError<Config>> {
+        let request = self.transport.call(
+            ConnectionClass::Snapshot,
+            self.address,
+            Request::MembershipInfo.encode(self.group),
+        );
+        let timed_out = |_| {
+            Err(TransportError::Broken {
+                address: self.address.to_owned(),
+                reason: "no response in time".to_owned(),
+            })
+        };
+        let response = timeout(time_limit, request).await.unwrap_or_else(timed_out);
+        response.map(drop).map_err(|error| streaming_error(&error))
+    }
+}
+
+fn streaming_error(error: &TransportError) -> StreamingError<Config> {
+    match error {
+        TransportError::Unreachable { .. } => StreamingError::Unreachable(Unreachable::new(error)),
+        TransportError::Broken { .. } => StreamingError::Network(NetworkError::new(error)),
+    }
+}
+
+/// Sends a snapshot and waits until it is installed. `time_limit` applies to each request.
+pub(crate) async fn send_snapshot(
+    to: &SnapshotRecipient<'_>,
+    vote: Vote,
+    snapshot: Snapshot<SnapshotData>,
+    time_limit: Duration,
+) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
+    // Opening a snapshot reads the whole body index. Raft retries all the time, so this work is
+    // skipped while the receiver is down.
+    to.check_reachable(time_limit).await?;
+    let Snapshot { meta, snapshot } = snapshot;
+    let opened = run_blocking(move || snapshot.open()).await.map_err(network_error)?;
+    let reader = opened.map_err(network_error)?;
+    let id = snapshot_id(&meta, &reader.files);
+    // Raft's own retry would begin again with a newer snapshot. So a transfer is resumed here, as
+    // long as each attempt starts further on than the one before.
+    let (mut resumed_at, mut failure) = (None, None);
+    loop {
+        let offer = Request::SnapshotOffer { id, files: reader.files.clone() };
+        let progress = to.send(&offer, time_limit).await?;
+        let offsets =
+            read_snapshot_progress(progress, reader.files.len()).map_err(network_error)?;
+        let received = Some(offsets.iter().copied().fold(0, u64::saturating_add));
+        if let Some(error) = failure.take().filter(|_| received <= resumed_at) {
+            return Err(error);
+        }
+        resumed_at = received;
+        match send_files(to, id, &reader, &offsets, time_limit).await {
+            Ok(()) => break,
+            Err(error) => failure = Some(error),
+        }
+    }
+    let install = Request::SnapshotInstall { id, vote, meta };
+    let response = to.send(&install, time_limit.max(MIN_INSTALL_TIMEOUT)).await?;
+    let vote = read_install_response(response).map_err(network_error)?;
+    Ok(SnapshotResponse::new(vote))
+}
+
+/// Sends each file from its offset on.
+async fn send_files(
+    to: &SnapshotRecipient<'_>,
+    id: u64,
+    reader: &SnapshotReader,
+    offsets: &[u64],
+    time_limit: Duration,
+) -> Result<(), StreamingError<Config>> {
+    for (file, mut offset) in reader.files.iter().zip(offsets.iter().copied()) {
+        while offset < file.bytes {
+            let chunk = run_in_place(|| reader.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES));
+            let chunk = chunk.map_err(network_error)?;
+            let (name, sent) = (file.name.clone(), chunk.len() as u64);
+            to.send(&Request::SnapshotChunk { id, name, offset, chunk }, time_limit).await?;
+            offset += sent;
+        }
+    }
+    Ok(())
+}
+
+/// An id from the snapshot's position and the names and sizes of its files, so that a transfer
+/// resumes only with the same files.
+fn snapshot_id(meta: &SnapshotMeta, files: &[SnapshotFile]) -> u64 {
+    let position = Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
+    let mut out = Writer::default();
+    position.encode(&mut out);
+    for file in files {
+        out.str(&file.name);
+        out.u64(file.bytes);
+    }
+    let bytes = out.finish();
+    u64::from(crc32fast::hash(&bytes)) << 32 | (bytes.len() as u64 & 0xffff_ffff)
+}
+
+fn network_error(error: impl std::fmt::Display) -> StreamingError<Config> {
+    StreamingError::Network(NetworkError::from_string(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use futures::future::BoxFuture;
+    use futures::stream::BoxStream;
+    use parking_lot::Mutex;
+
+    use super::super::message::{write_install_response, write_response};
+    use super::super::transport::ResponseStream;
+    use super::super::vectored::VectoredMessage;
+    use super::*;
+
+    /// A receiver of one file. The connection breaks after each chunk that it stores.
+    struct BreakingTransport {
+        received: Mutex<u64>,
+        /// No chunk is stored beyond this offset.
+        capacity: u64,
+    }
+
+    fn broken() -> TransportError {
+        TransportError::Broken { address: "peer:1".to_owned(), reason: "reset".to_owned() }
+    }
+
+    impl Transport for BreakingTransport {
+        fn call(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            request: Bytes,
+        ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+            let mut received = self.received.lock();
+            let response = match Request::decode(request).expect("a request").1 {
+                Request::SnapshotOffer { .. } => Ok(write_snapshot_progress(&[*received])),
+                Request::SnapshotChunk { offset, chunk, .. } => {
+                    assert_eq!(offset, *received, "no byte is sent twice");
+                    *received = self.capacity.min(offset + chunk.len() as u64);
+                    Err(broken())
+                }
+                Request::SnapshotInstall { vote, .. } => Ok(write_install_response(&vote)),
+                _ => Ok(Bytes::new()),
+            };
+            Box::pin(std::future::ready(response.map(|body| write_response(Ok(body)))))
+        }
+
+        fn stream(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            _: BoxStream<'static, VectoredMessage>,
+        ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
+            Box::pin(std::future::ready(Err(broken())))
+        }
+
+        fn wait_until_gone(&self, _: &str) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::ready(()))
+        }
+    }
+
+    #[tokio::test]
+    async fn transfer_is_resumed_as_long_as_it_advances() {
+        let file = Bytes::from(vec![7; 3 * SNAPSHOT_CHUNK_BYTES]);
+        for (capacity, is_installed) in [(u64::MAX, true), (SNAPSHOT_CHUNK_BYTES as u64, false)] {
+            let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), file.clone())]));
+            let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
+            let transport = &BreakingTransport { received: Mutex::new(0), capacity };
+            let to = SnapshotRecipient { group: GroupId(1), transport, address: "peer:1" };
+            let vote = Vote::new_committed(1, 1);
+            let sent = send_snapshot(&to, vote, snapshot, Duration::from_secs(30)).await;
+            assert_eq!(sent.is_ok(), is_installed, "{sent:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_leader_replaces_its_own_transfer() {
+        let (one, two, anonymous) =
+            (PeerIdentity::Node(1), PeerIdentity::Node(2), PeerIdentity::Anonymous);
+        let table = [
+            // in progress, offered, leader, expected
+            ((one, 7), (one, 7), Some(1), Some(OfferDecision::Resume)),
+            ((one, 7), (one, 8), Some(1), Some(OfferDecision::Replace)),
+            ((one, 7), (two, 7), Some(1), None),
+            ((one, 7), (two, 8), Some(1), None),
+            ((one, 7), (two, 7), Some(2), Some(OfferDecision::Replace)),
+            ((one, 7), (two, 7), None, Some(OfferDecision::Replace)),
+            ((two, 7), (one, 7), Some(1), Some(OfferDecision::Replace)),
+            ((anonymous, 7), (anonymous, 7), Some(1), Some(OfferDecision::Resume)),
+            ((anonymous, 7), (anonymous, 8), Some(1), Some(OfferDecision::Replace)),
+        ];
+        for (current, offered, leader, expected) in table {
+            assert_eq!(
+                OfferDecision::of(current, offered, leader).ok(),
+                expected,
+                "{current:?} {offered:?} {leader:?}"
+            );
+        }
+    }
+}

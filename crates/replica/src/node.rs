@@ -1,0 +1,619 @@
+//! The Raft groups of one process, with their shared data directory and log.
+//!
+//! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, adds its groups, and
+//! then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
+//! passed on to one group.
+//!
+//! A data directory is not opened while another process uses it, or after an interrupted restore or
+//! recovery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use parking_lot::RwLock;
+use tercet_machine::{DeliveryReply, FeatureLevel, GroupId, Machine, SystemCommand};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock::WallClock;
+use crate::cluster_epoch::ClusterEpoch;
+use crate::data_dir::{
+    DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, group_dir,
+    lock_data_dir, read_only_marker, remove_marker,
+};
+use crate::disk_health::DiskHealth;
+use crate::disk_monitor::{DiskMonitor, data_dir_probe};
+use crate::errors::StartError;
+use crate::group::{
+    ExportStream, Group, GroupControl, GroupSetup, GroupStatus, Leader, MemberChange, MemberError,
+    OutboxSink, Role,
+};
+use crate::identity::{IdentityFile, NodeMetadata};
+use crate::log::{Fsync, FsyncHistogram, GroupLog, LogEngine, SegmentLog};
+use crate::net::{
+    CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GroupRouter, GrpcHandler,
+    GrpcTransport, NodeTls, ReplicationService, Request, Transport, TransportError, call,
+};
+use crate::scrub::{ScrubConfig, ScrubSchedule, ScrubStats, Scrubber};
+use crate::state::{RocksBudget, RocksRows, RowEngine, RowStoreMemory};
+use crate::store_id::StoreIds;
+use crate::ticker::Ticker;
+use crate::timers::RaftTimers;
+use crate::volume::{Volume, VolumeSpace};
+
+/// How long a node waits for a leader transfer, which normally takes a few milliseconds.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(250);
+/// A drained node keeps running, so it can wait for voters that answer slowly.
+const DRAIN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The configuration of a [`RaftNode`].
+#[derive(Clone)]
+pub struct RaftNodeConfig {
+    /// This node's id. It must not be reused after the node's data is lost.
+    pub node: u64,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Ids and addresses of the nodes of the cluster at the start, including this one.
+    pub members: BTreeMap<u64, String>,
+    /// Raft's timeouts.
+    pub timers: RaftTimers,
+    /// How long a command waits for others to share its log entry. 0, the usual value, gives the
+    /// lowest latency: only commands that are ready at the same time share an entry.
+    pub linger: Duration,
+    /// The node's wall clock.
+    pub wall: WallClock,
+    /// The certificates with which nodes authenticate each other, if any.
+    pub tls: Option<NodeTls>,
+    /// The highest feature level that this process supports: [`FeatureLevel::LATEST`], or less to
+    /// allow a downgrade.
+    pub max_feature_level: FeatureLevel,
+    /// How often and how fast stored data is checked for damage.
+    pub scrub: ScrubSchedule,
+}
+
+/// A handle to the statistics of the log's fsyncs.
+#[derive(Clone, Debug)]
+pub struct Fsyncs(Arc<FsyncHistogram>);
+
+impl Fsyncs {
+    /// The fsync that made an entry durable on this node. Returns `None` if the entry is not synced
+    /// yet, or its fsync is too old to be remembered.
+    #[must_use]
+    pub fn of(&self, group: GroupId, index: u64) -> Option<Fsync> {
+        self.0.find(group, index)
+    }
+
+    /// The durations of all fsyncs since the process started.
+    #[must_use]
+    pub fn durations(&self) -> crate::FsyncDurations {
+        self.0.durations()
+    }
+}
+
+/// All Raft groups of one process.
+pub struct RaftNode {
+    pub(crate) config: RaftNodeConfig,
+    pub(crate) metadata: NodeMetadata,
+    transport: Arc<dyn Transport>,
+    catch_up: Arc<CatchUpThrottle>,
+    router: Arc<GroupRouter>,
+    pub(crate) log: Arc<dyn LogEngine>,
+    fsync_histogram: Arc<FsyncHistogram>,
+    disk_monitor: Arc<DiskMonitor>,
+    /// The memory that the row stores of all groups share.
+    pub(crate) budget: RocksBudget,
+    groups: Arc<Groups>,
+    /// Receives the reason when the node fails. See [`Self::failed`].
+    failed: watch::Sender<Option<String>>,
+    scrubber: Scrubber,
+    _lock: File,
+}
+
+/// The open groups of this node.
+#[derive(Default)]
+struct Groups(RwLock<BTreeMap<GroupId, Arc<dyn GroupControl>>>);
+
+impl Groups {
+    fn find(&self, id: GroupId) -> Result<Arc<dyn GroupControl>, String> {
+        let group = self.0.read().get(&id).map(Arc::clone);
+        group.ok_or_else(|| format!("group {} is not open on this node", id.0))
+    }
+
+    fn all(&self) -> Vec<Arc<dyn GroupControl>> {
+        self.0.read().values().map(Arc::clone).collect()
+    }
+}
+
+impl OutboxSink for Groups {
+    fn deliver(
+        &self,
+        target: GroupId,
+        deliver: SystemCommand,
+    ) -> BoxFuture<'_, Result<DeliveryReply, String>> {
+        Box::pin(async move { self.find(target)?.deliver(target, deliver).await })
+    }
+
+    fn nodes(&self) -> BTreeMap<u64, String> {
+        let members = self
+            .find(GroupId::DIRECTORY)
+            .map(|directory| directory.status().members)
+            .unwrap_or_default();
+        members.into_iter().map(|(node, address, _)| (node, address)).collect()
+    }
+}
+
+impl RaftNode {
+    /// Locks the data directory and opens the log. Must be called within a tokio runtime.
+    pub fn open(config: RaftNodeConfig) -> Result<Self, StartError> {
+        Self::open_on(Volume::of(&config.data_dir), config)
+    }
+
+    /// As [`Self::open`]. `volume` reports the space for the data directory.
+    pub fn open_on(volume: Volume, config: RaftNodeConfig) -> Result<Self, StartError> {
+        fs::create_dir_all(&config.data_dir)?;
+        let lock = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(config.data_dir.join(LOCK))?;
+        let lock = lock_data_dir(lock)?;
+        if config.data_dir.join(RECOVERING).exists() {
+            return Err(StartError::RecoveryInterrupted);
+        }
+        if config.data_dir.join(RESTORING).exists() {
+            return Err(StartError::RestoreInterrupted);
+        }
+        check_complete(&config.data_dir)?;
+        let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
+        let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
+        let fsync_histogram = Arc::new(FsyncHistogram::default());
+        let log_dir = config.data_dir.join(LOG);
+        let log = SegmentLog::open_on(volume.clone(), &log_dir, Arc::clone(&fsync_histogram))
+            .map_err(StartError::log)?;
+        let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
+        let transport = GrpcTransport::with_identity(
+            config.tls.clone(),
+            Arc::clone(&epoch_guard),
+            Arc::clone(&store_ids),
+        );
+        config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
+        let (log, groups): (Arc<dyn LogEngine>, Arc<Groups>) = (Arc::new(log), Arc::default());
+        let (weak_groups, wall) = (Arc::downgrade(&groups), Arc::clone(&config.wall));
+        let list_groups =
+            move || weak_groups.upgrade().map_or_else(Vec::new, |groups| groups.all());
+        let scrubber = Scrubber::start(ScrubConfig {
+            log: Arc::downgrade(&log),
+            groups: Box::new(list_groups),
+            schedule: config.scrub,
+            wall,
+        });
+        let (started, timers) = (Instant::now(), config.timers);
+        // Opened again, because a clone of `lock` would hold the lock while a probe hangs.
+        let probed = File::options().write(true).open(config.data_dir.join(LOCK))?;
+        let probe = data_dir_probe(probed, Arc::downgrade(&log));
+        let disk_monitor =
+            DiskMonitor::start(timers, Ticker::new(started, timers), volume.clone(), probe);
+        Ok(Self {
+            disk_monitor,
+            router: Arc::new(GroupRouter::new(Arc::clone(&epoch_guard))),
+            metadata: NodeMetadata {
+                feature_level: config.max_feature_level,
+                record_level: identity.level_recorder(),
+                epoch_guard,
+                store_ids,
+                started,
+                volume,
+            },
+            config,
+            transport: Arc::new(transport),
+            catch_up: Arc::default(),
+            log,
+            fsync_histogram,
+            budget: RocksBudget::default(),
+            groups,
+            failed: watch::Sender::new(None),
+            scrubber,
+            _lock: lock,
+        })
+    }
+
+    /// Sets the memory of the row stores of the groups that are added afterwards.
+    #[must_use]
+    pub fn with_row_store_memory(mut self, memory: RowStoreMemory) -> Self {
+        self.budget = RocksBudget::of(memory);
+        self
+    }
+
+    /// The service that peers call. It must listen before groups are added, or starting nodes wait
+    /// for each other.
+    #[must_use]
+    pub fn service(&self) -> ReplicationService {
+        let (router, store_ids) = (Arc::clone(&self.router), Arc::clone(&self.metadata.store_ids));
+        ReplicationService::new(GrpcHandler::new(router, store_ids), self.config.tls.clone())
+    }
+
+    /// Opens a group. If it is new, all nodes become its members.
+    pub async fn add_group<M: Machine>(&self, id: GroupId) -> Result<Group<M>, StartError> {
+        self.add_group_with_members(id, self.config.members.keys().copied().collect()).await
+    }
+
+    /// Opens a group, as a member or as a non-member that forwards to the leader. `initial_members`
+    /// are the members of a new group, and must be the same on every node.
+    pub async fn add_group_with_members<M: Machine>(
+        &self,
+        id: GroupId,
+        initial_members: BTreeSet<u64>,
+    ) -> Result<Group<M>, StartError> {
+        let dir = group_dir(&self.config.data_dir, id);
+        let damaged = |error| StartError::damaged(id, &error);
+        let log = GroupLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
+        let rows = RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS)
+            .map_err(damaged)?;
+        self.open_group(id, initial_members, log, Arc::new(rows)).await
+    }
+
+    /// Call this when all groups are open. It increases the start counter of the data directory in
+    /// the background. Peers remember the counter, and from then on refuse older copies of the
+    /// directory.
+    pub fn start_serving(&self) {
+        let NodeMetadata { epoch_guard, store_ids, started, .. } = self.metadata.clone();
+        store_ids.report_to(self.failed.clone());
+        let (node, mut peers) = (self.config.node, self.config.members.clone());
+        let (groups, transport) = (Arc::downgrade(&self.groups), Arc::clone(&self.transport));
+        let ticker = Ticker::new(started, self.config.timers);
+        let count_start = async move {
+            // A directory without data may be replaced, so its counter stays 0.
+            while epoch_guard.is_blank() {
+                ticker.tick().await;
+            }
+            if let Err(error) = store_ids.count_start().await {
+                tracing::warn!(%error, "cannot increase the start counter");
+                return;
+            }
+            peers.extend(groups.upgrade().map(|groups| groups.nodes()).unwrap_or_default());
+            peers.remove(&node);
+            announce_start(node, &peers, &*transport).await;
+        };
+        let closed = self.router.wait_closed();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = count_start => {}
+                () = closed => {}
+            }
+        });
+    }
+
+    /// Requests the leadership of each group that prefers this node as its leader, once this node
+    /// has caught up. Every group has one preferred leader, so that the leaders are spread over the
+    /// nodes. Call this after [`Self::start_serving`].
+    pub fn reclaim_leadership(&self) {
+        self.groups.all().iter().for_each(|group| group.reclaim_leadership());
+    }
+
+    /// Deletes the data of a group from which this node was removed, except for its vote, and opens
+    /// the group again, so that the node can rejoin it. After an error it can be retried.
+    pub async fn reopen_group<M: Machine>(
+        &self,
+        removed: &Group<M>,
+    ) -> Result<Group<M>, StartError> {
+        let id = removed.id();
+        self.router.remove(id);
+        self.groups.0.write().remove(&id);
+        let (log, rows) =
+            removed.close_and_clear().await.map_err(|error| StartError::damaged(id, &error))?;
+        tracing::info!(group = id.0, "removed from the group; deleted the local replica");
+        self.open_group(id, BTreeSet::new(), log, rows).await
+    }
+
+    async fn open_group<M: Machine>(
+        &self,
+        id: GroupId,
+        initial_members: BTreeSet<u64>,
+        log: GroupLog,
+        rows: Arc<dyn RowEngine>,
+    ) -> Result<Group<M>, StartError> {
+        let setup = GroupSetup {
+            id,
+            node: self.config.node,
+            nodes: self.config.members.clone(),
+            initial_members,
+            timers: self.config.timers,
+            linger: self.config.linger,
+            log,
+            rows,
+            disk: Arc::clone(&self.disk_monitor),
+            transport: Arc::clone(&self.transport),
+            catch_up: Arc::clone(&self.catch_up),
+            router: Arc::clone(&self.router),
+            outbox_sink: Arc::clone(&self.groups) as Arc<dyn OutboxSink>,
+            wall: Arc::clone(&self.config.wall),
+            metadata: self.metadata.clone(),
+            is_read_only: self.config.data_dir.join(read_only_marker(id)).exists(),
+            failed: self.failed.clone(),
+        };
+        let group: Group<M> = setup.open().await?;
+        GroupControl::drain(&group, self.is_drained());
+        self.groups.0.write().insert(id, Arc::new(group.clone()));
+        Ok(group)
+    }
+
+    /// Completes with the reason when the node has failed: a write or fsync failed, so the content
+    /// of the disk is unknown, or the data directory was replaced. The process must exit at once.
+    pub async fn failed(&self) -> String {
+        let mut failed = self.failed.subscribe();
+        let reason = failed.wait_for(Option::is_some).await;
+        // Cannot fail: `self` has the sender.
+        reason.map(|reason| reason.clone()).ok().flatten().unwrap_or_default()
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub const fn node(&self) -> u64 {
+        self.config.node
+    }
+
+    /// The highest feature level that this process supports.
+    #[must_use]
+    pub const fn max_feature_level(&self) -> FeatureLevel {
+        self.config.max_feature_level
+    }
+
+    /// The status of every group on this node.
+    #[must_use]
+    pub fn status(&self) -> Vec<GroupStatus> {
+        self.groups.0.read().values().map(|group| group.status()).collect()
+    }
+
+    /// Returns the p50 and the p99 of the log's fsync times, both as upper bounds in microseconds,
+    /// and the number of fsyncs.
+    #[must_use]
+    pub fn fsyncs(&self) -> (u64, u64, u64) {
+        (
+            self.fsync_histogram.quantile_us(0.5),
+            self.fsync_histogram.quantile_us(0.99),
+            self.fsync_histogram.count(),
+        )
+    }
+
+    /// The scrub's counters since the process started.
+    #[must_use]
+    pub fn scrub_stats(&self) -> ScrubStats {
+        self.scrubber.stats()
+    }
+
+    /// Starts recording recent fsyncs, for traces.
+    pub fn watch_fsyncs(&self) {
+        self.fsync_histogram.enable_history();
+    }
+
+    /// A handle to the log's fsync statistics. It finds individual fsyncs only after
+    /// [`Self::watch_fsyncs`].
+    #[must_use]
+    pub fn recent_fsyncs(&self) -> Fsyncs {
+        Fsyncs(Arc::clone(&self.fsync_histogram))
+    }
+
+    /// Free and total bytes of the disk with the data directory, as of the last probe. Both are 0
+    /// if they are unknown.
+    #[must_use]
+    pub fn disk(&self) -> (u64, u64) {
+        let VolumeSpace { free_bytes, total_bytes, .. } = self.disk_monitor.space();
+        if total_bytes == u64::MAX { (0, 0) } else { (free_bytes, total_bytes) }
+    }
+
+    /// The health of the disk with the data directory. This does not touch the disk.
+    #[must_use]
+    pub fn disk_health(&self) -> DiskHealth {
+        self.disk_monitor.health()
+    }
+
+    /// The ids and addresses of the nodes of the cluster: the members of all groups, or the initial
+    /// members until a group has some.
+    #[must_use]
+    pub fn nodes(&self) -> BTreeMap<u64, String> {
+        let members = self.status().into_iter().flat_map(|status| status.members);
+        let nodes: BTreeMap<_, _> = members.map(|(node, address, _)| (node, address)).collect();
+        if nodes.is_empty() { self.config.members.clone() } else { nodes }
+    }
+
+    /// The time since the node was opened.
+    #[must_use]
+    pub fn uptime(&self) -> Duration {
+        self.metadata.started.elapsed()
+    }
+
+    /// The applied index of a group, and the hash of all its rows at that index.
+    pub fn state_hash(&self, id: GroupId) -> Result<(u64, Bytes), String> {
+        self.groups.find(id)?.state_hash()
+    }
+
+    /// Transfers the leadership of a group to `to`, or to the voter with the longest log among
+    /// those that answer and are not drained.
+    pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), String> {
+        self.groups.find(id)?.transfer_leader(to).await
+    }
+
+    /// Changes the members of a group that this node leads.
+    pub async fn change_member(
+        &self,
+        id: GroupId,
+        change: MemberChange,
+    ) -> Result<(), MemberError> {
+        let group = self.groups.find(id).map_err(MemberError::Invalid)?;
+        group.change_member(change).await
+    }
+
+    /// The cluster epoch as text, which identifies the last disaster recovery. Returns `None` if
+    /// the cluster was never recovered.
+    #[must_use]
+    pub fn cluster_epoch(&self) -> Option<String> {
+        let cluster_epoch = self.metadata.epoch_guard.own();
+        (cluster_epoch != ClusterEpoch::NONE).then(|| cluster_epoch.to_string())
+    }
+
+    /// Makes a recovered group writable again, durably.
+    pub fn clear_read_only(&self, id: GroupId) -> Result<(), String> {
+        let group = self.groups.find(id)?;
+        remove_marker(&self.config.data_dir, &read_only_marker(id))
+            .map_err(|error| error.to_string())?;
+        group.clear_read_only();
+        Ok(())
+    }
+
+    /// Whether an operator has drained this node, so that it leads no group.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.config.data_dir.join(DRAINED).exists()
+    }
+
+    /// Drains or undrains this node. A drained node transfers all its leaderships and takes no new
+    /// ones, even after a restart. An undrained node takes back the groups that prefer it as their
+    /// leader. After an error nothing has changed.
+    pub async fn drain(&self, is_drained: bool) -> Result<(), std::io::Error> {
+        let was_drained = self.is_drained();
+        if is_drained {
+            create_marker(&self.config.data_dir, DRAINED)?;
+        } else {
+            remove_marker(&self.config.data_dir, DRAINED)?;
+        }
+        let groups = self.groups.all();
+        groups.iter().for_each(|group| group.drain(is_drained));
+        if is_drained {
+            join_all(
+                groups.iter().map(|group| transfer_and_wait(&**group, DRAIN_TRANSFER_TIMEOUT)),
+            )
+            .await;
+        } else if was_drained {
+            self.reclaim_leadership();
+        }
+        Ok(())
+    }
+
+    /// Exports a group for a backup. If `at` is given, the group must be at that index, and the
+    /// first part of the export confirms this. `known_chunks` lists the SHA-256 hashes of the
+    /// chunks that the receiver already has. Their bytes are not sent.
+    pub fn export(
+        &self,
+        id: GroupId,
+        at: Option<u64>,
+        known_chunks: Vec<Bytes>,
+    ) -> Result<ExportStream, String> {
+        Ok(self.groups.find(id)?.export(at, known_chunks))
+    }
+
+    /// As [`Self::export`], without the files: the last part has the hash of all rows.
+    pub fn export_hash(&self, id: GroupId, at: Option<u64>) -> Result<ExportStream, String> {
+        Ok(self.groups.find(id)?.export_hash(at))
+    }
+
+    /// Pauses the writes of a group that this node leads, until [`Self::resume_writes`] or for
+    /// `at_most`. Returns the group's last index.
+    pub async fn pause_writes(&self, id: GroupId, at_most: Duration) -> Result<u64, String> {
+        self.groups.find(id)?.pause_writes(at_most).await
+    }
+
+    /// Ends a write pause, and returns the group's last index before that. The pause was
+    /// uninterrupted only if this is the index that [`Self::pause_writes`] returned.
+    pub async fn resume_writes(&self, id: GroupId) -> Result<u64, String> {
+        self.groups.find(id)?.resume_writes().await
+    }
+
+    /// Sets the handler of calls that other nodes forward to this one.
+    pub fn set_forwarded_call_handler(&self, handler: Arc<dyn ForwardedCallHandler>) {
+        self.router.set_forwarded_call_handler(handler);
+    }
+
+    /// Runs a call on another node. After the error `Unreachable` the call has not run. After
+    /// `Broken` it may have run.
+    pub async fn forward_call(
+        &self,
+        to: &Leader,
+        payload: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, TransportError> {
+        self.transport.register_peer(to.node, &to.address);
+        let payload = Request::ForwardedCall { payload }.encode(GroupId::DIRECTORY);
+        call(&*self.transport, ConnectionClass::ForwardedCall, &to.address, payload, within).await
+    }
+
+    /// The address of a group's leader, if it is known and this node is a member.
+    #[must_use]
+    pub fn leader_address(&self, id: GroupId) -> Option<String> {
+        let status = self.groups.find(id).ok()?.status();
+        let leader = status.members.into_iter().find(|(node, _, _)| Some(*node) == status.leader);
+        leader.map(|(_, address, _)| address)
+    }
+
+    /// Flushes the rows of a group and purges its log, except for the newest `kept_entries`. This
+    /// also happens automatically. A follower that needs older entries gets a snapshot.
+    pub async fn flush(&self, id: GroupId, kept_entries: u64) -> Result<(), String> {
+        self.groups.find(id)?.flush(kept_entries).await
+    }
+
+    /// Transfers all leaderships. Waits at most 250 ms, since the other nodes may be stopping too.
+    pub async fn transfer_leaderships(&self) {
+        let groups = self.groups.all();
+        join_all(groups.iter().map(|group| transfer_and_wait(&**group, TRANSFER_TIMEOUT))).await;
+    }
+
+    /// Transfers all leaderships, then stops the groups. Waits at most one second for the groups.
+    pub async fn stop(&self) {
+        self.scrubber.stop().await;
+        self.transfer_leaderships().await;
+        let groups = self.groups.all();
+        join_all(groups.iter().map(|group| async {
+            if timeout(SHUTDOWN_TIMEOUT, group.shutdown()).await.is_err() {
+                tracing::warn!("a group did not stop within {SHUTDOWN_TIMEOUT:?}");
+            }
+        }))
+        .await;
+        self.router.close();
+        self.groups.0.write().clear();
+    }
+}
+
+impl Drop for RaftNode {
+    /// Stops all writes of the store id file, because another process may lock the data directory
+    /// as soon as this node is dropped.
+    fn drop(&mut self) {
+        self.metadata.store_ids.close();
+    }
+}
+
+/// Sends the new start counter to all peers. Followers exchange no other messages, but need each
+/// other's counters to detect an old data directory after the leader is lost. A peer that is down
+/// gets the counter when it starts.
+async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dyn Transport) {
+    let calls = peers.iter().map(|(peer, address)| {
+        transport.register_peer(*peer, address);
+        let hello = Request::Hello { node }.encode(GroupId::DIRECTORY);
+        call(transport, ConnectionClass::Control, address, hello, ANNOUNCE_TIMEOUT)
+    });
+    join_all(calls).await;
+}
+
+/// Transfers the leadership, and waits for the new leader.
+async fn transfer_and_wait(group: &dyn GroupControl, within: Duration) {
+    let transferred = async {
+        if group.transfer_leader(None).await.is_ok() {
+            loop {
+                let status = group.status();
+                if status.role != Role::Leader && status.leader.is_some() {
+                    return;
+                }
+                sleep(TRANSFER_POLL_INTERVAL).await;
+            }
+        }
+    };
+    if timeout(within, transferred).await.is_err() {
+        tracing::info!("the leader transfer did not finish; an election will follow");
+    }
+}

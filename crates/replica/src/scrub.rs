@@ -1,0 +1,213 @@
+//! The scrub reads all stored data slowly in the background, to find damage before the data is
+//! needed.
+//!
+//! Otherwise damage to a message would be found only when the message is read. That may be a month
+//! later, when its other two copies may be lost too.
+//!
+//! One pass reads the closed segments of the log, and then the message bodies in each group's row
+//! store. If a log entry is damaged, the damaged bodies in it are fetched from other replicas, and
+//! the log is purged up to that entry. If a body in the row store is damaged, the replica stops, as
+//! it does when a client reads that body.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tercet_machine::GroupId;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::blocking;
+use crate::clock::WallClock;
+use crate::group::GroupControl;
+use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
+use crate::log::{LogEngine, ScrubPosition};
+use crate::state::StoreScrubStep;
+
+/// How often and how fast a node scrubs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubSchedule {
+    /// Delay from the start of the process to the first pass.
+    pub initial_delay: Duration,
+    /// Time between the starts of two passes. A longer pass delays the next one.
+    pub every: Duration,
+    /// Bytes read per second. At least 1.
+    pub bytes_per_s: u64,
+}
+
+impl Default for ScrubSchedule {
+    fn default() -> Self {
+        Self {
+            initial_delay: SCRUB_INITIAL_DELAY,
+            every: SCRUB_INTERVAL,
+            bytes_per_s: SCRUB_BYTES_PER_S,
+        }
+    }
+}
+
+impl ScrubSchedule {
+    /// The pause after reading the given number of bytes.
+    fn pause_after(&self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s.max(1))
+    }
+}
+
+/// Counters since the start of the process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubStats {
+    /// Bytes read.
+    pub bytes: u64,
+    /// How many damaged log entries and row stores were found. Damage that remains is counted again
+    /// in each pass.
+    pub damaged: u64,
+    /// When the last pass ended, in milliseconds since the Unix epoch. It is 0 until the first pass
+    /// ends.
+    pub passed_ms: u64,
+}
+
+/// What is scrubbed, and how.
+pub(crate) struct ScrubConfig {
+    pub log: Weak<dyn LogEngine>,
+    pub groups: Box<dyn Fn() -> Vec<Arc<dyn GroupControl>> + Send + Sync>,
+    pub schedule: ScrubSchedule,
+    pub wall: WallClock,
+}
+
+/// The handle of a process's scrub task. Dropping it stops the task.
+pub(crate) struct Scrubber {
+    stats: Arc<Mutex<ScrubStats>>,
+    stop: watch::Sender<bool>,
+    task: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Scrubber {
+    pub(crate) fn start(config: ScrubConfig) -> Self {
+        let (stats, stop) = (Arc::<Mutex<ScrubStats>>::default(), watch::Sender::new(false));
+        let task = ScrubTask { config, stats: Arc::clone(&stats), stop: stop.subscribe() };
+        Self { stats, stop, task: Mutex::new(Some(tokio::spawn(task.run()))) }
+    }
+
+    pub(crate) fn stats(&self) -> ScrubStats {
+        *self.stats.lock()
+    }
+
+    /// Stops the task and waits for its end.
+    pub(crate) async fn stop(&self) {
+        self.stop.send_replace(true);
+        let task = self.task.lock().take();
+        if let Some(task) = task
+            && let Err(error) = task.await
+        {
+            tracing::error!(%error, "the scrub task has panicked");
+        }
+    }
+}
+
+/// The error with which the scrub task ends when the process stops.
+struct Stopped;
+
+struct ScrubTask {
+    config: ScrubConfig,
+    stats: Arc<Mutex<ScrubStats>>,
+    stop: watch::Receiver<bool>,
+}
+
+impl ScrubTask {
+    async fn run(mut self) {
+        let mut pause = self.config.schedule.initial_delay;
+        loop {
+            if self.pause(pause).await.is_err() {
+                return;
+            }
+            let began = Instant::now();
+            if self.run_pass().await.is_err() {
+                return;
+            }
+            self.stats.lock().passed_ms = (self.config.wall)();
+            pause = self.config.schedule.every.saturating_sub(began.elapsed());
+        }
+    }
+
+    async fn pause(&mut self, time: Duration) -> Result<(), Stopped> {
+        tokio::select! {
+            // A closed channel also means that the process stops.
+            _ = self.stop.wait_for(|is_stopped| *is_stopped) => Err(Stopped),
+            () = sleep(time) => Ok(()),
+        }
+    }
+
+    /// Counts bytes that were read, and pauses to limit the rate.
+    async fn count_and_throttle(&mut self, bytes: u64) -> Result<(), Stopped> {
+        self.stats.lock().bytes += bytes;
+        self.pause(self.config.schedule.pause_after(bytes)).await
+    }
+
+    async fn run_pass(&mut self) -> Result<(), Stopped> {
+        let mut next_start = Some(ScrubPosition::default());
+        while let Some(from) = next_start {
+            let log = self.config.log.upgrade().ok_or(Stopped)?;
+            let step = run_blocking(move || log.scrub(from, SCRUB_STEP_BYTES)).await?;
+            if !step.damaged.is_empty() {
+                self.report_damage(step.damaged).await?;
+            }
+            next_start = step.next;
+            self.count_and_throttle(step.bytes).await?;
+        }
+        for group in (self.config.groups)() {
+            let mut next_start = Some(0);
+            while let Some(from) = next_start {
+                let store = Arc::clone(&group);
+                let step = run_blocking(move || store.scrub_store(from, SCRUB_STEP_BYTES)).await?;
+                let step = step.unwrap_or_else(|error| {
+                    let id = group.status().group.0;
+                    tracing::error!(group = id, error, "a stored body is damaged");
+                    self.stats.lock().damaged += 1;
+                    StoreScrubStep::default()
+                });
+                next_start = step.next;
+                self.count_and_throttle(step.bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports damaged log entries to their groups.
+    async fn report_damage(&self, damaged: Vec<(GroupId, u64)>) -> Result<(), Stopped> {
+        self.stats.lock().damaged += damaged.len() as u64;
+        let mut by_group: BTreeMap<GroupId, BTreeSet<u64>> = BTreeMap::new();
+        for (group, entry) in damaged {
+            by_group.entry(group).or_default().insert(entry);
+        }
+        for group in (self.config.groups)() {
+            let id = group.status().group;
+            let Some(entries) = by_group.remove(&id) else { continue };
+            if let Err(error) = run_blocking(move || group.on_damaged_entries(&entries)).await? {
+                tracing::error!(group = id.0, error, "bodies in damaged entries cannot be checked");
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Stopped> {
+    blocking::run_blocking(work).await.map_err(|_| Stopped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_limit_the_rate() {
+        let schedule = ScrubSchedule { bytes_per_s: 1024, ..ScrubSchedule::default() };
+        for (bytes, pause_ms) in [(0, 0), (512, 500), (1024, 1000), (10 * 1024, 10_000)] {
+            assert_eq!(schedule.pause_after(bytes), Duration::from_millis(pause_ms), "{bytes}");
+        }
+        let slowest = ScrubSchedule { bytes_per_s: 0, ..schedule };
+        assert_eq!(slowest.pause_after(2), Duration::from_secs(2), "at least one byte a second");
+    }
+}

@@ -1,0 +1,437 @@
+//! A cluster of simulated nodes with one Raft group, and the node faults that can be injected.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_machine::{GroupId, Machine, RequestId};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::failing_storage::{FailingLog, FailingRows};
+use super::network::{SimulatedNetwork, SimulatedTransport};
+use super::outbox_network::OutboxNetwork;
+use crate::clock::WallClock;
+use crate::disk_monitor::DiskMonitor;
+use crate::errors::StartError;
+use crate::group::{
+    Applied, Group, GroupControl as _, GroupSetup, MemberChange, MemberError, OutboxSink,
+    ProposeError, ReadError, View,
+};
+use crate::identity::NodeMetadata;
+use crate::log::{GroupLog, MemoryDisk, MemoryLog, RowsFile};
+use crate::net::GroupRouter;
+use crate::rng;
+use crate::state::MemoryRows;
+use crate::ticker::Ticker;
+use crate::timers::RaftTimers;
+use crate::volume::Volume;
+
+/// The wall time at the start of a simulation, in milliseconds since the Unix epoch.
+const START_WALL_MS: i64 = 1_700_000_000_000;
+
+/// Parameters of a simulated cluster.
+pub struct ClusterSpec {
+    /// The cluster's only group.
+    pub group: GroupId,
+    /// Seed of all random choices.
+    pub seed: u64,
+    /// Nodes `1..=members` are the initial members.
+    pub members: u64,
+    /// Number of further nodes. They are empty and down until [`SimulatedCluster::restart`].
+    pub spares: u64,
+    /// Carries outbox records between clusters.
+    pub outbox_network: Arc<OutboxNetwork>,
+}
+
+/// Simulated nodes. The disk and the clock of a node survive its restarts.
+pub struct SimulatedCluster<M: Machine> {
+    group: GroupId,
+    members: u64,
+    outbox_network: Arc<OutboxNetwork>,
+    network: Arc<SimulatedNetwork>,
+    nodes: BTreeMap<u64, SimulatedNode<M>>,
+    started: Instant,
+}
+
+struct SimulatedNode<M: Machine> {
+    disk: Arc<MemoryDisk>,
+    is_disk_nearly_full: Arc<AtomicBool>,
+    timers: Mutex<RaftTimers>,
+    is_log_failing: Arc<AtomicBool>,
+    are_rows_failing: Arc<AtomicBool>,
+    panics_on_write: Arc<AtomicBool>,
+    failed: watch::Sender<Option<String>>,
+    clock_offset_ms: Arc<AtomicI64>,
+    running: Mutex<Option<Group<M>>>,
+}
+
+/// What fails in a crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CrashScope {
+    Process,
+    Host,
+}
+
+impl<M: Machine> SimulatedCluster<M> {
+    /// Starts a cluster of `count` nodes with group 1. Fails if a node does not start.
+    pub async fn start(seed: u64, count: u64) -> Result<Self, StartError> {
+        let outbox_network = Arc::new(OutboxNetwork::new(seed));
+        Self::start_with(ClusterSpec {
+            group: GroupId(1),
+            seed,
+            members: count,
+            spares: 0,
+            outbox_network,
+        })
+        .await
+    }
+
+    /// Starts the initial members and waits for a leader. Also seeds this thread's random number
+    /// generator. Fails if a node does not start.
+    pub async fn start_with(spec: ClusterSpec) -> Result<Self, StartError> {
+        rng::seed_thread(spec.seed);
+        let node = || SimulatedNode {
+            disk: Arc::default(),
+            is_disk_nearly_full: Arc::default(),
+            timers: Mutex::default(),
+            is_log_failing: Arc::default(),
+            are_rows_failing: Arc::default(),
+            panics_on_write: Arc::default(),
+            failed: watch::Sender::new(None),
+            clock_offset_ms: Arc::default(),
+            running: Mutex::new(None),
+        };
+        let cluster = Self {
+            group: spec.group,
+            members: spec.members,
+            outbox_network: spec.outbox_network,
+            network: Arc::new(SimulatedNetwork::new(spec.seed)),
+            nodes: (1..=spec.members + spec.spares).map(|id| (id, node())).collect(),
+            started: Instant::now(),
+        };
+        futures::future::try_join_all((1..=spec.members).map(|node| cluster.restart(node))).await?;
+        while cluster.leader().is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(cluster)
+    }
+
+    /// The network between the nodes, for fault injection.
+    #[must_use]
+    pub fn network(&self) -> &SimulatedNetwork {
+        &self.network
+    }
+
+    /// Milliseconds since the Unix epoch, without any node's clock skew.
+    #[must_use]
+    pub fn true_time_ms(&self) -> u64 {
+        wall_time_ms(self.started, 0)
+    }
+
+    /// Moves a node's wall clock forward or back.
+    pub fn jump_clock(&self, node: u64, by_ms: i64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.clock_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes all clock skew.
+    pub fn reset_clocks(&self) {
+        for node in self.nodes.values() {
+            node.clock_offset_ms.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Kills a node's process and drops its unsynced writes. The host stays up, so peers notice the
+    /// closed connections at once.
+    pub async fn kill(&self, node: u64) {
+        self.crash(node, CrashScope::Process, MemoryDisk::cut_power).await;
+    }
+
+    /// Like [`Self::kill`], with a torn write: the first `written_percent` of the unsynced changes
+    /// reach the disk.
+    pub async fn kill_during_write(&self, node: u64, written_percent: usize) {
+        self.crash(node, CrashScope::Process, |disk| disk.tear_write(written_percent)).await;
+    }
+
+    /// Like [`Self::kill`], but the host is down too, so peers notice it only by a timeout.
+    pub async fn kill_host(&self, node: u64) {
+        self.crash(node, CrashScope::Host, MemoryDisk::cut_power).await;
+    }
+
+    async fn crash(&self, node: u64, scope: CrashScope, cut_power: impl FnOnce(&MemoryDisk)) {
+        let Some(state) = self.nodes.get(&node) else { return };
+        let Some(group) = state.running.lock().take() else { return };
+        cut_power(&state.disk);
+        state.disk.set_hanging(false);
+        self.outbox_network.unregister(self.group, node);
+        self.network.disconnect(node, scope == CrashScope::Host);
+        group.shutdown().await;
+    }
+
+    /// Makes every fsync of a running node wait until [`Self::repair_disk`], or until the node is
+    /// killed.
+    pub fn hang_disk(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node).filter(|node| node.running.lock().is_some()) {
+            node.disk.set_hanging(true);
+        }
+    }
+
+    /// Makes a node's disk nearly full until [`Self::repair_disk`]. Writes still succeed.
+    pub fn fill_disk(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.is_disk_nearly_full.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the timers with which a node starts from now on.
+    pub fn set_timers(&self, node: u64, timers: RaftTimers) {
+        if let Some(node) = self.nodes.get(&node) {
+            *node.timers.lock() = timers;
+        }
+    }
+
+    /// Makes every fsync of a node's log fail until [`Self::repair_disk`].
+    pub fn fail_log_writes(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.is_log_failing.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes every commit to a node's row store fail until [`Self::repair_disk`].
+    pub fn fail_row_writes(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.are_rows_failing.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Corrupts every `nth` committed entry on a node's disk. Cached entries stay intact.
+    pub fn corrupt_entries(&self, node: u64, nth: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.disk.corrupt_entries(nth.max(1));
+        }
+    }
+
+    /// Ends a node's disk faults. A node that has already failed still needs a restart.
+    pub fn repair_disk(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.is_log_failing.store(false, Ordering::Relaxed);
+            node.are_rows_failing.store(false, Ordering::Relaxed);
+            node.is_disk_nearly_full.store(false, Ordering::Relaxed);
+            node.disk.set_hanging(false);
+            node.disk.repair();
+        }
+    }
+
+    /// The fatal error that the node has reported, if any.
+    #[must_use]
+    pub fn failure(&self, node: u64) -> Option<String> {
+        self.nodes.get(&node).and_then(|node| node.failed.borrow().clone())
+    }
+
+    /// Drops the newest `entries` synced entries from a stopped node's disk. No cluster survives
+    /// this on a majority; tests use it to prove that their checker detects lost writes.
+    pub fn lose_synced_entries(&self, node: u64, entries: usize) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.disk.lose_synced_entries(entries);
+        }
+    }
+
+    /// Saves the synced contents of a node's disk for [`Self::swap_disk_with_backup`].
+    pub fn back_up_disk(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.disk.back_up();
+        }
+    }
+
+    /// Rolls a stopped node's disk back to its backup. A second call undoes that.
+    pub fn swap_disk_with_backup(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.disk.swap_with_backup();
+        }
+    }
+
+    /// Makes the node's next log write panic, as a bug would.
+    pub fn panic_on_next_write(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.panics_on_write.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn monitor_disk(&self, node: u64, state: &SimulatedNode<M>) -> Arc<DiskMonitor> {
+        let (network, disk) = (Arc::clone(&self.network), Arc::clone(&state.disk));
+        let is_nearly_full = Arc::clone(&state.is_disk_nearly_full);
+        let volume = Volume::from_fn(move || {
+            let total_bytes = 1 << 40;
+            (if is_nearly_full.load(Ordering::Relaxed) { 0 } else { total_bytes }, total_bytes)
+        });
+        let timers = *state.timers.lock();
+        let probe = move || {
+            let (delay, disk) = (network.fsync_delay(node), Arc::clone(&disk));
+            futures::FutureExt::boxed(async move {
+                tokio::time::sleep(delay).await;
+                disk.wait_while_hanging().await;
+                Ok(())
+            })
+        };
+        let ticker = Ticker::new(Instant::now(), timers);
+        DiskMonitor::start(timers, ticker, volume, Box::new(probe))
+    }
+
+    /// Starts a node from its disk. Does nothing if the node is running.
+    pub async fn restart(&self, node: u64) -> Result<(), StartError> {
+        let Some(state) = self.nodes.get(&node).filter(|state| state.running.lock().is_none())
+        else {
+            return Ok(());
+        };
+        state.failed.send_replace(None);
+        let router = Arc::new(GroupRouter::default());
+        self.network.connect(node, Arc::clone(&router));
+        let network = Arc::clone(&self.network);
+        let (started, clock_offset_ms) = (self.started, Arc::clone(&state.clock_offset_ms));
+        let wall: WallClock =
+            Arc::new(move || wall_time_ms(started, clock_offset_ms.load(Ordering::Relaxed)));
+        let inner = MemoryLog::open(Arc::clone(&state.disk), move || network.fsync_latency(node));
+        let (is_failing, panics_on_write) =
+            (Arc::clone(&state.is_log_failing), Arc::clone(&state.panics_on_write));
+        let engine = Arc::new(FailingLog { inner, is_failing, panics_on_write });
+        let log = GroupLog::open(self.group, engine)
+            .map_err(|error| StartError::damaged(self.group, &error))?;
+        let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.group))
+            .map_err(|error| StartError::damaged(self.group, &error))?;
+        let timers = *state.timers.lock();
+        let setup = GroupSetup {
+            id: self.group,
+            node,
+            nodes: (1..=self.members).map(|node| (node, node.to_string())).collect(),
+            initial_members: (1..=self.members).collect(),
+            timers,
+            disk: self.monitor_disk(node, state),
+            linger: Duration::ZERO,
+            log,
+            rows: Arc::new(FailingRows {
+                inner: rows,
+                is_failing: {
+                    let is_failing = Arc::clone(&state.are_rows_failing);
+                    Box::new(move || is_failing.load(Ordering::Relaxed))
+                },
+            }),
+            transport: Arc::new(SimulatedTransport { node, network: Arc::clone(&self.network) }),
+            catch_up: Arc::default(),
+            router,
+            outbox_sink: Arc::clone(&self.outbox_network) as Arc<dyn OutboxSink>,
+            wall,
+            metadata: NodeMetadata::latest(),
+            is_read_only: false,
+            failed: state.failed.clone(),
+        };
+        match setup.open().await {
+            Ok(group) => {
+                self.outbox_network.register(self.group, node, Arc::new(group.clone()));
+                *state.running.lock() = Some(group);
+                Ok(())
+            }
+            Err(error) => {
+                let is_host_down = false;
+                self.network.disconnect(node, is_host_down);
+                Err(error)
+            }
+        }
+    }
+
+    /// The ids of the running nodes.
+    #[must_use]
+    pub fn running(&self) -> Vec<u64> {
+        self.nodes
+            .iter()
+            .filter(|(_, state)| state.running.lock().is_some())
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    /// The group on a node; `None` if the node is down.
+    #[must_use]
+    pub fn group(&self, node: u64) -> Option<Group<M>> {
+        self.nodes.get(&node).and_then(|state| state.running.lock().clone())
+    }
+
+    /// The running node with the lowest id that considers itself the leader. It may have been
+    /// deposed already.
+    #[must_use]
+    pub fn leader(&self) -> Option<u64> {
+        self.nodes
+            .keys()
+            .copied()
+            .find(|node| self.group(*node).is_some_and(|group| group.is_leader()))
+    }
+
+    /// Transfers leadership away from `node`.
+    pub async fn transfer_leader(&self, node: u64) -> Result<(), String> {
+        self.group(node).ok_or("the node is down")?.transfer_leader(None).await
+    }
+
+    /// Flushes a node's rows and purges all but the newest `retained` log entries. Followers that
+    /// need older entries get a snapshot.
+    pub async fn flush(&self, node: u64, retained: u64) -> Result<(), String> {
+        self.group(node).ok_or("the node is down")?.flush(retained).await
+    }
+
+    /// Submits a membership change to the current leader.
+    pub async fn change_member(&self, change: MemberChange) -> Result<(), MemberError> {
+        let leader = self.leader().and_then(|leader| self.group(leader));
+        leader.ok_or(MemberError::NotLeader)?.change_member(change).await
+    }
+
+    /// Keeps a running node from campaigning.
+    pub fn drain(&self, node: u64) {
+        self.group(node).inspect(|group| group.drain(true));
+    }
+
+    /// The address of a node, for [`Self::change_member`].
+    #[must_use]
+    pub fn address(node: u64) -> String {
+        node.to_string()
+    }
+
+    /// Proposes through `node`, which forwards to the leader. Fails with `NotApplied` if `node` is
+    /// down.
+    pub async fn propose(
+        &self,
+        node: u64,
+        request: RequestId,
+        command: &M::Command,
+        deadline: Duration,
+    ) -> Result<Applied<M::Reply>, ProposeError> {
+        let group = self
+            .group(node)
+            .ok_or_else(|| ProposeError::NotApplied("the node is down".to_owned()))?;
+        group.propose_via_leader(request, command, deadline).await
+    }
+
+    /// Runs a linearizable read on `node`, which must be the leader.
+    pub async fn read<T>(
+        &self,
+        node: u64,
+        read: impl Fn(&View<'_, M>) -> T,
+    ) -> Result<T, ReadError> {
+        let group =
+            self.group(node).ok_or_else(|| ReadError::Stopped("the node is down".to_owned()))?;
+        group.read(read).await
+    }
+
+    /// The applied index and the state hash of every running node.
+    #[must_use]
+    pub fn state_hashes(&self) -> Vec<(u64, Bytes)> {
+        let groups = self.nodes.keys().filter_map(|node| self.group(*node));
+        groups.filter_map(|group| Group::state_hash(&group).ok()).collect()
+    }
+}
+
+fn wall_time_ms(started: Instant, offset_ms: i64) -> u64 {
+    let elapsed = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
+    u64::try_from(START_WALL_MS.saturating_add(elapsed).saturating_add(offset_ms)).unwrap_or(0)
+}

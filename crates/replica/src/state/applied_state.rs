@@ -1,0 +1,391 @@
+//! The applied state of a group: its state machine and its rows (key-value pairs). The apply loop
+//! changes it, and all readers use it. The state machine runs inside a [`Host`], which adds client
+//! sessions and the outbox.
+//!
+//! This file also decides how much of the log is kept. Message bodies stay in the log entries that
+//! brought them, and are called live while a row refers to them. Before the log is purged, live
+//! bodies are relocated, that is, copied into the row store.
+//!
+//! The apply loop and Raft use it through the trait [`Applier`], so that they are compiled once and
+//! not for each state machine.
+
+use std::any::Any;
+use std::io;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tercet_machine::{
+    AppliedBatch, FeatureLevel, GroupId, HaltReason, Halted, Host, LoadError, LogIndex, Machine,
+    Rows, TimestampMs,
+};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::change_listener::ChangeListener;
+use super::engine::{Position, RowEngine};
+use super::snapshot::SnapshotData;
+use crate::blocking::run_in_place;
+use crate::codec;
+use crate::identity::NodeMetadata;
+use crate::limits::{
+    KEPT_SEGMENTS, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, MAX_APPLY_LOCK_WAIT,
+    MAX_LOG_RETENTION_FACTOR,
+};
+use crate::log::GroupLog;
+use crate::raft_types::{Answers, Entry, SnapshotMeta, StoredMembership};
+use crate::volume::LogSizes;
+
+/// The state machine of a group with its rows.
+///
+/// Invariant: while `host` is locked for reading, host and rows have applied the same entries.
+pub(crate) struct AppliedState<M: Machine> {
+    pub host: RwLock<Host<M>>,
+    progress: ApplyProgress,
+}
+
+impl<M: Machine> Deref for AppliedState<M> {
+    type Target = ApplyProgress;
+
+    fn deref(&self) -> &ApplyProgress {
+        &self.progress
+    }
+}
+
+/// The part of the state that does not depend on the state machine.
+pub(crate) struct ApplyProgress {
+    pub group: GroupId,
+    pub rows: Arc<dyn RowEngine>,
+    pub position: Mutex<Position>,
+    /// The entry that could not be applied and has halted the group.
+    pub halted: Mutex<Option<Halted>>,
+    /// Notified when the group halts.
+    pub on_halt: Notify,
+    pub metadata: NodeMetadata,
+    /// The group's feature level.
+    pub feature_level: AtomicU32,
+    /// Log bytes that were applied since the last flush of rows.
+    pub unflushed_bytes: AtomicU64,
+    /// No flushed row needs the body of an entry up to this one, so the log can be purged up to it.
+    pub relocated_index: AtomicU64,
+    /// A request to the next flush: relocate the bodies of all entries into the store, except for
+    /// this many newest entries. `u64::MAX` means that there is no request.
+    pub max_unrelocated: AtomicU64,
+    /// The index of the last applied entry.
+    pub applied_index: watch::Sender<u64>,
+    /// When this node last applied an entry that set the time of the state machine. It is changed
+    /// only while the host is locked.
+    time_updated: Mutex<Instant>,
+    /// Notified when the outbox has records.
+    pub outbox_ready: Notify,
+    pub change_listener: OnceLock<Arc<dyn ChangeListener>>,
+    /// Whether the node has left the group, so that nothing more is applied. It is set only while
+    /// the host is locked.
+    is_stopped: AtomicBool,
+}
+
+impl ApplyProgress {
+    fn notify_changes(&self, rows: Option<&Rows>) {
+        if let (Some(listener), Some(rows)) = (self.change_listener.get(), rows) {
+            rows.changes().for_each(|(key, _)| listener.on_row_change(key));
+        }
+    }
+
+    /// Reports to the change listener that any row can have changed.
+    pub(crate) fn notify_reset(&self) {
+        if let Some(listener) = self.change_listener.get() {
+            listener.on_reset();
+        }
+    }
+
+    /// The entry at which the group is halted.
+    pub(crate) fn halted_at(&self) -> Option<LogIndex> {
+        self.halted.lock().as_ref().map(|halted| halted.index)
+    }
+
+    fn halt(&self, halted: Halted) {
+        tracing::error!(
+            group = self.group.0,
+            index = halted.index.0,
+            reason = %halted.reason,
+            "the group is halted: a committed entry cannot be applied"
+        );
+        *self.halted.lock() = Some(halted);
+        self.on_halt.notify_one();
+        self.notify_reset();
+    }
+
+    fn check_running(&self) -> io::Result<()> {
+        if self.is_stopped.load(Ordering::Relaxed) {
+            Err(io::Error::other("this node has left the group"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl<M: Machine> AppliedState<M> {
+    /// Loads the state machine from its rows.
+    pub(crate) fn load(
+        group: GroupId,
+        rows: Arc<dyn RowEngine>,
+        metadata: NodeMetadata,
+    ) -> Result<Self, LoadError> {
+        let position = rows.position()?;
+        let host = Host::load(group, &*rows, metadata.feature_level)?;
+        let applied_index = position.applied.as_ref().map_or(0, |id| id.index);
+        let progress = ApplyProgress {
+            group,
+            feature_level: AtomicU32::new(host.feature_level().0),
+            metadata,
+            rows,
+            position: Mutex::new(position),
+            halted: Mutex::new(None),
+            on_halt: Notify::new(),
+            unflushed_bytes: AtomicU64::new(0),
+            relocated_index: AtomicU64::new(0),
+            max_unrelocated: AtomicU64::new(u64::MAX),
+            applied_index: watch::Sender::new(applied_index),
+            time_updated: Mutex::new(Instant::now()),
+            outbox_ready: Notify::new(),
+            change_listener: OnceLock::new(),
+            is_stopped: AtomicBool::new(false),
+        };
+        Ok(Self { host: RwLock::new(host), progress })
+    }
+
+    /// Locks the host for reading, between two batches. If the wait takes long, the runtime moves
+    /// the other tasks of this thread to another one.
+    pub(crate) fn read_host(&self) -> RwLockReadGuard<'_, Host<M>> {
+        self.host
+            .try_read_for(MAX_APPLY_LOCK_WAIT)
+            .unwrap_or_else(|| run_in_place(|| self.host.read()))
+    }
+
+    /// As [`Self::read_host`], for changes.
+    fn write_host(&self) -> RwLockWriteGuard<'_, Host<M>> {
+        self.host
+            .try_write_for(MAX_APPLY_LOCK_WAIT)
+            .unwrap_or_else(|| run_in_place(|| self.host.write()))
+    }
+
+    /// The time of the last applied entry, plus the time since it was applied here.
+    pub(crate) fn machine_time(&self) -> TimestampMs {
+        let host = self.read_host();
+        let elapsed = self.time_updated.lock().elapsed().as_millis();
+        host.now().plus(u64::try_from(elapsed).unwrap_or(u64::MAX))
+    }
+
+    /// Applies a batch. If the state machine panics, it is loaded again from its rows, and the
+    /// inner error is a halt at the first entry of the batch. The outer error is a failure of the
+    /// store.
+    fn apply_batch(
+        &self,
+        host: &mut Host<M>,
+        entries: &[(LogIndex, Bytes)],
+    ) -> io::Result<Result<AppliedBatch, Halted>> {
+        // `AssertUnwindSafe` holds: after a panic the host is reloaded before anything reads it.
+        let result = catch_unwind(AssertUnwindSafe(|| host.apply(entries, &*self.rows)));
+        let panic = match result {
+            Ok(result) => return result.map(Ok).map_err(io::Error::other),
+            Err(panic) => panic,
+        };
+        self.reload(host)?;
+        let index = entries.first().map_or(LogIndex(0), |(index, _)| *index);
+        Ok(Err(Halted { index, reason: HaltReason::Panicked(panic_message(&*panic)) }))
+    }
+
+    fn reload(&self, host: &mut Host<M>) -> io::Result<()> {
+        *host = Host::load(self.group, &*self.rows, self.metadata.feature_level)
+            .map_err(io::Error::other)?;
+        Ok(())
+    }
+
+    fn apply_one_by_one(&self, entries: Vec<Entry>) -> io::Result<Vec<Answers>> {
+        let mut answers = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let answer = self.apply(vec![entry])?;
+            if answer.is_empty() {
+                break;
+            }
+            answers.extend(answer);
+        }
+        Ok(answers)
+    }
+
+    /// Stops applying entries. Raft's task may still run for a while.
+    pub(crate) fn stop_applying(&self) {
+        let _host = self.write_host();
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What the apply loop needs of a group.
+pub(crate) trait Applier: Deref<Target = ApplyProgress> + Send + Sync + 'static {
+    /// Applies a batch and commits it. Returns the answers for each entry. If there are fewer
+    /// answers than entries, the group is halted at the next entry.
+    fn apply(&self, entries: Vec<Entry>) -> io::Result<Vec<Answers>>;
+
+    /// Replaces the state by a snapshot. A halted group stays halted.
+    fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()>;
+}
+
+impl<M: Machine> Applier for AppliedState<M> {
+    fn apply(&self, entries: Vec<Entry>) -> io::Result<Vec<Answers>> {
+        let commands: Vec<(LogIndex, Bytes)> = entries.iter().filter_map(commands_of).collect();
+        let mut host = self.write_host();
+        self.check_running()?;
+        let batch = match commands.is_empty() {
+            true => None,
+            false => match self.apply_batch(&mut host, &commands)? {
+                Ok(batch) => Some(batch),
+                // One of the entries causes a panic. Those before it can be applied.
+                Err(_) if entries.len() > 1 => {
+                    drop(host);
+                    return self.apply_one_by_one(entries);
+                }
+                Err(halted) => {
+                    self.halt(halted);
+                    return Ok(Vec::new());
+                }
+            },
+        };
+        self.record_feature_level(host.feature_level())?;
+        if batch.is_some() {
+            *self.time_updated.lock() = Instant::now();
+        }
+        let (rows, answers, halted) = match batch {
+            Some(AppliedBatch { rows, answers, halted }) => (Some(rows), answers, halted),
+            None => (None, Vec::new(), None),
+        };
+        let (mut position, mut bytes) = (self.position.lock().clone(), 0);
+        let (mut replies, mut answers) = (Vec::with_capacity(entries.len()), answers.into_iter());
+        for entry in entries {
+            if halted.as_ref().is_some_and(|halted| entry.log_id.index >= halted.index.0) {
+                break;
+            }
+            bytes += codec::payload_bytes(&entry) as u64;
+            position.applied = Some(entry.log_id);
+            replies.push(match entry.payload {
+                EntryPayload::Normal(_) => Answers(answers.next().unwrap_or_default()),
+                EntryPayload::Blank => Answers::default(),
+                EntryPayload::Membership(membership) => {
+                    position.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    Answers::default()
+                }
+            });
+        }
+        if !replies.is_empty() {
+            self.notify_changes(rows.as_ref());
+            self.rows.commit(rows, &commands, &position).map_err(io::Error::other)?;
+        }
+        if let Some(halted) = halted {
+            self.halt(halted);
+        }
+        self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.applied_index.send_replace(position.applied.as_ref().map_or(0, |id| id.index));
+        if host.has_outbox_records() {
+            self.outbox_ready.notify_one();
+        }
+        *self.position.lock() = position;
+        Ok(replies)
+    }
+
+    fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()> {
+        let mut host = self.write_host();
+        self.check_running()?;
+        self.notify_reset();
+        self.rows.install(snapshot).map_err(io::Error::other)?;
+        self.reload(&mut host)?;
+        *self.time_updated.lock() = Instant::now();
+        self.record_feature_level(host.feature_level())?;
+        let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
+        *self.position.lock() =
+            Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
+        self.relocated_index.fetch_max(index, Ordering::Relaxed);
+        self.applied_index.send_replace(index);
+        Ok(())
+    }
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    text.or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "no message".to_owned())
+}
+
+fn commands_of(entry: &Entry) -> Option<(LogIndex, Bytes)> {
+    let EntryPayload::Normal(payload) = &entry.payload else { return None };
+    Some((LogIndex(entry.log_id.index), payload.bytes().clone()))
+}
+
+impl ApplyProgress {
+    /// The group's feature level.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.feature_level.load(Ordering::Relaxed))
+    }
+
+    /// Stores a new feature level in the data directory, before rows of that level are written.
+    pub(crate) fn record_feature_level(&self, level: FeatureLevel) -> io::Result<()> {
+        if level > self.feature_level() {
+            (self.metadata.record_level)(level)?;
+            self.feature_level.store(level.0, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The sizes that the log should have, or `None` if the live bodies are not counted yet.
+    fn log_sizes(&self, log: &GroupLog) -> Option<LogSizes> {
+        let live_bytes = self.rows.live_log_bytes()?;
+        Some(self.metadata.volume.space().log_sizes(log.shared_bytes(), live_bytes))
+    }
+
+    /// The last entry that need not be kept; 0 if there is none.
+    pub(crate) fn retention_index(&self, log: &GroupLog) -> u64 {
+        let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.kept);
+        log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT).unwrap_or(0)
+    }
+
+    /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
+    pub(crate) fn purge_limit_index(&self, log: &GroupLog) -> u64 {
+        let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.limit);
+        log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
+    }
+
+    /// Whether the log is kept for a backup or a snapshot that reads it. On a nearly full volume
+    /// the space is needed more.
+    pub(crate) fn is_log_held(&self, log: &GroupLog) -> bool {
+        log.has_purge_hold() && !self.metadata.volume.space().is_nearly_full()
+    }
+
+    /// The entry up to which bodies should be relocated now, so that old entries can be purged.
+    /// Returns `None` unless the log is too long.
+    pub(crate) fn relocation_index(&self, log: &GroupLog) -> Option<u64> {
+        let sizes = self.log_sizes(log).filter(|_| !self.is_log_held(log))?;
+        let relocated = self.relocated_index.load(Ordering::Relaxed);
+        let max_entries = LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK;
+        log.last_index_before_tail(sizes.relocate_above, max_entries)
+            .filter(|excess| *excess > relocated)?;
+        let wanted = log.last_index_before_tail(sizes.kept, LOG_ENTRIES_KEPT)?;
+        let affordable = log.last_index_before_tail(sizes.min_unrelocated, u64::MAX)?;
+        Some(wanted.min(affordable)).filter(|index| *index > relocated)
+    }
+
+    /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
+    /// damaged, and also if the live bodies are not counted yet or are too many to copy at once.
+    pub(crate) fn damaged_purge_index(&self, log: &GroupLog) -> Option<u64> {
+        let damaged = log.damaged()?;
+        let space = self.metadata.volume.space();
+        let max_bytes = space.copy_room().min(KEPT_SEGMENTS * space.segment_bytes());
+        self.rows.live_log_bytes().is_some_and(|live| live <= max_bytes).then_some(damaged)
+    }
+
+    /// Whether the bytes of live bodies must be counted before the log can be purged.
+    pub(crate) fn needs_live_count(&self) -> bool {
+        self.rows.live_log_bytes().is_none()
+    }
+}

@@ -1,0 +1,92 @@
+//! Reads message bodies. A body is either in the Raft log, where an entry of the body index locates
+//! it, or in the row store. Recent changes to both are in the memtables.
+//!
+//! A body can move from the log to the store while it is read, so both are searched before it
+//! counts as missing. A damaged body is quarantined, that is, listed for repair from another
+//! replica.
+
+use bytes::Bytes;
+use tercet_machine::{BodyRef, StoreFailure};
+
+use super::bodies::BodyIndexEntry;
+use super::body_index;
+use super::body_relocation::read_log_body;
+use super::memtable::BodyState;
+use super::rocks::RocksRows;
+use super::tables::{BODIES, failed, family, read_options};
+
+impl RocksRows {
+    /// The index entry of a body. Returns `None` if the body is not in the log.
+    pub(super) fn index_entry(
+        &self,
+        body: BodyRef,
+    ) -> Result<Option<BodyIndexEntry>, StoreFailure> {
+        match self.store.memtables.body(body) {
+            Some(BodyState::InLog(entry)) => Ok(Some(entry)),
+            Some(BodyState::Stored(_) | BodyState::Dropped) => Ok(None),
+            None => body_index::find(&self.db(), body),
+        }
+    }
+
+    /// As [`Self::index_entry`], for many bodies. Bodies with adjacent ids are looked up together.
+    pub(super) fn index_entries(
+        &self,
+        bodies: &[BodyRef],
+    ) -> Result<Vec<Option<BodyIndexEntry>>, StoreFailure> {
+        let in_memtables: Vec<Option<BodyState>> =
+            bodies.iter().map(|body| self.store.memtables.body(*body)).collect();
+        let flushed = bodies.iter().zip(&in_memtables).filter(|(_, state)| state.is_none());
+        let flushed = flushed.map(|(body, _)| *body);
+        let mut flushed = body_index::find_many(&self.db(), flushed)?.into_iter();
+        let entry = |state: Option<BodyState>| match state {
+            Some(BodyState::InLog(entry)) => Some(entry),
+            Some(BodyState::Stored(_) | BodyState::Dropped) => None,
+            None => flushed.next().flatten(),
+        };
+        Ok(in_memtables.into_iter().map(entry).collect())
+    }
+
+    /// A body that is in the store, and not in the log.
+    pub(super) fn stored_body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
+        match self.store.memtables.body(body) {
+            Some(BodyState::Stored(bytes)) => return Ok(Some(bytes)),
+            Some(BodyState::Dropped) => return Ok(None),
+            Some(BodyState::InLog(_)) | None => {}
+        }
+        let db = self.db();
+        let bytes = db.get_cf_opt(family(&db, BODIES)?, body.0.to_be_bytes(), &read_options());
+        Ok(bytes.map_err(failed)?.map(Bytes::from))
+    }
+
+    /// Reads a body. Calls `quarantine` before it returns an error that a repair can remove.
+    pub(super) fn read_body(
+        &self,
+        body: BodyRef,
+        quarantine: impl FnOnce(BodyIndexEntry, &StoreFailure),
+    ) -> Result<Option<Bytes>, StoreFailure> {
+        let Some(entry) = self.index_entry(body)? else { return self.stored_body(body) };
+        match read_log_body(&self.log, body, &entry) {
+            Ok(Some(bytes)) => return Ok(Some(bytes)),
+            Ok(None) => {}
+            Err(failure) if self.index_entry(body)?.is_some() => {
+                quarantine(entry, &failure);
+                return Err(failure);
+            }
+            // The body was deleted or repaired meanwhile.
+            Err(_) => return self.stored_body(body),
+        }
+        // The log was purged: the body was relocated or deleted meanwhile.
+        if let Some(stored) = self.stored_body(body)? {
+            return Ok(Some(stored));
+        }
+        if self.index_entry(body)?.is_none() {
+            return Ok(None);
+        }
+        let missing = StoreFailure(format!(
+            "body {} is missing: entry {} is not in the log any more",
+            body.0, entry.location.index
+        ));
+        quarantine(entry, &missing);
+        Err(missing)
+    }
+}

@@ -1,0 +1,164 @@
+//! Copies message bodies from the Raft log into the row store before the log is purged. This is
+//! called relocation. The body index lists the bodies that are in the log. A damaged body is
+//! quarantined, that is, listed for repair from another replica.
+//!
+//! Invariant: the index entry of a body is deleted in the same batch that stores it. A body that is
+//! deleted while it is being copied is not stored.
+
+use std::thread;
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rocksdb::{DB, WriteBatch};
+use tercet_machine::{BodyRef, Rows, StoreFailure};
+
+use super::bodies::BodyIndexEntry;
+use super::body_index;
+use super::engine::RowEngine;
+use super::flush::WriteState;
+use super::live_bytes::BodyTotals;
+use super::quarantine::Quarantine;
+use super::tables::{BODIES, failed, family, no_wal};
+use crate::limits::{
+    COUNT_BATCH_BODIES, MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES,
+};
+use crate::log::GroupLog;
+
+/// Reads a body from the log. Returns `None` if the log does not have the entry any more.
+pub(super) fn read_log_body(
+    log: &GroupLog,
+    body: BodyRef,
+    entry: &BodyIndexEntry,
+) -> Result<Option<Bytes>, StoreFailure> {
+    let Some(bytes) = log.body(&entry.location).map_err(failed)? else { return Ok(None) };
+    if entry.matches(&bytes) {
+        return Ok(Some(bytes));
+    }
+    Err(StoreFailure(format!(
+        "body {} in entry {} of the log has a wrong checksum",
+        body.0, entry.location.index
+    )))
+}
+
+pub(super) fn missing(body: BodyRef) -> StoreFailure {
+    StoreFailure(format!("body {} is not in the log any more", body.0))
+}
+
+/// Copies the bodies of entries up to `upto` from the log into the store. Damaged bodies stay in
+/// the index, and are quarantined. Returns the number and the size of the bodies of later entries,
+/// which stay in the log.
+pub(super) fn relocate(
+    db: &DB,
+    log: &GroupLog,
+    upto: u64,
+    write_lock: &Mutex<WriteState>,
+    quarantine: &Quarantine,
+) -> Result<BodyTotals, StoreFailure> {
+    let (mut batch, mut batch_bytes, mut remaining) = (Vec::new(), 0, BodyTotals::default());
+    let mut throttle = Throttle::start();
+    body_index::visit(db, &mut |body, entry| {
+        if entry.location.index > upto {
+            remaining.add(u64::from(entry.location.bytes));
+            return Ok(());
+        }
+        let bytes = match read_log_body(log, body, &entry) {
+            Ok(Some(bytes)) => bytes,
+            // The body was deleted since the scan began, and its log entry was purged.
+            Ok(None) if body_index::find(db, body)?.is_none() => return Ok(()),
+            Ok(None) => {
+                quarantine.add(body, entry, &missing(body));
+                return Ok(());
+            }
+            Err(failure) => {
+                quarantine.add(body, entry, &failure);
+                return Ok(());
+            }
+        };
+        batch_bytes += bytes.len();
+        batch.push((body, bytes));
+        if batch_bytes >= RELOCATION_BATCH_BYTES || batch.len() >= RELOCATION_BATCH_BODIES {
+            batch_bytes = 0;
+            store_bodies(db, std::mem::take(&mut batch), write_lock)?;
+            throttle.pause();
+        }
+        Ok(())
+    })?;
+    store_bodies(db, batch, write_lock)?;
+    Ok(remaining)
+}
+
+/// Relocates the bodies of entries up to `upto` on a replica without peers, as in a recovery.
+/// Damaged bodies cannot be repaired: they are deleted, and returned with the reasons. If they were
+/// kept, every attempt to send a snapshot would fail on them.
+pub(crate) fn relocate_without_peers(
+    rows: &dyn RowEngine,
+    upto: u64,
+) -> Result<Vec<(BodyRef, String)>, StoreFailure> {
+    let mut lost = Vec::new();
+    loop {
+        rows.relocate_bodies(upto)?;
+        let damaged = rows.quarantine();
+        if damaged.is_empty() {
+            return Ok(lost);
+        }
+        let mut changes = Rows::default();
+        damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
+        rows.commit(Some(changes), &[], &rows.position()?)?;
+        lost.extend(damaged);
+        // As a side effect, this call removes the deleted bodies from the quarantine. The
+        // quarantine has a limited size, so the next round may find more damage.
+        rows.quarantine();
+    }
+}
+
+/// Counts the bodies in the log.
+pub(super) fn count_log_bodies(db: &DB) -> Result<BodyTotals, StoreFailure> {
+    let (mut totals, mut throttle) = (BodyTotals::default(), Throttle::start());
+    body_index::visit(db, &mut |_, entry| {
+        totals.add(u64::from(entry.location.bytes));
+        if totals.count.is_multiple_of(COUNT_BATCH_BODIES) {
+            throttle.pause();
+        }
+        Ok(())
+    })?;
+    Ok(totals)
+}
+
+/// Limits background work to half of the time, so that commits continue.
+struct Throttle(Instant);
+
+impl Throttle {
+    fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Sleeps for as long as the last step took.
+    fn pause(&mut self) {
+        thread::sleep(self.0.elapsed().min(MAX_RELOCATION_PAUSE));
+        self.0 = Instant::now();
+    }
+}
+
+/// Writes bodies into the store and deletes their index entries. Skips bodies that were deleted
+/// meanwhile.
+pub(super) fn store_bodies(
+    db: &DB,
+    bodies: Vec<(BodyRef, Bytes)>,
+    write_lock: &Mutex<WriteState>,
+) -> Result<(), StoreFailure> {
+    let family = family(db, BODIES)?;
+    let mut state = write_lock.lock();
+    let (mut batch, mut index_deletions) =
+        (WriteBatch::default(), Vec::with_capacity(bodies.len()));
+    for (body, bytes) in bodies {
+        if body_index::find(db, body)?.is_some() {
+            state.has_bodies = true;
+            batch.put_cf(family, body.0.to_be_bytes(), bytes);
+            // `None` deletes the index entry; `true` means that RocksDB may have stored it.
+            index_deletions.push((body, None, true));
+        }
+    }
+    body_index::change(db, &state, &mut batch, index_deletions.into_iter())?;
+    db.write_opt(batch, &no_wal()).map_err(failed)
+}

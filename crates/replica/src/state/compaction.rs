@@ -1,0 +1,54 @@
+//! Gives back the space of deleted rows and bodies when the volume is short of space.
+//!
+//! RocksDB frees that space only in compactions, and only writes start those. A node that refuses
+//! sends has no writes.
+
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
+use tercet_machine::StoreFailure;
+
+use super::tables::{BLOB_GC_FRACTION, BODIES, FAMILIES, failed, family, flush_families};
+
+/// A column family is compacted if at least one part in this many is dead.
+const DEAD_DIVISOR: u64 = 8;
+
+/// Compacts the column families that have much dead data. About `room` bytes of live bodies are
+/// copied at most. Returns whether anything was compacted; another call may then free more.
+pub(super) fn compact_dead(db: &DB, room: u64) -> Result<bool, StoreFailure> {
+    let bodies = family(db, BODIES)?;
+    let property = |name: &str| {
+        db.property_int_value_cf(bodies, name).map(Option::unwrap_or_default).map_err(failed)
+    };
+    let blob_bytes = property("rocksdb.live-blob-file-size")?;
+    let dead_blob_bytes = property("rocksdb.live-blob-file-garbage-size")?;
+    // A compaction copies the live bodies of this fraction of the blob files, oldest first.
+    let set_blob_gc = |fraction: f64| {
+        let option = ("blob_garbage_collection_age_cutoff", &*format!("{fraction:.6}"));
+        db.set_options_cf(bodies, &[option]).map_err(failed)
+    };
+    let affordable = (room as f64 / blob_bytes.max(1) as f64).min(1.0);
+    let has_dead_blobs = dead_blob_bytes > blob_bytes / DEAD_DIVISOR;
+    flush_families(db)?;
+    let files = db.live_files().map_err(failed)?;
+    let is_due = |name: &&str| {
+        let files = || files.iter().filter(|file| file.column_family_name == *name);
+        let deletions: u64 = files().map(|file| file.num_deletions).sum();
+        match *name {
+            // A few bodies can have most of the bytes.
+            BODIES => deletions > 0 || has_dead_blobs,
+            _ => deletions > files().map(|file| file.num_entries).sum::<u64>() / DEAD_DIVISOR,
+        }
+    };
+    let due: Vec<&str> = FAMILIES.into_iter().filter(is_due).collect();
+    if due.is_empty() {
+        return Ok(false);
+    }
+    let mut options = CompactOptions::default();
+    options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+    // Blob files without live bodies are deleted even if none is copied.
+    set_blob_gc(if has_dead_blobs { affordable } else { 0.0 })?;
+    for name in due {
+        db.compact_range_cf_opt(family(db, name)?, None::<&[u8]>, None::<&[u8]>, &options);
+    }
+    set_blob_gc(affordable.min(BLOB_GC_FRACTION))?;
+    Ok(true)
+}

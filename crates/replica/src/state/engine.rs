@@ -1,0 +1,164 @@
+//! The interface of a row store, which holds the state of a group: its rows (key-value pairs) and
+//! its message bodies. It is implemented over RocksDB, and in memory for simulations.
+//!
+//! Most bodies are not copied into the store, but stay in the Raft log entries that brought them.
+//! Scrubbing means reading stored data in the background to find damage.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tercet_machine::{
+    BodyRef, DecodeError, Layout, LogIndex, Reader, RowSource, Rows, StoreFailure, Writer,
+};
+
+use super::snapshot::{SnapshotData, SnapshotWriter};
+use crate::codec;
+use crate::raft_types::{LogId, SnapshotMeta, StoredMembership};
+
+/// The last applied entry and the members at that entry. Committed together with the rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Position {
+    pub applied: Option<LogId>,
+    pub membership: StoredMembership,
+}
+
+impl Position {
+    pub(crate) fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+    }
+}
+
+/// Written by hand, because both fields have types of openraft.
+impl Layout for Position {
+    fn encode(&self, out: &mut Writer) {
+        codec::write_optional_log_id(out, self.applied.as_ref());
+        codec::write_stored_membership(out, &self.membership);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            applied: codec::read_optional_log_id(input)?,
+            membership: codec::read_stored_membership(input)?,
+        })
+    }
+}
+
+/// The result of one step of scrubbing a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoreScrubStep {
+    /// Bytes read.
+    pub bytes: u64,
+    /// The id of the body at which the next step begins, or `None` if all bodies were read.
+    pub next: Option<u64>,
+}
+
+/// The rows and message bodies of a group, and their position in the log.
+///
+/// Invariant: commits are atomic. After a crash the store opens at the state of an earlier commit.
+pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
+    /// Commits a batch, or only a new position. `entries` are the applied entries: a body that is a
+    /// slice of one need not be written again, because the log has it. The changes become durable
+    /// later, and never before their entries.
+    fn commit(
+        &self,
+        rows: Option<Rows>,
+        entries: &[(LogIndex, Bytes)],
+        position: &Position,
+    ) -> Result<(), StoreFailure>;
+
+    /// Brings the first `rows` stored rows of a range into memory. Commits do not wait for it.
+    fn prefetch(
+        &self,
+        _range: tercet_machine::ScanRange<'_>,
+        _rows: usize,
+    ) -> Result<(), StoreFailure> {
+        Ok(())
+    }
+
+    /// Whether [`Self::read_snapshot`] would have to wait for the disk before it takes its view.
+    fn is_flushing(&self) -> bool {
+        false
+    }
+
+    /// The position of the last commit.
+    fn position(&self) -> Result<Position, StoreFailure>;
+
+    /// Copies the bodies of entries up to `upto` from the log into the store. They are durable
+    /// after the next checkpoint.
+    fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure>;
+
+    /// The live bytes of the log: the size of all bodies in it that are still needed, over all
+    /// groups of the process. Returns `None` until all groups have counted them after the process
+    /// started.
+    fn live_log_bytes(&self) -> Option<u64>;
+
+    /// Counts this group's bodies in the log, unless that is done or under way. This is slow,
+    /// because it pauses to leave time for other work.
+    fn count_live_log_bytes(&self) -> Result<(), StoreFailure>;
+
+    /// Frees the space of deleted rows and bodies, and counts the live bodies in the log again.
+    /// This is slow. `room` returns the bytes that it may write before it frees any. Returns
+    /// whether another call may free more. A store in memory does nothing.
+    fn reclaim_space(&self, _room: &dyn Fn() -> u64) -> Result<bool, StoreFailure> {
+        Ok(false)
+    }
+
+    /// Describes damage that cannot be repaired from another replica, if there is any. This replica
+    /// must stop then.
+    fn damage(&self) -> Option<String>;
+
+    /// The bodies that are known to be damaged, each with its error. Readers cannot get them until
+    /// they are repaired. The call also forgets damaged bodies that were deleted meanwhile.
+    fn quarantine(&self) -> Vec<(BodyRef, String)>;
+
+    /// Restores a damaged body. Returns false if `bytes` are not its original bytes.
+    fn repair(&self, body: BodyRef, bytes: &Bytes) -> Result<bool, StoreFailure>;
+
+    /// Checks the bodies in these damaged entries of the log, and quarantines those that are
+    /// damaged.
+    fn scrub_entries(&self, entries: &BTreeSet<u64>) -> Result<(), StoreFailure>;
+
+    /// Reads about `max_bytes` of the bodies in the store, from body `from` on. Fails if one is
+    /// damaged.
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure>;
+
+    /// Makes all commits durable, and returns a copy of the store.
+    fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure>;
+
+    /// Replaces all content by a received snapshot, and takes over its files. After a crash the
+    /// store has either the old or the new content.
+    fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure>;
+
+    /// Deletes all content. After a crash the store has either all of it or none.
+    fn clear(&self) -> Result<(), StoreFailure>;
+
+    /// Begins to receive a snapshot.
+    fn receive(&self) -> Result<SnapshotWriter, StoreFailure>;
+
+    /// Takes a consistent view of the rows, calls `on_snapshot_taken`, and then calls `read` with
+    /// the view. The caller must block commits until `on_snapshot_taken` is called, which happens
+    /// almost at once. Later commits neither wait for `read` nor change what it sees.
+    fn read_snapshot(
+        &self,
+        on_snapshot_taken: &mut dyn FnMut(),
+        read: &mut dyn FnMut(&dyn RowSource) -> Result<(), StoreFailure>,
+    ) -> Result<(), StoreFailure>;
+}
+
+/// Visits all rows in key order.
+pub(crate) fn visit_all(
+    rows: &dyn RowSource,
+    visit: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), StoreFailure> {
+    // No key begins with 0xff.
+    rows.scan(&[], &[u8::MAX], &mut |key, value| {
+        visit(key, value);
+        true
+    })
+}
+
+/// Decodes a stored position.
+pub(crate) fn read_position(value: Vec<u8>) -> Result<Position, StoreFailure> {
+    Position::from_bytes(&Bytes::from(value))
+        .map_err(|error| StoreFailure(format!("the position of the rows does not decode: {error}")))
+}

@@ -1,0 +1,224 @@
+//! Writes frozen memtables to RocksDB, one after the other, on a thread of their own. A memtable
+//! collects the newest changes of a group. When it is full, it is frozen, and a new one takes the
+//! later changes (see `memtable`).
+//!
+//! ```text
+//!  commit ──full──> wait for the last flush ─> freeze the memtable
+//!  thread           wait for the fsync of the entries ─> one write batch ─> drop the memtable
+//! ```
+//! A flush waits for the log's fsync, so that RocksDB is never ahead of the log after a power
+//! failure. A failed flush stops the replica; the next start replays the changes from the log.
+
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use futures::executor::block_on;
+use parking_lot::{Mutex, RwLock};
+use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
+use rocksdb::{DB, WriteBatch};
+use tercet_machine::{DenseKeyRange, Layout as _, StoreFailure};
+
+use super::body_index;
+use super::memtable::{BodyState, Memtable, Memtables};
+use super::packed_rows::{PackedRows, StoredChange};
+use super::tables::{BODIES, POSITION, ROWS, failed, family, no_wal};
+use crate::log::GroupLog;
+
+/// The state behind the store's write lock. The lock is held for each read-modify-write of RocksDB
+/// records.
+#[derive(Default)]
+pub(super) struct WriteState {
+    /// Whether RocksDB may hold message bodies. Only then must a dropped body be deleted there too.
+    /// Most stores never hold any, because the bodies stay in the Raft log.
+    pub has_bodies: bool,
+}
+
+/// The database of a group, and the changes that it does not have yet.
+pub(super) struct RowStore {
+    pub db: RwLock<Arc<DB>>,
+    pub write_lock: Mutex<WriteState>,
+    pub memtables: Memtables,
+    /// The key range of the rows that are packed into shared records (see `packed_rows`).
+    pub dense: Option<DenseKeyRange>,
+}
+
+impl RowStore {
+    /// The database. Also turns off RocksDB's counters, which are on in each new thread and slow
+    /// down its reads and writes. Only scans need them (see `gaps`).
+    pub(super) fn db(&self) -> Arc<DB> {
+        set_perf_stats(PerfStatsLevel::Disable);
+        Arc::clone(&self.db.read())
+    }
+
+    /// Reads from the database. If another database replaces it meanwhile, `read` may fail because
+    /// the files are deleted, and is repeated with the new one.
+    pub(super) fn read<T>(
+        &self,
+        read: impl Fn(&DB) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        loop {
+            let db = self.db();
+            let result = read(&db);
+            if result.is_ok() || Arc::ptr_eq(&db, &self.db()) {
+                return result;
+            }
+        }
+    }
+
+    fn write(&self, memtable: &Memtable) -> Result<(), StoreFailure> {
+        let db = self.db();
+        let (rows, bodies) = (family(&db, ROWS)?, family(&db, BODIES)?);
+        let mut state = self.write_lock.lock();
+        // Allocated at its full size, because growing would copy the content.
+        let mut batch = WriteBatch::with_capacity_bytes(memtable.batch_bytes());
+        // The rows and the bodies are each iterated only once, because most of them are not in the
+        // processor's cache any more. Items for a later step are set aside on the way.
+        let (mut other_rows, mut bodies_outside_log) = (Vec::new(), Vec::new());
+        let dense_rows = memtable.rows().filter_map(|(key, value, has_older)| {
+            if self.dense.is_some_and(|dense| dense.contains(key)) {
+                return Some(StoredChange { key, value, has_older });
+            }
+            other_rows.push((key, value));
+            None
+        });
+        PackedRows::of_rows(&db, self.dense)?.change(&state, &mut batch, dense_rows)?;
+        for (key, value) in other_rows {
+            match value {
+                Some(value) => batch.put_cf(rows, key, value),
+                None => batch.delete_cf(rows, key),
+            }
+        }
+        let index_changes = memtable.bodies().filter_map(|(body, state, has_older)| {
+            if let BodyState::InLog(entry) = state {
+                return Some((body, Some(*entry), has_older));
+            }
+            bodies_outside_log.push((body, state));
+            has_older.then_some((body, None, true))
+        });
+        body_index::change(&db, &state, &mut batch, index_changes)?;
+        for (body, body_state) in bodies_outside_log {
+            let key = body.0.to_be_bytes();
+            match body_state {
+                BodyState::Stored(bytes) => {
+                    state.has_bodies = true;
+                    batch.put_cf(bodies, key, bytes);
+                }
+                BodyState::Dropped if state.has_bodies => batch.delete_cf(bodies, key),
+                BodyState::Dropped | BodyState::InLog(_) => {}
+            }
+        }
+        if let Some(position) = memtable.position() {
+            batch.put_cf(family(&db, POSITION)?, POSITION, position.to_bytes());
+        }
+        db.write_opt(batch, &no_wal()).map_err(failed)
+    }
+}
+
+/// The state of the most recent flush.
+enum LastFlush {
+    Done,
+    Running {
+        thread: JoinHandle<Result<(), StoreFailure>>,
+        /// The index of the last log entry that this flush covers.
+        upto: u64,
+    },
+    Failed(StoreFailure),
+}
+
+impl LastFlush {
+    fn wait(&mut self) -> Result<(), StoreFailure> {
+        let result = match std::mem::replace(self, Self::Done) {
+            Self::Done => Ok(()),
+            Self::Running { thread, .. } => thread
+                .join()
+                .unwrap_or_else(|_| Err(StoreFailure("the flush of rows panicked".to_owned()))),
+            Self::Failed(failure) => Err(failure),
+        };
+        result.inspect_err(|failure| *self = Self::Failed(failure.clone()))
+    }
+}
+
+/// Flushes the memtables of one group.
+pub(super) struct Flusher {
+    store: Arc<RowStore>,
+    log: GroupLog,
+    last: Mutex<LastFlush>,
+}
+
+impl Flusher {
+    /// `log` is the Raft log with the entries that cause the changes.
+    pub(super) const fn new(store: Arc<RowStore>, log: GroupLog) -> Self {
+        Self { store, log, last: Mutex::new(LastFlush::Done) }
+    }
+
+    /// As [`Self::start`], but does nothing if the last flush waits for the log: commits must not
+    /// wait for that. The next commit tries again.
+    pub(super) fn start_if_idle(&self) -> Result<(), StoreFailure> {
+        // If the lock is taken, another thread is waiting for the last flush.
+        let Some(mut last) = self.last.try_lock() else { return Ok(()) };
+        let waits_for_log =
+            matches!(&*last, LastFlush::Running { upto, .. } if !self.log.is_durable(*upto));
+        if waits_for_log { Ok(()) } else { self.start_next(&mut last).map(drop) }
+    }
+
+    /// Whether [`Self::start`] would have to wait.
+    pub(super) fn is_running(&self) -> bool {
+        self.last.try_lock().is_none_or(
+            |last| matches!(&*last, LastFlush::Running { thread, .. } if !thread.is_finished()),
+        )
+    }
+
+    /// Freezes the active memtable and begins to flush it. Waits for the previous flush first.
+    /// Returns the memtable, or `None` if there are no changes.
+    pub(super) fn start(&self) -> Result<Option<Arc<Memtable>>, StoreFailure> {
+        self.start_next(&mut self.last.lock())
+    }
+
+    fn start_next(&self, last: &mut LastFlush) -> Result<Option<Arc<Memtable>>, StoreFailure> {
+        last.wait()?;
+        let Some(memtable) = self.store.memtables.freeze() else { return Ok(None) };
+        let applied = memtable.position().and_then(|position| position.applied);
+        let upto = applied.map_or(0, |applied| applied.index);
+        let (store, log, frozen) =
+            (Arc::clone(&self.store), self.log.clone(), Arc::clone(&memtable));
+        let flush = move || {
+            block_on(log.wait_durable(upto)).map_err(failed)?;
+            store.write(&frozen)?;
+            store.memtables.drop_frozen();
+            Ok(())
+        };
+        match thread::Builder::new().name("row-flush".to_owned()).spawn(flush) {
+            Ok(thread) => *last = LastFlush::Running { thread, upto },
+            Err(error) => {
+                let failure = failed(error);
+                *last = LastFlush::Failed(failure.clone());
+                return Err(failure);
+            }
+        }
+        Ok(Some(memtable))
+    }
+
+    /// Flushes all changes, and waits until RocksDB has them.
+    pub(super) fn flush(&self) -> Result<(), StoreFailure> {
+        self.start()?;
+        self.last.lock().wait()
+    }
+
+    /// Discards all changes that are not flushed, because other rows replace the store.
+    pub(super) fn discard(&self) -> Result<(), StoreFailure> {
+        // The lock keeps another flush from writing old changes into the new database.
+        let mut last = self.last.lock();
+        last.wait()?;
+        self.store.memtables.clear();
+        Ok(())
+    }
+}
+
+impl Drop for Flusher {
+    fn drop(&mut self) {
+        // After a failure the next start applies these entries again, and takes longer.
+        if let Err(failure) = self.flush() {
+            tracing::warn!(%failure, "the newest rows were not flushed");
+        }
+    }
+}

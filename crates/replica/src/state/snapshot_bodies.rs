@@ -1,0 +1,242 @@
+//! Streams the bodies of a snapshot that are in the sender's log. They travel as the last file of
+//! the snapshot (see `bodies`), but neither side stores that file.
+//!
+//! ```text
+//!  sender     body index of the checkpoint ─> log ─> one chunk in memory
+//!  receiver   chunk ─> check against that index ─> the received database
+//! ```
+//! Invariant: a received database is complete only with every body that its index lists. The index
+//! is then deleted, because it points into the sender's log.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rocksdb::{DB, WriteBatch};
+use tercet_machine::{BodyRef, DenseKeyRange, StoreFailure, Writer};
+
+use super::bodies::{BodyIndexEntry, decode_bodies, encode_body, ends_chunk};
+use super::body_index;
+use super::body_relocation::{missing, read_log_body};
+use super::flush::RowStore;
+use super::offline_reader::open_read_only;
+use super::quarantine::Quarantine;
+use super::snapshot::{BodiesReader, BodiesSink, BodiesSource, SnapshotWriter};
+use super::tables::{
+    BODIES, BODY_INDEX, RocksBudget, failed, family, flush_families, no_wal, open_db,
+};
+use crate::log::{GroupLog, PurgeHold};
+
+/// The bodies that a checkpoint has in the log.
+pub(super) struct LogBodies {
+    checkpoint_dir: PathBuf,
+    log: GroupLog,
+    /// Has the bodies that were relocated or repaired after the checkpoint.
+    store: Weak<RowStore>,
+    quarantine: Arc<Quarantine>,
+    /// The size of the file. It is counted when the checkpoint is first sent.
+    file_bytes: OnceLock<u64>,
+    has_failed: AtomicBool,
+}
+
+impl LogBodies {
+    pub(super) fn new(
+        checkpoint_dir: PathBuf,
+        log: GroupLog,
+        store: &Arc<RowStore>,
+        quarantine: Arc<Quarantine>,
+    ) -> Self {
+        let (store, file_bytes) = (Arc::downgrade(store), OnceLock::new());
+        Self { checkpoint_dir, log, store, quarantine, file_bytes, has_failed: false.into() }
+    }
+
+    fn fail(&self, failure: StoreFailure) -> io::Error {
+        self.has_failed.store(true, Ordering::Relaxed);
+        io::Error::other(failure)
+    }
+
+    /// Opens the checkpoint's body index, and returns it with the size of the file.
+    fn open_index(&self) -> Result<(DB, u64), StoreFailure> {
+        let index = open_read_only(&self.checkpoint_dir, &[BODY_INDEX]).map_err(failed)?;
+        if let Some(file_bytes) = self.file_bytes.get() {
+            return Ok((index, *file_bytes));
+        }
+        let mut file_bytes = 0;
+        body_index::visit(&index, &mut |_, entry| {
+            file_bytes += entry.record_bytes();
+            Ok(())
+        })?;
+        Ok((index, *self.file_bytes.get_or_init(|| file_bytes)))
+    }
+
+    /// Reads a body. A damaged one is quarantined, so that a later attempt finds it repaired.
+    fn read_body(&self, body: BodyRef, entry: BodyIndexEntry) -> Result<Bytes, StoreFailure> {
+        let failure = match read_log_body(&self.log, body, &entry) {
+            Ok(Some(bytes)) => return Ok(bytes),
+            Ok(None) => missing(body),
+            Err(failure) => failure,
+        };
+        let db = self.store.upgrade().ok_or_else(|| failed("the replica has stopped"))?.db();
+        let stored = db.get_cf(family(&db, BODIES)?, body.0.to_be_bytes()).map_err(failed)?;
+        if let Some(bytes) = stored.filter(|bytes| entry.matches(bytes)) {
+            return Ok(bytes.into());
+        }
+        if body_index::find(&db, body)? != Some(entry) {
+            let reason = "the log was purged during the copy, as happens on a nearly full disk";
+            return Err(failed(format!("{reason}; try again")));
+        }
+        self.quarantine.add(body, entry, &failure);
+        Err(failure)
+    }
+}
+
+impl BodiesSource for LogBodies {
+    fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>> {
+        let _hold = self.log.hold();
+        let (index, file_bytes) = self.open_index().map_err(|failure| self.fail(failure))?;
+        let cursor = Mutex::default();
+        Ok(Box::new(LogBodiesReader { source: self, index, file_bytes, cursor, _hold }))
+    }
+
+    fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+}
+
+struct LogBodiesReader {
+    source: Arc<LogBodies>,
+    index: DB,
+    file_bytes: u64,
+    /// Where the last read ended.
+    cursor: Mutex<BodiesCursor>,
+    _hold: PurgeHold,
+}
+
+/// A position between two records of the file.
+#[derive(Clone, Copy, Default)]
+struct BodiesCursor {
+    offset: u64,
+    /// The body before that offset.
+    after: Option<BodyRef>,
+}
+
+impl LogBodiesReader {
+    /// Moves to the first record at or after `offset`. Only a resumed transfer has to move.
+    fn seek(&self, cursor: &mut BodiesCursor, offset: u64) -> Result<(), StoreFailure> {
+        if cursor.offset > offset {
+            *cursor = BodiesCursor::default();
+        }
+        if cursor.offset == offset {
+            return Ok(());
+        }
+        body_index::visit_after(&self.index, cursor.after, &mut |body, entry| {
+            *cursor =
+                BodiesCursor { offset: cursor.offset + entry.record_bytes(), after: Some(body) };
+            Ok(cursor.offset < offset)
+        })
+    }
+
+    fn read_chunk(&self, cursor: &mut BodiesCursor, count: usize) -> Result<Bytes, StoreFailure> {
+        let (mut out, mut last, mut damage) = (Writer::default(), cursor.after, None);
+        body_index::visit_after(&self.index, cursor.after, &mut |body, entry| {
+            match self.source.read_body(body, entry) {
+                Ok(bytes) => encode_body(&mut out, body, entry.checksum, &bytes),
+                // The other damaged bodies of the chunk are quarantined too.
+                Err(failure) => drop(damage.get_or_insert(failure)),
+            }
+            last = Some(body);
+            Ok(out.as_slice().len() < count && !ends_chunk(body, entry.record_bytes()))
+        })?;
+        damage.map_or(Ok(()), Err)?;
+        let chunk = out.finish();
+        *cursor = BodiesCursor { offset: cursor.offset + chunk.len() as u64, after: last };
+        Ok(chunk)
+    }
+}
+
+impl BodiesReader for LogBodiesReader {
+    fn file_bytes(&self) -> u64 {
+        self.file_bytes
+    }
+
+    fn read(&self, offset: u64, count: usize) -> io::Result<Bytes> {
+        let mut cursor = self.cursor.lock();
+        self.seek(&mut cursor, offset).map_err(|failure| self.source.fail(failure))?;
+        if cursor.offset != offset {
+            return Err(io::Error::other(format!("no body begins at offset {offset}")));
+        }
+        self.read_chunk(&mut cursor, count).map_err(|failure| self.source.fail(failure))
+    }
+}
+
+/// A writer that receives a snapshot into the new directory `dir`.
+pub(crate) fn snapshot_writer(
+    dir: PathBuf,
+    budget: RocksBudget,
+    dense: Option<DenseKeyRange>,
+) -> io::Result<SnapshotWriter> {
+    let loader =
+        BodyLoader { dir: dir.clone(), budget, dense, db: None, partial: Vec::new(), last: None };
+    SnapshotWriter::of_dir(dir, Box::new(loader))
+}
+
+/// Writes arriving bodies into the received database.
+struct BodyLoader {
+    dir: PathBuf,
+    budget: RocksBudget,
+    dense: Option<DenseKeyRange>,
+    /// Opened with the first body, when all other files have arrived.
+    db: Option<DB>,
+    /// The beginning of a record that has not arrived completely.
+    partial: Vec<u8>,
+    last: Option<BodyRef>,
+}
+
+impl BodyLoader {
+    fn take_db(&mut self) -> Result<DB, StoreFailure> {
+        let open = || open_db(&self.dir, &self.budget, self.dense).map_err(failed);
+        self.db.take().map_or_else(open, Ok)
+    }
+
+    fn load(&mut self, db: &DB) -> Result<(), StoreFailure> {
+        let (bodies, rest) = decode_bodies(&self.partial).map_err(failed)?;
+        let (stored, mut batch) = (family(db, BODIES)?, WriteBatch::default());
+        let mut unlisted = bodies.iter().peekable();
+        body_index::visit_after(db, self.last, &mut |listed, entry| {
+            let arrived = unlisted.next_if(|(body, bytes)| *body == listed && entry.matches(bytes));
+            let Some((body, bytes)) = arrived else { return Ok(false) };
+            batch.put_cf(stored, body.0.to_be_bytes(), bytes);
+            Ok(true)
+        })?;
+        if let Some((body, _)) = unlisted.next() {
+            return Err(failed(format!("body {} differs from the snapshot's index", body.0)));
+        }
+        db.write_opt(batch, &no_wal()).map_err(failed)?;
+        self.last = bodies.last().map(|(body, _)| *body).or(self.last);
+        let loaded_bytes = self.partial.len() - rest.len();
+        self.partial.drain(..loaded_bytes);
+        Ok(())
+    }
+}
+
+impl BodiesSink for BodyLoader {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let db = self.take_db().map_err(io::Error::other)?;
+        self.partial.extend_from_slice(bytes);
+        let loaded = self.load(&db);
+        self.db = Some(db);
+        loaded.map_err(io::Error::other)
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        let mut db = self.take_db().map_err(io::Error::other)?;
+        let lacks = &mut |body: BodyRef, _| Err(failed(format!("body {} is missing", body.0)));
+        body_index::visit_after(&db, self.last, lacks).map_err(io::Error::other)?;
+        flush_families(&db).map_err(io::Error::other)?;
+        // The next opening creates an empty one.
+        db.drop_cf(BODY_INDEX).map_err(io::Error::other)
+    }
+}

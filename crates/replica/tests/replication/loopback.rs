@@ -1,0 +1,398 @@
+//! Three real nodes in one process: RocksDB in a temporary directory, gRPC on free loopback ports,
+//! the real clock. Each node has its own runtime, so that it can be killed with all its
+//! connections, or paused.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use tempfile::TempDir;
+use tercet_machine::{FeatureLevel, GroupId, RequestId};
+use tercet_replica::{
+    Applied, Group, ProposeError, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError,
+    Volume, system_wall_clock,
+};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_stream::wrappers::TcpListenerStream;
+
+use crate::register::{Command, Register, RegisterReply, thread_name};
+
+/// Upper bound of every wait.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+
+/// Threads of a node's runtime.
+const NODE_THREADS: usize = 2;
+
+pub(crate) struct RunningNode {
+    pub replica: RaftNode,
+    pub groups: BTreeMap<GroupId, Group<Register>>,
+    stop: oneshot::Sender<()>,
+    server: JoinHandle<()>,
+    runtime: NodeRuntime,
+}
+
+/// A runtime that can be dropped in async code. Its tasks end shortly after the drop.
+struct NodeRuntime(Option<Runtime>);
+
+impl NodeRuntime {
+    fn start(node: u64) -> Self {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(NODE_THREADS).thread_name(thread_name(node));
+        let runtime = builder.enable_all().build();
+        Self(Some(runtime.expect("a runtime starts")))
+    }
+
+    fn handle(&self) -> Handle {
+        self.0
+            .as_ref()
+            .map(|runtime| runtime.handle().clone())
+            .expect("the runtime exists until the drop")
+    }
+}
+
+impl Drop for NodeRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Dropping this resumes the paused node.
+pub(crate) struct PauseGuard(
+    #[expect(dead_code, reason = "held for its drop")] std::sync::mpsc::Sender<()>,
+);
+
+/// Three nodes, some of which may be down.
+pub(crate) struct LoopbackCluster {
+    directory: TempDir,
+    /// The feature level that each node supports from its next start on.
+    supported_levels: BTreeMap<u64, FeatureLevel>,
+    members: BTreeMap<u64, String>,
+    /// How each node scrubs from its next start on.
+    pub scrub: ScrubSchedule,
+    /// Simulated volumes, which nodes use from their next start on.
+    pub volumes: BTreeMap<u64, Volume>,
+    pub groups: Vec<GroupId>,
+    pub nodes: BTreeMap<u64, RunningNode>,
+}
+
+/// Polls until `poll` returns a value. Panics after [`DEADLINE`].
+pub(crate) async fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// A body of 1,000 bytes that depends on `number`, so that a test can find it in a file.
+pub(crate) fn body(number: u64) -> Bytes {
+    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
+}
+
+/// A write without a body.
+pub(crate) fn write(client: u32, number: u64) -> Command {
+    Command::Write { client, number, body: Bytes::new() }
+}
+
+/// Binds a node's port. A killed or rejected node releases it with a short delay.
+async fn bind_when_free(address: SocketAddr) -> TcpListener {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        match TcpListener::bind(address).await {
+            Err(error)
+                if error.kind() == std::io::ErrorKind::AddrInUse && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            bound => return bound.expect("the node's port is free again"),
+        }
+    }
+}
+
+/// A node, its groups, the sender that stops its server, and the server's task.
+type OpenedNode =
+    (RaftNode, BTreeMap<GroupId, Group<Register>>, oneshot::Sender<()>, JoinHandle<()>);
+
+async fn open(
+    volume: Volume,
+    config: RaftNodeConfig,
+    ids: Vec<GroupId>,
+    listener: std::net::TcpListener,
+) -> Result<OpenedNode, StartError> {
+    let replica = RaftNode::open_on(volume, config)?;
+    let (stop, stop_signal) = oneshot::channel::<()>();
+    let server = tonic::transport::Server::builder().add_service(replica.service());
+    let shutdown = async move {
+        // A dropped sender also means stop.
+        let _ = stop_signal.await;
+    };
+    let listener = TcpListener::from_std(listener).expect("the listener is non-blocking");
+    let incoming = TcpListenerStream::new(listener).inspect(|socket| {
+        let result = socket.as_ref().map_or(Ok(()), |socket| socket.set_nodelay(true));
+        result.expect("TCP_NODELAY can be set");
+    });
+    let server = server.serve_with_incoming_shutdown(incoming, shutdown);
+    let server =
+        tokio::spawn(async move { server.await.expect("the server stops without an error") });
+    let mut groups = BTreeMap::new();
+    for id in ids {
+        match replica.add_group::<Register>(id).await {
+            Ok(group) => groups.insert(id, group),
+            Err(error) => {
+                replica.stop().await;
+                return Err(error);
+            }
+        };
+    }
+    replica.start_serving();
+    Ok((replica, groups, stop, server))
+}
+
+impl LoopbackCluster {
+    /// Starts three nodes with `groups` groups.
+    pub(crate) async fn start(groups: u32) -> Self {
+        Self::start_at_level(groups, FeatureLevel::LATEST).await
+    }
+
+    /// Like [`Self::start`], with a release that supports feature levels up to `level`.
+    pub(crate) async fn start_at_level(groups: u32, level: FeatureLevel) -> Self {
+        let filter = tracing_subscriber::EnvFilter::from_default_env();
+        // Fails if another test in this process has already set the subscriber.
+        let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        let directory =
+            tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
+        let mut listeners = BTreeMap::new();
+        for node in 1..=3 {
+            listeners.insert(node, TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+        }
+        let address =
+            |listener: &TcpListener| listener.local_addr().expect("a bound address").to_string();
+        let members = listeners.iter().map(|(node, listener)| (*node, address(listener))).collect();
+        let groups = (1..=groups).map(GroupId).collect();
+        let supported_levels = (1..=3).map(|node| (node, level)).collect();
+        let mut cluster = Self {
+            directory,
+            supported_levels,
+            members,
+            scrub: ScrubSchedule::default(),
+            volumes: BTreeMap::new(),
+            groups,
+            nodes: BTreeMap::new(),
+        };
+        let starts = listeners
+            .into_iter()
+            .map(|(node, listener)| cluster.start_node(node, listener))
+            .collect::<Vec<_>>();
+        for (node, start) in (1..).zip(futures::future::join_all(starts).await) {
+            cluster.nodes.insert(node, start.expect("a new node starts"));
+        }
+        cluster
+    }
+
+    fn start_node(
+        &self,
+        node: u64,
+        listener: TcpListener,
+    ) -> impl Future<Output = Result<RunningNode, StartError>> + use<> {
+        let config = RaftNodeConfig {
+            node,
+            data_dir: self.directory.path().join(node.to_string()),
+            members: self.members.clone(),
+            timers: RaftTimers::default(),
+            linger: Duration::ZERO,
+            wall: system_wall_clock(),
+            tls: None,
+            max_feature_level: self
+                .supported_levels
+                .get(&node)
+                .copied()
+                .unwrap_or(FeatureLevel::LATEST),
+            scrub: self.scrub,
+        };
+        let volume = self.volumes.get(&node).cloned();
+        let volume = volume.unwrap_or_else(|| Volume::of(&config.data_dir));
+        let ids = self.groups.clone();
+        let runtime = NodeRuntime::start(node);
+        // The listener must be registered with the node's runtime, not with the test's.
+        let listener = listener.into_std().expect("the listener can be deregistered");
+        async move {
+            let start = runtime.handle().spawn(open(volume, config, ids, listener));
+            let (replica, groups, stop, server) =
+                start.await.expect("a node's start does not panic")?;
+            Ok(RunningNode { replica, groups, stop, server, runtime })
+        }
+    }
+
+    /// Kills a node, which closes its connections and its port. Its data directory stays locked for
+    /// a moment.
+    pub(crate) fn kill(&mut self, node: u64) {
+        self.nodes.remove(&node).expect("the node is running");
+    }
+
+    /// Pauses a node like SIGSTOP: its connections stay open, but it does not respond.
+    pub(crate) fn pause(&self, node: u64) -> PauseGuard {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let receiver = std::sync::Arc::new(parking_lot::Mutex::new(receiver));
+        // More tasks than threads, so that every worker thread is certainly blocked.
+        for _ in 0..2 * NODE_THREADS {
+            let receiver = std::sync::Arc::clone(&receiver);
+            self.nodes[&node].runtime.handle().spawn(async move {
+                // Blocks a worker thread until the sender is dropped.
+                let _ = receiver.lock().recv();
+            });
+        }
+        PauseGuard(sender)
+    }
+
+    /// Stops a node like SIGTERM, and waits until its data directory is unlocked.
+    pub(crate) async fn stop(&mut self, node: u64) {
+        let RunningNode { replica, groups, stop, server, runtime } =
+            self.nodes.remove(&node).expect("the node is running");
+        replica.stop().await;
+        drop((stop, groups, replica));
+        tokio::time::timeout(DEADLINE, server)
+            .await
+            .expect("the server stops in time")
+            .expect("the server does not panic");
+        drop(runtime);
+    }
+
+    /// Restarts a node with its data directory and port.
+    pub(crate) async fn restart(&mut self, node: u64) -> Result<(), StartError> {
+        let address: SocketAddr = self.members[&node].parse().expect("an address");
+        let listener = bind_when_free(address).await;
+        let running = self.start_node(node, listener).await?;
+        self.nodes.insert(node, running);
+        Ok(())
+    }
+
+    /// Restarts nodes concurrently. Returns the results in the order of `nodes`.
+    pub(crate) async fn restart_together(&mut self, nodes: &[u64]) -> Vec<Result<(), StartError>> {
+        let mut starts = Vec::new();
+        for node in nodes {
+            let address: SocketAddr = self.members[node].parse().expect("an address");
+            let listener = bind_when_free(address).await;
+            starts.push(self.start_node(*node, listener));
+        }
+        let starts = futures::future::join_all(starts).await;
+        let started = nodes
+            .iter()
+            .zip(starts)
+            .map(|(node, start)| start.map(|start| drop(self.nodes.insert(*node, start))));
+        started.collect()
+    }
+
+    /// Restarts a node as a release that supports feature levels up to `level`.
+    pub(crate) async fn restart_at_level(
+        &mut self,
+        node: u64,
+        level: FeatureLevel,
+    ) -> Result<(), StartError> {
+        if self.nodes.contains_key(&node) {
+            self.stop(node).await;
+        }
+        self.supported_levels.insert(node, level);
+        self.try_restart_when_free(node).await
+    }
+
+    /// Restarts a node, and retries while its data directory is still locked.
+    pub(crate) async fn try_restart_when_free(&mut self, node: u64) -> Result<(), StartError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            match self.restart(node).await {
+                Err(StartError::InUse) if Instant::now() < deadline => {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                started => return started,
+            }
+        }
+    }
+
+    /// Starts an empty node that is not a member and has the addresses of all others.
+    pub(crate) async fn start_spare(&mut self, node: u64) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        self.members.insert(node, listener.local_addr().expect("a bound address").to_string());
+        let running = self.start_node(node, listener).await.expect("an empty node starts");
+        self.nodes.insert(node, running);
+    }
+
+    pub(crate) fn address(&self, node: u64) -> String {
+        self.members[&node].clone()
+    }
+
+    /// Restarts a killed node as soon as its data directory is unlocked.
+    pub(crate) async fn restart_when_free(&mut self, node: u64) {
+        self.try_restart_when_free(node).await.expect("the node restarts");
+    }
+
+    pub(crate) fn data_dir(&self, node: u64) -> std::path::PathBuf {
+        self.directory.path().join(node.to_string())
+    }
+
+    /// How often the worker threads of a node have gone to sleep.
+    pub(crate) fn wakeups(&self, node: u64) -> u64 {
+        let metrics = self.nodes[&node].runtime.handle().metrics();
+        (0..NODE_THREADS).map(|worker| metrics.worker_park_count(worker)).sum()
+    }
+
+    pub(crate) fn group(&self, node: u64, id: GroupId) -> &Group<Register> {
+        &self.nodes[&node].groups[&id]
+    }
+
+    /// Waits until all running nodes agree on the leader of `id`, and returns it.
+    pub(crate) async fn leader(&self, id: GroupId) -> u64 {
+        wait_for("all nodes agree on the leader", || {
+            let leaders: Vec<_> = self
+                .nodes
+                .values()
+                .map(|node| node.groups[&id].leader().map(|leader| leader.node))
+                .collect();
+            let leader = leaders[0]?;
+            let is_agreed = leaders.iter().all(|other| *other == Some(leader));
+            (is_agreed && self.nodes.get(&leader)?.groups[&id].is_leader()).then_some(leader)
+        })
+        .await
+    }
+
+    pub(crate) async fn follower(&self, id: GroupId) -> u64 {
+        let leader = self.leader(id).await;
+        *self.nodes.keys().find(|node| **node != leader).expect("a follower runs")
+    }
+
+    /// Proposes through the first running node.
+    pub(crate) async fn propose(
+        &self,
+        id: GroupId,
+        command: &Command,
+    ) -> Result<Applied<RegisterReply>, ProposeError> {
+        let node = self.nodes.values().next().expect("a node is running");
+        node.groups[&id].propose_via_leader(RequestId::NONE, command, DEADLINE).await
+    }
+
+    /// Waits until all running nodes have the same applied index and state hash.
+    pub(crate) async fn converge(&self, id: GroupId) {
+        wait_for("all replicas have the same rows", || {
+            let hashes: Vec<_> =
+                self.nodes.values().map(|node| node.replica.state_hash(id).ok()).collect();
+            (hashes[0].is_some() && hashes.iter().all(|hash| *hash == hashes[0])).then_some(())
+        })
+        .await;
+    }
+
+    pub(crate) async fn stop_all(mut self) {
+        for node in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.stop(node).await;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Delivery of outbox records, the messages that one group sends to another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_machine::{GroupId, RequestId};
+use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
+use tokio::time::sleep;
+
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for};
+use crate::register::{APPLIES_LEFT, Command, Register, decode_number, delivery_count_key};
+
+const SOURCE: GroupId = GroupId(1);
+const TARGET: GroupId = GroupId(2);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_are_delivered_exactly_once_across_leader_changes() {
+    const RECORDS: u64 = 120;
+    let mut cluster = LoopbackCluster::start(2).await;
+    for number in 1..=RECORDS {
+        if number == RECORDS / 3 {
+            let leader = cluster.leader(TARGET).await;
+            cluster.stop(leader).await;
+            cluster.restart(leader).await.expect("the node restarts");
+        }
+        if number == RECORDS / 2 {
+            let leader = cluster.leader(SOURCE).await;
+            cluster.nodes[&leader]
+                .replica
+                .transfer_leader(SOURCE, None)
+                .await
+                .expect("leadership is transferred");
+        }
+        let node = cluster.nodes.values().next().expect("a node is running");
+        let post = Command::Post { target: TARGET, number };
+        node.groups[&SOURCE]
+            .propose_via_leader(RequestId::NONE, &post, DEADLINE)
+            .await
+            .expect("the record is posted");
+    }
+    let leader = cluster.leader(SOURCE).await;
+    wait_for("the outbox is empty", || {
+        cluster.group(leader, SOURCE).outbox_status().is_empty().then_some(())
+    })
+    .await;
+    let leader = cluster.leader(TARGET).await;
+    let counts = cluster.group(leader, TARGET).read(|view| {
+        let count = |number| {
+            view.rows
+                .get(&delivery_count_key(SOURCE, number))
+                .map(|row| decode_number(row.as_ref()))
+        };
+        (1..=RECORDS).map(count).collect::<Result<Vec<_>, _>>()
+    });
+    assert_eq!(counts.await.expect("the replica is readable"), Ok(vec![1; 120]));
+    for id in [SOURCE, TARGET] {
+        cluster.converge(id).await;
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn target_without_a_leader_does_not_delay_other_targets() {
+    const LEADERLESS: GroupId = GroupId(3);
+    let outbox_network = Arc::new(OutboxNetwork::new(7));
+    let mut clusters = Vec::new();
+    for group in [SOURCE, TARGET, LEADERLESS] {
+        let outbox_network = Arc::clone(&outbox_network);
+        let spec = ClusterSpec { group, seed: 7, members: 3, spares: 0, outbox_network };
+        let cluster = SimulatedCluster::<Register>::start_with(spec).await;
+        clusters.push(cluster.expect("the cluster starts"));
+    }
+    let (source, leaderless) = (&clusters[0], &clusters[2]);
+    // The remaining member accepts deliveries, and then waits for a leader.
+    let old_leader = leaderless.leader().expect("a leader is elected");
+    leaderless.kill(old_leader % 3 + 1).await;
+    leaderless.kill(old_leader).await;
+    for target in [LEADERLESS, TARGET] {
+        let post = Command::Post { target, number: 1 };
+        source.propose(1, RequestId::NONE, &post, DEADLINE).await.expect("the record is posted");
+        sleep(Duration::from_secs(1)).await;
+    }
+    let streams = source.group(1).expect("the node is running").outbox_status();
+    let waiting: Vec<GroupId> = streams.iter().map(|status| status.target.group).collect();
+    assert_eq!(waiting, [LEADERLESS]);
+    for cluster in &clusters {
+        for node in cluster.running() {
+            cluster.kill(node).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn halted_leader_delivers_no_records() {
+    let outbox_network = Arc::new(OutboxNetwork::new(7));
+    let start = async |group| {
+        let outbox_network = Arc::clone(&outbox_network);
+        let spec = ClusterSpec { group, seed: 7, members: 3, spares: 0, outbox_network };
+        SimulatedCluster::<Register>::start_with(spec).await.expect("the cluster starts")
+    };
+    let source = start(SOURCE).await;
+    let leader = source.leader().and_then(|node| source.group(node)).expect("a leader");
+    let post = Command::Post { target: TARGET, number: 1 };
+    leader.propose(RequestId::NONE, &post).await.expect("the record is posted");
+    APPLIES_LEFT.set(0);
+    leader.propose(RequestId::NONE, &Command::PanicsAfterLimit).await.expect_err("it halts");
+    drop(leader);
+
+    let target = start(TARGET).await;
+    let deliveries = async || {
+        // Longer than the longest pause between two deliveries.
+        sleep(Duration::from_secs(20)).await;
+        let row = target.read(target.leader().expect("a leader"), |view| {
+            view.rows.get(&delivery_count_key(SOURCE, 1)).expect("memory does not fail")
+        });
+        decode_number(row.await.expect("the leader is readable").as_ref())
+    };
+    assert_eq!(deliveries().await, 0);
+    APPLIES_LEFT.set(3);
+    for node in 1..=3 {
+        source.kill(node).await;
+        source.restart(node).await.expect("the node starts with a fixed release");
+    }
+    assert_eq!(deliveries().await, 1);
+}

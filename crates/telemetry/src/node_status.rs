@@ -1,0 +1,94 @@
+//! The status of a node, as far as the queue server and the payment server have it in common.
+
+use tercet_machine::GroupId;
+use tercet_net::TlsIdentity;
+use tercet_proto::admin::v1::{
+    CertificateStatus, DiskHealth, FsyncStatus, GroupKind, GroupStatus, Member, Role, ScrubStatus,
+    StatusReply,
+};
+use tercet_replica::{RaftNode, ScrubStats};
+
+/// The status of a node. `name` gives the name of a node, and `kind` the state machine of a group.
+/// This does not wait for a write to the disk.
+#[must_use]
+pub fn node_status(
+    replica: &RaftNode,
+    identity: &TlsIdentity,
+    name: fn(u64) -> String,
+    kind: fn(GroupId) -> GroupKind,
+) -> StatusReply {
+    let (p50_us, p99_us, count) = replica.fsyncs();
+    let (disk_free_bytes, disk_bytes) = replica.disk();
+    let disk_health = match replica.disk_health() {
+        tercet_replica::DiskHealth::Healthy => DiskHealth::Healthy,
+        tercet_replica::DiskHealth::Slow => DiskHealth::Slow,
+        tercet_replica::DiskHealth::NearlyFull => DiskHealth::NearlyFull,
+        tercet_replica::DiskHealth::Hanging => DiskHealth::Hanging,
+    };
+    let ScrubStats { bytes, damaged, passed_ms } = replica.scrub_stats();
+    let (remote_groups, groups): (Vec<_>, Vec<_>) =
+        replica.status().into_iter().partition(|status| status.is_non_member);
+    StatusReply {
+        node: name(replica.node()),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        groups: groups.into_iter().map(|status| group_status(status, name, kind)).collect(),
+        remote_groups: remote_groups.into_iter().map(|status| status.group.0).collect(),
+        fsync: Some(FsyncStatus { count, p50_us, p99_us }),
+        scrub: Some(ScrubStatus { bytes, damaged, passed_ms }),
+        disk_free_bytes,
+        disk_bytes,
+        disk_health: disk_health.into(),
+        uptime_ms: u64::try_from(replica.uptime().as_millis()).unwrap_or(u64::MAX),
+        max_feature_level: replica.max_feature_level().0,
+        cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
+        wall_ms: tercet_replica::system_wall_nanos() / 1_000_000,
+        drained: replica.is_drained(),
+        certificate: identity.status().map(|status| CertificateStatus {
+            seconds_left: status.seconds_left,
+            authority_seconds_left: status.authority_seconds_left,
+            renewed: status.renewed,
+            reload_error: status.reload_error.unwrap_or_default(),
+        }),
+        ..StatusReply::default()
+    }
+}
+
+fn group_status(
+    status: tercet_replica::GroupStatus,
+    name: fn(u64) -> String,
+    kind: fn(GroupId) -> GroupKind,
+) -> GroupStatus {
+    let role = match status.role {
+        tercet_replica::Role::Leader => Role::Leader,
+        tercet_replica::Role::Follower => Role::Follower,
+        tercet_replica::Role::Candidate => Role::Candidate,
+        tercet_replica::Role::Learner => Role::Learner,
+        tercet_replica::Role::Stopped => Role::Stopped,
+    };
+    let voters = status.voters;
+    let member = |(node, grpc, matched_index): (u64, String, Option<u64>)| Member {
+        node: name(node),
+        grpc,
+        is_voter: voters.contains(&node),
+        matched_index,
+    };
+    GroupStatus {
+        group: status.group.0,
+        kind: kind(status.group).into(),
+        role: role.into(),
+        term: status.term,
+        last_index: status.last,
+        committed_index: status.committed,
+        applied_index: status.applied,
+        snapshot_index: status.snapshot,
+        leader: status.leader.map(name).unwrap_or_default(),
+        halted: status.halted.unwrap_or_default(),
+        repairing: status.repairing.unwrap_or_default(),
+        feature_level: status.feature_level,
+        read_only: status.is_read_only,
+        members: status.members.into_iter().map(member).collect(),
+        cut_off: status.health.is_cut_off,
+        stalled: status.health.is_stalled,
+        lacks_space: status.health.lacks_space,
+    }
+}

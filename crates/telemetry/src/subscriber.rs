@@ -1,0 +1,257 @@
+//! The command-line flags for logging and for traces, and the `tracing` subscriber that they
+//! configure.
+
+use std::fmt::{self, Debug};
+
+use opentelemetry::trace::TracerProvider as _;
+use tercet_proto::traces::TARGET;
+use tracing::field::Field;
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Layer};
+
+use crate::exporter::{SCOPE, tracer_provider};
+use crate::log_writer::LogWriter;
+
+/// Used if `RUST_LOG` is not set, empty or invalid.
+const DEFAULT_FILTER: &str = "info,openraft=error";
+
+/// The flags of both servers for the log and for traces.
+#[derive(Clone, Debug, clap::Args)]
+pub struct TelemetryArgs {
+    /// Format of the log on stderr. RUST_LOG sets its level.
+    #[arg(long, value_enum, default_value_t = LogFormat::Text)]
+    pub log: LogFormat,
+    /// OpenTelemetry collector for traces (OTLP over gRPC). Default: no traces.
+    #[arg(long, value_name = "http://HOST:PORT", value_parser = parse_endpoint)]
+    pub otlp: Option<String>,
+    /// Share of the requests without a `traceparent` that start a new trace, 0 to 1.
+    #[arg(
+        long,
+        default_value_t = 0.01,
+        requires = "otlp",
+        value_parser = parse_share
+    )]
+    pub otlp_share: f64,
+}
+
+/// The format of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    /// Lines of text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The exporter of traces cannot be created.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot export traces to {endpoint}: {reason}; correct --otlp or remove it")]
+pub struct TelemetryError {
+    endpoint: String,
+    reason: String,
+}
+
+impl TelemetryArgs {
+    /// Starts the log and, with `--otlp`, the export of traces. Call it once, inside a tokio
+    /// runtime. The collector is not contacted before the first span ends.
+    ///
+    /// The log is started even if the result is an error.
+    pub fn start(&self, service: &'static str, node: u64) -> Result<(), TelemetryError> {
+        let Some(endpoint) = &self.otlp else {
+            start_log(self.log);
+            return Ok(());
+        };
+        let provider =
+            tracer_provider(endpoint, self.otlp_share, service, node).map_err(|error| {
+                start_log(self.log);
+                TelemetryError { endpoint: endpoint.clone(), reason: error.to_string() }
+            })?;
+        // Events and the spans of libraries are not exported: their fields may contain user data.
+        let own_spans = filter_fn(|metadata| metadata.is_span() && metadata.target() == TARGET);
+        let traces = tracing_opentelemetry::layer()
+            .with_tracer(provider.tracer(SCOPE))
+            .with_location(false)
+            .with_target(false)
+            .with_threads(false)
+            .with_tracked_inactivity(false)
+            .with_filter(own_spans.with_max_level_hint(LevelFilter::INFO));
+        opentelemetry::global::set_tracer_provider(provider);
+        let log =
+            log_layer(self.log, LogWriter::start(std::io::stderr())).with_filter(log_filter());
+        tracing_subscriber::registry().with(traces).with(log).init();
+        Ok(())
+    }
+}
+
+/// Starts the log without traces. Call it once.
+pub fn start_log(format: LogFormat) {
+    let log = log_layer(format, LogWriter::start(std::io::stderr()));
+    tracing_subscriber::registry().with(log).with(log_filter()).init();
+}
+
+/// Starts a log that has only warnings and errors, unless `RUST_LOG` is set.
+pub fn start_quiet_log() {
+    let filter = std::env::var(EnvFilter::DEFAULT_ENV);
+    let filter = parse_log_filter(filter.as_deref().unwrap_or("warn,openraft=error"));
+    let log = log_layer(LogFormat::Text, LogWriter::start(std::io::stderr()));
+    tracing_subscriber::registry().with(log).with(filter).init();
+}
+
+/// The filter from `RUST_LOG`.
+fn log_filter() -> EnvFilter {
+    parse_log_filter(&std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default())
+}
+
+/// Parses a filter, and extends it so that the spans for trace export stay out of the log. Without
+/// a collector, this disables those spans entirely.
+fn parse_log_filter(text: &str) -> EnvFilter {
+    let parse = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
+    // An empty filter would hide all events, even errors.
+    let configured = if text.trim().is_empty() { None } else { parse(text) };
+    configured.or_else(|| parse(DEFAULT_FILTER)).unwrap_or_default()
+}
+
+/// The layer that writes the log. It uses no colours, because the log is mostly read from files.
+fn log_layer<S, W>(format: LogFormat, writer: W) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'span> LookupSpan<'span>,
+    W: for<'writer> MakeWriter<'writer> + Send + Sync + 'static,
+{
+    let layer = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
+    match format {
+        LogFormat::Text => layer.map_event_format(SkipStopErrors).boxed(),
+        LogFormat::Json => layer.json().map_event_format(SkipStopErrors).boxed(),
+    }
+}
+
+/// A format that writes nothing for the events that [`is_stop_error`] selects. `RUST_LOG` cannot
+/// select them, because their modules also log real errors.
+struct SkipStopErrors<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for SkipStopErrors<F>
+where
+    S: Subscriber + for<'span> LookupSpan<'span>,
+    N: for<'writer> FormatFields<'writer> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if is_stop_error(event) { Ok(()) } else { self.0.format_event(context, writer, event) }
+    }
+}
+
+/// Whether the event is openraft's error about a request or a heartbeat for a stopped group.
+/// If a failure has stopped the group, openraft logs that failure in another event.
+fn is_stop_error(event: &Event<'_>) -> bool {
+    let metadata = event.metadata();
+    let Some(module) = metadata.target().strip_prefix("openraft::") else { return false };
+    if *metadata.level() != Level::ERROR {
+        return false;
+    }
+    let mut message = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| {
+        if field.name() == "message" {
+            message = format!("{value:?}");
+        }
+    });
+    let is_clean_stop = message.ends_with(": raft stopped");
+    match module {
+        "raft::stream_append" => is_clean_stop,
+        // openraft logs the cause of "failed to receive" in a separate event.
+        "raft::raft_inner" => {
+            is_clean_stop || message.starts_with("failed to receive from RaftCore: ")
+        }
+        "core::heartbeat::worker" => message.contains(" to RaftCore; when:"),
+        _ => false,
+    }
+}
+
+fn parse_endpoint(text: &str) -> Result<String, &'static str> {
+    match text.strip_prefix("http://") {
+        Some(address) if !address.is_empty() => Ok(text.to_owned()),
+        _ => Err("expected http://HOST:PORT; TLS is not supported, so run the collector nearby"),
+    }
+}
+
+fn parse_share(text: &str) -> Result<f64, &'static str> {
+    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+    share.ok_or("expected a number from 0 to 1")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        telemetry: TelemetryArgs,
+    }
+
+    #[test]
+    fn an_empty_or_invalid_log_filter_means_the_default() {
+        for (text, level) in [
+            ("", LevelFilter::INFO),
+            ("replica=loud", LevelFilter::INFO),
+            ("warn", LevelFilter::WARN),
+        ] {
+            assert_eq!(parse_log_filter(text).max_level_hint(), Some(level), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_errors_of_a_clean_stop_are_skipped() {
+        const INNER: &str = "openraft::raft::raft_inner";
+        const APPEND: &str = "openraft::raft::stream_append";
+        const HEARTBEAT: &str = "openraft::core::heartbeat::worker";
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let (reader, writer) = std::io::pipe().expect("a pipe can be made");
+            let log = log_layer(format, std::sync::Arc::new(writer));
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(log), || {
+                tracing::error!(target: INNER, "recv_msg: error: raft stopped");
+                tracing::error!(target: INNER, "failed to receive from RaftCore: None");
+                tracing::error!(target: APPEND, "stream_append: RaftCore stopped: raft stopped");
+                tracing::error!(target: HEARTBEAT, "failed to send it to RaftCore; when:(send)");
+                tracing::error!(target: INNER, "kept: recv_msg: error: panicked");
+                tracing::error!(target: APPEND, "kept: RaftCore stopped: panicked");
+                tracing::error!(target: "replica", "kept: raft stopped");
+            });
+            let text = std::io::read_to_string(reader).expect("the log is text");
+            assert_eq!((text.lines().count(), text.matches("kept").count()), (3, 3), "{text}");
+        }
+    }
+
+    #[test]
+    fn flags_are_validated() {
+        for (flags, expected) in [
+            ("", Some(LogFormat::Text)),
+            ("--log text", Some(LogFormat::Text)),
+            ("--log json", Some(LogFormat::Json)),
+            ("--log xml", None),
+            ("--otlp http://collector:4317 --otlp-share 1", Some(LogFormat::Text)),
+            ("--otlp 127.0.0.1:4317", None),
+            ("--otlp https://collector:4317", None),
+            ("--otlp http://", None),
+            ("--otlp http://collector:4317 --otlp-share 1.1", None),
+            ("--otlp http://collector:4317 --otlp-share NaN", None),
+            ("--otlp-share 0.5", None),
+        ] {
+            let words = std::iter::once("server").chain(flags.split_whitespace());
+            let parsed = CommandLine::try_parse_from(words);
+            assert_eq!(parsed.ok().map(|line| line.telemetry.log), expected, "{flags}");
+        }
+    }
+}

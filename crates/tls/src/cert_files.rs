@@ -1,0 +1,198 @@
+//! Reads and checks a directory of certificates.
+//!
+//! ```text
+//!  ca.crt    trusted authorities (PEM, any number)
+//!  tls.crt   the certificate, followed by intermediate ones
+//!  tls.key   its private key
+//! ```
+//!
+//! These are the names that Kubernetes uses for secrets of type `tls`, and that cert-manager
+//! writes.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage};
+
+use crate::cert_name::CertName;
+use crate::error::TlsError;
+use crate::limits::MAX_FILE_BYTES;
+
+/// File of the trusted authorities.
+pub const AUTHORITY_FILE: &str = "ca.crt";
+/// File of the certificate.
+pub const CERTIFICATE_FILE: &str = "tls.crt";
+/// File of the private key.
+pub const KEY_FILE: &str = "tls.key";
+
+/// The content of a directory of certificates.
+pub(crate) struct CertFiles {
+    pub(crate) roots: Arc<RootCertStore>,
+    /// This process's certificate. A client may have none.
+    pub(crate) own: Option<OwnCert>,
+    /// When `tls.crt` expires. Without that file, the same as `authority_expiry_s`. Unix time in
+    /// seconds.
+    pub(crate) own_expiry_s: u64,
+    /// When the last authority expires. Unix time in seconds.
+    pub(crate) authority_expiry_s: u64,
+}
+
+/// A certificate chain and its key.
+pub(crate) struct OwnCert {
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) key: PrivateKeyDer<'static>,
+}
+
+/// Inode, size and modification time of the three files, to detect changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FileStamps([Option<(u64, u64, i64, i64)>; 3]);
+
+impl FileStamps {
+    pub(crate) fn read(folder: &Path) -> Self {
+        Self([AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
+            let file = fs::metadata(folder.join(name)).ok()?;
+            Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+        }))
+    }
+}
+
+impl CertFiles {
+    /// Reads a directory. `owner` is the node for which the certificate must be issued.
+    /// Without it, `tls.crt` and `tls.key` are optional.
+    ///
+    /// Errors, in this order: unreadable files, an invalid certificate, a certificate of another
+    /// node.
+    pub(crate) fn read(folder: &Path, owner: Option<&CertName>) -> Result<Self, TlsError> {
+        let authority = folder.join(AUTHORITY_FILE);
+        let authorities = read_certificates(&authority)?;
+        let mut roots = RootCertStore::empty();
+        for certificate in &authorities {
+            roots.add(certificate.clone()).map_err(|error| TlsError::file(&authority, &error))?;
+        }
+        let (file, key_file) = (folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE));
+        let has_own = owner.is_some() || file.exists() || key_file.exists();
+        let authority_expiry_s = authorities
+            .iter()
+            .filter_map(|authority| not_after_s(authority))
+            .max()
+            .unwrap_or(u64::MAX);
+        let (mut own, mut own_expiry_s) = (None, authority_expiry_s);
+        if has_own {
+            let chain = read_certificates(&file)?;
+            let key = read_key(&key_file)?;
+            verify_own(&file, &chain, &roots, owner)?;
+            own_expiry_s = chain.first().and_then(|leaf| not_after_s(leaf)).unwrap_or(u64::MAX);
+            own = Some(OwnCert { chain, key });
+        }
+        Ok(Self { roots: Arc::new(roots), own, own_expiry_s, authority_expiry_s })
+    }
+}
+
+/// Verifies this process's own certificate in the same way as a peer with the same authorities.
+fn verify_own(
+    file: &Path,
+    chain: &[CertificateDer<'static>],
+    roots: &RootCertStore,
+    owner: Option<&CertName>,
+) -> Result<(), TlsError> {
+    let invalid = |error: webpki::Error| TlsError::certificate(file, &describe(&error));
+    let (leaf, intermediates) = chain
+        .split_first()
+        .ok_or_else(|| TlsError::certificate(file, "it contains no certificate"))?;
+    let end_entity = EndEntityCert::try_from(leaf).map_err(invalid)?;
+    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let verify = |usage: KeyUsage| {
+        let checked = end_entity.verify_for_usage(
+            algorithms,
+            &roots.roots,
+            intermediates,
+            UnixTime::now(),
+            usage,
+            None,
+            None,
+        );
+        checked.map(drop).map_err(invalid)
+    };
+    verify(KeyUsage::client_auth())?;
+    let Some(owner) = owner else { return Ok(()) };
+    // A node is also a TLS server, so its certificate must be valid for that use too.
+    verify(KeyUsage::server_auth())?;
+    let names = names(leaf);
+    if names.contains(owner) {
+        return Ok(());
+    }
+    let found: Vec<String> = names.iter().map(ToString::to_string).collect();
+    let found =
+        if found.is_empty() { "no name of this cluster".to_owned() } else { found.join(", ") };
+    Err(TlsError::NameMismatch {
+        file: file.display().to_string(),
+        wanted: owner.to_string(),
+        found,
+    })
+}
+
+/// Describes a certificate error for operators.
+fn describe(error: &webpki::Error) -> String {
+    match error {
+        webpki::Error::CertExpired { not_after, .. } => {
+            let since =
+                Duration::from_secs(UnixTime::now().as_secs().saturating_sub(not_after.as_secs()));
+            format!("expired {} hours ago", since.as_secs() / 3600)
+        }
+        webpki::Error::CertNotValidYet { .. } => "not valid yet".to_owned(),
+        webpki::Error::UnknownIssuer => "its authority is not in ca.crt".to_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// The names in a certificate that this cluster uses.
+#[must_use]
+pub fn names(certificate: &CertificateDer<'_>) -> Vec<CertName> {
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Vec::new() };
+    parsed.valid_dns_names().filter_map(CertName::parse).collect()
+}
+
+fn read_file(file: &Path) -> Result<Vec<u8>, TlsError> {
+    let length = fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.len();
+    if length > MAX_FILE_BYTES {
+        return Err(TlsError::file(file, &format!("too large for a PEM file: {length} bytes")));
+    }
+    fs::read(file).map_err(|error| TlsError::file(file, &error))
+}
+
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates =
+        CertificateDer::pem_slice_iter(&read_file(file)?).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.map_err(|error| TlsError::file(file, &error))?;
+    if certificates.is_empty() {
+        Err(TlsError::file(file, "it contains no certificate"))
+    } else {
+        Ok(certificates)
+    }
+}
+
+fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let mode =
+        fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.permissions().mode()
+            & 0o777;
+    // Group access is allowed: Kubernetes mounts secrets that way for users other than root.
+    if mode & 0o007 != 0 {
+        return Err(TlsError::KeyWorldReadable { file: file.display().to_string(), mode });
+    }
+    // The parser's error is not logged: it could contain a part of the key.
+    PrivateKeyDer::from_pem_slice(&read_file(file)?)
+        .map_err(|_| TlsError::file(file, "it contains no private key"))
+}
+
+/// When a certificate expires, in Unix seconds. webpki checks that time, but does not expose it.
+fn not_after_s(certificate: &[u8]) -> Option<u64> {
+    let certificate: x509_cert::Certificate = x509_cert::der::Decode::from_der(certificate).ok()?;
+    Some(certificate.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+}

@@ -1,0 +1,233 @@
+//! Keeps the TLS configuration of a directory of certificates up to date.
+//!
+//! The files are checked for changes at most once a second. New files are used for new connections
+//! if they are valid; otherwise an error is logged and the previous certificates stay in use.
+
+use std::fmt::{self, Debug, Formatter};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::{Mutex, RwLock};
+use tokio_rustls::rustls::client::Resumption;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
+
+use crate::cert_files::{CERTIFICATE_FILE, CertFiles, FileStamps};
+use crate::cert_name::CertName;
+use crate::error::TlsError;
+use crate::limits::CERT_CHECK_INTERVAL;
+use crate::protocol::Protocol;
+
+/// The certificates of one directory.
+pub struct CertReloader {
+    folder: PathBuf,
+    expected_name: Option<CertName>,
+    configs: RwLock<Arc<TlsConfigs>>,
+    state: Mutex<ReloadState>,
+}
+
+/// Result of the last check of the files.
+struct ReloadState {
+    checked_at: Instant,
+    stamps: FileStamps,
+    renewed: u64,
+    reload_error: Option<String>,
+}
+
+/// TLS configurations made from the files.
+pub(crate) struct TlsConfigs {
+    client: Arc<ClientConfig>,
+    /// One configuration for each protocol, with and without accepting anonymous clients.
+    servers: Vec<(Protocol, bool, Arc<ServerConfig>)>,
+    own_expiry_s: u64,
+    authority_expiry_s: u64,
+}
+
+/// Expiry and reload state of certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertStatus {
+    /// Seconds until the certificate or its authority expires, or 0 after that.
+    pub seconds_left: u64,
+    /// Seconds until the certificate expires.
+    pub own_seconds_left: u64,
+    /// Seconds until the last trusted authority expires.
+    pub authority_seconds_left: u64,
+    /// Number of reloads since the start.
+    pub renewed: u64,
+    /// If the newest files are invalid and not in use, the reason.
+    pub reload_error: Option<String>,
+}
+
+impl CertReloader {
+    /// Loads a directory. `expected_name` is the node for which the certificate must be issued.
+    pub fn open(folder: &Path, expected_name: Option<CertName>) -> Result<Arc<Self>, TlsError> {
+        let stamps = FileStamps::read(folder);
+        let configs = TlsConfigs::read(folder, expected_name.as_ref())?;
+        let state =
+            ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
+        let configs = RwLock::new(Arc::new(configs));
+        Ok(Arc::new(Self {
+            folder: folder.to_owned(),
+            expected_name,
+            configs,
+            state: Mutex::new(state),
+        }))
+    }
+
+    /// The current state.
+    pub fn status(&self) -> CertStatus {
+        let configs = self.configs();
+        let state = self.state.lock();
+        let seconds_until = |expiry_s: u64| expiry_s.saturating_sub(UnixTime::now().as_secs());
+        let (own_seconds_left, authority_seconds_left) =
+            (seconds_until(configs.own_expiry_s), seconds_until(configs.authority_expiry_s));
+        let seconds_left = own_seconds_left.min(authority_seconds_left);
+        CertStatus {
+            seconds_left,
+            own_seconds_left,
+            authority_seconds_left,
+            renewed: state.renewed,
+            reload_error: state.reload_error.clone(),
+        }
+    }
+
+    /// Checks the files periodically, so that errors are logged without a new connection. Never
+    /// returns.
+    pub async fn watch(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CERT_CHECK_INTERVAL).await;
+            drop(self.configs());
+        }
+    }
+
+    pub(crate) fn client(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.configs().client)
+    }
+
+    /// The configuration for a listener. Returns `None` if the directory has no certificate.
+    pub fn server(&self, protocol: Protocol, allows_anonymous: bool) -> Option<Arc<ServerConfig>> {
+        let configs = self.configs();
+        let server = configs.servers.iter().find(|(candidate, anonymous, _)| {
+            *candidate == protocol && *anonymous == allows_anonymous
+        });
+        server.map(|(_, _, config)| Arc::clone(config))
+    }
+
+    /// The newest valid configuration.
+    fn configs(&self) -> Arc<TlsConfigs> {
+        self.reload_if_changed();
+        Arc::clone(&self.configs.read())
+    }
+
+    fn reload_if_changed(&self) {
+        let mut state = self.state.lock();
+        if state.checked_at.elapsed() < CERT_CHECK_INTERVAL {
+            return;
+        }
+        state.checked_at = Instant::now();
+        // The stamps are read before the contents. If a file changes between the two reads, the
+        // next check sees a new stamp and reloads it.
+        let stamps = FileStamps::read(&self.folder);
+        if stamps == state.stamps {
+            return;
+        }
+        state.stamps = stamps;
+        match TlsConfigs::read(&self.folder, self.expected_name.as_ref()) {
+            Ok(configs) => {
+                let days = configs.own_expiry_s.saturating_sub(UnixTime::now().as_secs()) / 86_400;
+                tracing::info!(folder = %self.folder.display(), days, "certificates reloaded");
+                *self.configs.write() = Arc::new(configs);
+                state.renewed += 1;
+                state.reload_error = None;
+            }
+            Err(error) => {
+                let error = error.to_string();
+                if state.reload_error.as_ref() != Some(&error) {
+                    tracing::error!(
+                        error,
+                        "the new certificates are invalid; the previous ones stay in use"
+                    );
+                }
+                state.reload_error = Some(error);
+                // The same files may be valid later, for example after the clock was corrected.
+                // Clearing the stamps makes the next check read them again.
+                state.stamps = FileStamps::default();
+            }
+        }
+    }
+}
+
+impl Debug for CertReloader {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CertReloader")
+            .field("folder", &self.folder)
+            .field("expected_name", &self.expected_name)
+            .finish_non_exhaustive()
+    }
+}
+
+impl TlsConfigs {
+    fn read(folder: &Path, expected_name: Option<&CertName>) -> Result<Self, TlsError> {
+        let files = CertFiles::read(folder, expected_name)?;
+        let file = folder.join(CERTIFICATE_FILE);
+        let invalid = |error: Error| TlsError::certificate(&file, &error);
+        let client = client_config(&files).map_err(invalid)?;
+        let mut servers = Vec::new();
+        if files.own.is_some() {
+            for allows_anonymous in [false, true] {
+                let config = server_config(&files, allows_anonymous)
+                    .map_err(|reason| TlsError::certificate(&file, &reason))?;
+                for protocol in Protocol::ALL {
+                    let mut config = config.clone();
+                    config.alpn_protocols = protocol.alpn();
+                    servers.push((protocol, allows_anonymous, Arc::new(config)));
+                }
+            }
+        }
+        Ok(Self {
+            client: Arc::new(client),
+            servers,
+            own_expiry_s: files.own_expiry_s,
+            authority_expiry_s: files.authority_expiry_s,
+        })
+    }
+}
+
+fn client_config(files: &CertFiles) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = builder
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(Arc::clone(&files.roots));
+    let mut config = match &files.own {
+        Some(own) => builder.with_client_auth_cert(own.chain.clone(), own.key.clone_key())?,
+        None => builder.with_no_client_auth(),
+    };
+    // Without session resumption, each connection verifies the certificates again. Connections are
+    // long-lived, so the cost is small.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+fn server_config(files: &CertFiles, allows_anonymous: bool) -> Result<ServerConfig, String> {
+    let own = files.own.as_ref().ok_or("the directory has no tls.crt")?;
+    let provider = Arc::new(ring::default_provider());
+    let verifier = WebPkiClientVerifier::builder_with_provider(
+        Arc::clone(&files.roots),
+        Arc::clone(&provider),
+    );
+    let verifier = if allows_anonymous { verifier.allow_unauthenticated() } else { verifier };
+    let verifier = verifier.build().map_err(|error| error.to_string())?;
+    let builder = ServerConfig::builder_with_provider(provider);
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let builder = builder.with_client_cert_verifier(verifier);
+    let config = builder.with_single_cert(own.chain.clone(), own.key.clone_key());
+    let mut config = config.map_err(|error| error.to_string())?;
+    // A resumed session would accept a certificate that has expired since.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}

@@ -1,0 +1,151 @@
+//! Opens outgoing connections, plain or with TLS, for gRPC channels and other protocols.
+//!
+//! With TLS 1.3 a client completes its handshake before the server has verified the client's
+//! certificate. For gRPC, `Connector::stream` therefore also waits for the server's first bytes. A
+//! rejected certificate then fails the connection before any request is sent, so the caller can be
+//! sure that nothing was applied.
+
+use std::future::Future;
+use std::io::{Cursor, Error, ErrorKind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tonic::transport::{Channel, Endpoint};
+use tower_service::Service;
+
+use crate::cert_name::CertName;
+use crate::cert_reloader::CertReloader;
+use crate::handshake::{HANDSHAKE_TIMEOUT, describe};
+use crate::protocol::Protocol;
+
+/// Size of the buffer for the server's first bytes.
+const HEAD_BYTES: usize = 1024;
+
+/// A connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
+
+/// Opens connections to servers.
+#[derive(Clone, Debug, Default)]
+pub struct Connector {
+    certificates: Option<Arc<CertReloader>>,
+    /// The name that the server's certificate must have. With `None`, it is the host name.
+    name: Option<CertName>,
+}
+
+impl Connector {
+    /// Uses TLS if `certificates` are given. The server's certificate must be valid for its host
+    /// name.
+    #[must_use]
+    pub fn new(certificates: Option<Arc<CertReloader>>) -> Self {
+        Self { certificates, name: None }
+    }
+
+    /// A connector that expects `name` in the server's certificate, instead of the server's host
+    /// name.
+    #[must_use]
+    pub fn with_server_name(&self, name: CertName) -> Self {
+        Self { certificates: self.certificates.clone(), name: Some(name) }
+    }
+
+    /// Whether connections are not encrypted.
+    #[must_use]
+    pub const fn is_plain(&self) -> bool {
+        self.certificates.is_none()
+    }
+
+    /// A channel that connects on first use. The endpoint's scheme must be `http`, even with TLS,
+    /// because this connector adds the TLS layer, not tonic.
+    #[must_use]
+    pub fn channel(&self, endpoint: &Endpoint) -> Channel {
+        if self.is_plain() {
+            endpoint.connect_lazy()
+        } else {
+            endpoint.connect_with_connector_lazy(self.clone())
+        }
+    }
+
+    /// Connects a channel at once. Fails if the server is unreachable or a certificate is rejected.
+    pub async fn connected(&self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
+        if self.is_plain() {
+            endpoint.connect().await
+        } else {
+            endpoint.connect_with_connector(self.clone()).await
+        }
+    }
+
+    /// Connects to `address` (host:port). Errors: the server is unreachable or its certificate is
+    /// not accepted.
+    pub async fn stream(
+        &self,
+        address: &str,
+        protocol: Protocol,
+    ) -> Result<Box<dyn Stream>, Error> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let Some(certificates) = &self.certificates else { return Ok(Box::new(stream)) };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let name = self.name.as_ref().map_or_else(|| host.to_owned(), CertName::dns);
+        let name = ServerName::try_from(name)
+            .map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
+        let mut config = (*certificates.client()).clone();
+        config.alpn_protocols = protocol.alpn();
+        let handshake = async {
+            let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+            let mut head = Vec::new();
+            if protocol == Protocol::Grpc {
+                head.resize(HEAD_BYTES, 0);
+                let length = stream.read(&mut head).await?;
+                head.truncate(length);
+                if head.is_empty() {
+                    return Err(Error::new(
+                        ErrorKind::UnexpectedEof,
+                        "the peer closed the connection",
+                    ));
+                }
+            }
+            let (reader, writer) = tokio::io::split(stream);
+            let stream = tokio::io::join(Cursor::new(head).chain(reader), writer);
+            Ok::<Box<dyn Stream>, Error>(Box::new(stream))
+        };
+        let timed_out = || {
+            Err(Error::new(ErrorKind::TimedOut, "handshake timed out; does the server use TLS?"))
+        };
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| timed_out()).map_err(
+            |error| {
+                let kind = error.kind();
+                Error::new(kind, format!("TLS with {address}: {}", describe(&error)))
+            },
+        )
+    }
+}
+
+/// Opens the connections of a tonic channel.
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Stream>>;
+    type Error = Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Error>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connector = self.clone();
+        Box::pin(async move {
+            let address =
+                uri.authority().map(|authority| authority.as_str().to_owned()).unwrap_or_default();
+            connector.stream(&address, Protocol::Grpc).await.map(TokioIo::new)
+        })
+    }
+}

@@ -1,0 +1,19 @@
+//! Certificate files, their reloading, and outgoing connections with or without TLS.
+
+mod cert_files;
+mod cert_name;
+mod cert_reloader;
+mod connector;
+mod error;
+mod handshake;
+mod limits;
+mod protocol;
+
+pub use cert_files::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, names};
+pub use cert_name::CertName;
+pub use cert_reloader::{CertReloader, CertStatus};
+pub use connector::{Connector, Stream};
+pub use error::TlsError;
+pub use handshake::{HANDSHAKE_TIMEOUT, describe};
+pub use limits::CERT_CHECK_INTERVAL;
+pub use protocol::Protocol;

@@ -1,0 +1,370 @@
+//! All limits of the queue state machine, and how they depend on each other. An API may have
+//! stricter ones.
+//!
+//! A comment that names only a thing, such as "Headers of one message", gives the maximum number of
+//! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
+//! documentation defines the terms lane, position, tick, unsettled and half message.
+
+/// Names of queues, partitions and topics in the directory: about 200 bytes of memory each.
+pub const MAX_NAMES: usize = 100_000;
+/// How long after its assignment, or after its queue or topic was deleted, a name is checked and
+/// freed if it is unused. Until then, a retry of the call still finds the group with its reply.
+pub const NAME_CHECK_DELAY_MS: u64 = 60_000;
+/// Names that one tick of the directory checks.
+pub const MAX_TICK_NAME_CHECKS: usize = 256;
+/// Queues of one replication group: a queue takes about 5 KiB of memory.
+pub const MAX_QUEUES: usize = 10_000;
+/// Topics of one replication group (CMQ: 1000 per account).
+pub const MAX_TOPICS: usize = 1_000;
+/// Subscriptions of one topic (CMQ, 2023: 500).
+pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
+/// Subscriptions of one replication group: each has a queue.
+pub const MAX_SUBSCRIPTIONS: usize = 10_000;
+/// Live queues, queues of subscriptions, and deleted queues that are not erased yet.
+pub const MAX_QUEUE_SLOTS: usize = 2 * (MAX_QUEUES + MAX_SUBSCRIPTIONS);
+/// Characters of a queue's name.
+pub const MAX_NAME_CHARS: usize = 80;
+/// Bytes of the origin in the filter of a redrive. The longest origin is `topic/subscription`.
+pub const MAX_ORIGIN_BYTES: usize = 2 * MAX_NAME_CHARS + 1;
+/// Partitions of one queue.
+pub const MAX_PARTITIONS: u32 = 64;
+/// Bits of a queue id in a message id and in a delivery number.
+pub const QUEUE_ID_BITS: u32 = 20;
+/// Largest queue id.
+pub const MAX_QUEUE_ID: u32 = (1 << QUEUE_ID_BITS) - 1;
+/// Largest id that is assigned to a queue or topic; the next one is the lowest free id. The upper
+/// half of the ids marks receipts of partitions, and message ids from the pool (see `id_pool`).
+pub const MAX_ASSIGNED_QUEUE_ID: u32 = MAX_QUEUE_ID >> 1;
+/// Bits of the counter in a block of message ids from the pool.
+pub const ID_BLOCK_BITS: u32 = 26;
+/// Messages after which a queue or partition gets no further ids, so that its positions cannot
+/// overflow: 412 billion, or 3,000 a second for four years.
+pub const MAX_MESSAGES_PER_QUEUE_LIFE: u64 = (1 << LANE_NUMBER_BITS) - (2 << MESSAGE_BITS);
+/// Bits of the replication group in a message id.
+pub const GROUP_BITS: u32 = 8;
+/// Bits of the per-queue counter in a message id.
+pub const MESSAGE_BITS: u32 = 36;
+/// Bits of the per-queue counter in a delivery number.
+pub const DELIVERY_BITS: u32 = 44;
+/// After a restore from a copy that may lack the latest ids, each counter advances by its remaining
+/// ids divided by this number: about four billion for the message ids of a queue. Repeated restores
+/// therefore never exhaust the ids.
+pub const ID_SKIP_DIVISOR: u64 = 16;
+/// Bits of the lane in a position.
+pub const LANE_BITS: u32 = 25;
+/// Bits of the number within the lane in a position.
+pub const LANE_NUMBER_BITS: u32 = 39;
+/// Lanes of all queues of a replication group together, besides their default lanes: 40 to 70 bytes
+/// of memory each. Each combination of priority, tenant and message group that has messages needs
+/// one. A queue leaves as many lanes free as it has, so a single one gets half of them.
+pub const MAX_LANES: u64 = 32_000_000;
+/// Lanes that one step changes, of work that concerns all lanes of a queue: erasing after a purge,
+/// and resuming after a migration.
+pub const MAX_LANES_PER_STEP: usize = 1_024;
+/// The highest priority; 0 is the lowest.
+pub const MAX_PRIORITY: u8 = 9;
+/// Priority of a message that has none (JMS: 4).
+pub const PRIORITY_DEFAULT: u8 = 4;
+/// Bytes of a tenant's name.
+pub const MAX_TENANT_BYTES: usize = 128;
+/// Bytes of a message group's name.
+pub const MAX_MESSAGE_GROUP_BYTES: usize = 128;
+/// Bytes of a deduplication id, an idempotency key, or the id of a redrive.
+pub const MAX_DEDUP_ID_BYTES: usize = 128;
+/// Maximum of `dedup_window_s`.
+pub const MAX_DEDUP_WINDOW_S: u32 = 86_400;
+/// How long an idempotency key is remembered. Units: seconds.
+pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
+/// Ended deduplication ids and idempotency keys are deleted together at multiples of this time.
+/// Otherwise each send would later cause a tick of its own.
+pub const DEDUP_EXPIRY_INTERVAL_MS: u64 = 100;
+
+/// Minimum of `max_messages`. The minimum of CMQ is 1,000,000, which its API enforces.
+pub const MAX_MESSAGES_LOWER_BOUND: u64 = 1;
+/// Maximum of `max_messages`.
+pub const MAX_MESSAGES_UPPER_BOUND: u64 = 1_000_000_000;
+/// Default of `max_messages`.
+pub const MAX_MESSAGES_DEFAULT: u64 = 100_000_000;
+/// Maximum of `polling_wait_s`.
+pub const MAX_POLLING_WAIT_S: u32 = 30;
+/// Maximum of `visibility_timeout_s`.
+pub const MAX_VISIBILITY_TIMEOUT_S: u32 = 43_200;
+/// Default of `visibility_timeout_s`.
+pub const VISIBILITY_TIMEOUT_S_DEFAULT: u32 = 30;
+/// Minimum of `max_message_bytes`.
+pub const MAX_MESSAGE_BYTES_LOWER_BOUND: u32 = 1_024;
+/// Maximum of `max_message_bytes`.
+pub const MAX_MESSAGE_BYTES_UPPER_BOUND: u32 = 1_048_576;
+/// Default of `max_message_bytes`.
+pub const MAX_MESSAGE_BYTES_DEFAULT: u32 = 65_536;
+/// Minimum of `retention_s`.
+pub const MIN_RETENTION_S: u32 = 60;
+/// Maximum of `retention_s`.
+pub const MAX_RETENTION_S: u32 = 1_296_000;
+/// Default of `retention_s`.
+pub const RETENTION_S_DEFAULT: u32 = 345_600;
+/// Maximum of `delay_s` (SQS: 15 minutes).
+pub const MAX_DELAY_S: u32 = 900;
+/// Keys in the metadata of a queue.
+pub const MAX_METADATA_KEYS: usize = 256;
+/// Bytes of a key in the metadata.
+pub const MAX_METADATA_KEY_BYTES: usize = 1_024;
+/// Bytes of the keys and values in the metadata of one queue.
+pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
+/// Bytes of the metadata of all queues of a replication group, which is held in memory. A queue
+/// that is migrated here is accepted even if it exceeds this limit.
+pub const MAX_METADATA_BYTES: usize = 32 * 1024 * 1024;
+/// Maximum and default of a topic's `retention_s` (CMQ: one day).
+pub const MAX_TOPIC_RETENTION_S: u32 = 86_400;
+/// Largest `limit` of a dead-letter policy that counts receives or failures.
+pub const MAX_DEAD_LETTER_LIMIT: u32 = 1_000;
+/// Smallest `limit` of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
+pub const MIN_DEAD_LETTER_AGE_S: u32 = 300;
+/// Largest `limit` of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
+pub const MAX_DEAD_LETTER_AGE_S: u32 = 43_200;
+/// Minimum of `first_check_s`.
+pub const MIN_FIRST_CHECK_S: u32 = 1;
+/// Maximum of `first_check_s`.
+pub const MAX_FIRST_CHECK_S: u32 = 3_600;
+/// Maximum of `max_checks`.
+pub const MAX_TRANSACTION_CHECKS: u32 = 100;
+
+/// Tags of a message, and tags or binding keys of a subscription.
+pub const MAX_TAGS: usize = 5;
+/// Characters of a tag.
+pub const MAX_TAG_CHARS: usize = 16;
+/// Bytes of a routing or binding key.
+pub const MAX_ROUTING_KEY_BYTES: usize = 64;
+/// Dots of a routing or binding key.
+pub const MAX_ROUTING_KEY_DOTS: usize = 15;
+/// Bytes of the URL of a subscription.
+pub const MAX_URL_BYTES: usize = 2_048;
+/// Bytes that one publish writes: each message once for each matching subscription.
+pub const MAX_PUBLISH_BYTES: usize = 64 * 1024 * 1024;
+/// Copies that one publish makes.
+pub const MAX_PUBLISH_COPIES: usize = 16_384;
+/// Retries of the strategy `Backoff` (CMQ 406/4552: three).
+pub const BACKOFF_RETRIES: u32 = 3;
+/// Shortest and longest delay before a retry of the strategy `Backoff`.
+pub const BACKOFF_MS: (u64, u64) = (10_000, 20_000);
+/// Retries of the strategy `ExponentialDecay` (CMQ 406/4552: 176, about a day).
+pub const DECAY_RETRIES: u32 = 176;
+/// Longest delay before a retry of the strategy `ExponentialDecay`.
+pub const MAX_DECAY_DELAY_MS: u64 = 512_000;
+/// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
+/// 4 s and so on, up to this.
+pub const MAX_FORWARD_RETRY_MS: u64 = 60_000;
+/// How long pushes are also signed with the previous secret after a rotation, so that subscribers
+/// have time to switch.
+pub const SECRET_OVERLAP_MS: u64 = 86_400_000;
+
+/// Redrives that a queue remembers, including the last one.
+pub const REDRIVES_KEPT: usize = 10;
+/// Messages that one step of a redrive reads.
+pub const MAX_REDRIVE_SCAN: usize = 1_024;
+/// Messages that one step of a redrive moves.
+pub const MAX_REDRIVE_CANDIDATES: usize = 64;
+/// Maximum rate of a redrive. Units: messages per second.
+pub const MAX_REDRIVE_RATE: u32 = 100_000;
+/// How often a redrive checks whether other replication groups have replied.
+pub const REDRIVE_POLL_MS: u64 = 1_000;
+/// Delay after which a redrive tries again if its target is missing or full.
+pub const REDRIVE_RETRY_MS: u64 = 5_000;
+/// Outgoing migrations of one replication group, about 150 bytes each. Finished ones count, since
+/// they stay as redirects to the new group until their queues are deleted.
+pub const MAX_MIGRATIONS: usize = 10_000;
+/// Messages that one step of a migration sends.
+pub const MAX_MIGRATION_MESSAGES: usize = 128;
+/// Deduplication ids that one step of a migration sends.
+pub const MAX_MIGRATION_DEDUP_IDS: usize = 1_024;
+/// Deduplication ids in one outbox record.
+pub const MAX_RECORD_DEDUP_IDS: usize = 256;
+
+/// Messages of one send or receive, and receipts of one ack.
+pub const MAX_BATCH: usize = 128;
+/// Bytes of one send: bodies and headers.
+pub const MAX_SEND_BYTES: usize = 16 * 1024 * 1024;
+/// Headers of one message.
+pub const MAX_HEADERS: usize = 16;
+/// Bytes of a header's name.
+pub const MAX_HEADER_NAME_BYTES: usize = 128;
+/// Bytes of a header's value.
+pub const MAX_HEADER_VALUE_BYTES: usize = 2_048;
+/// Attributes of one message (SQS: 10).
+pub const MAX_MESSAGE_ATTRIBUTES: usize = 16;
+/// Bytes of the name, and of the type, of a message attribute (SQS: 256 characters).
+pub const MAX_ATTRIBUTE_NAME_BYTES: usize = 1_024;
+/// Longest delay of a message: 400 days.
+pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
+/// Longest lease. `Settle` cannot extend a lease beyond this time after the receive.
+pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
+
+/// Messages of one queue that were received and are not acked: leased, or ready again.
+pub const MAX_UNSETTLED_PER_QUEUE: u64 = 200_000;
+/// Unsettled messages of all queues of a replication group together: about 150 bytes of memory
+/// each.
+pub const MAX_UNSETTLED: u64 = 2_000_000;
+/// Half messages of one queue. They also count towards `MAX_UNSETTLED`, which limits their number
+/// over all queues.
+pub const MAX_HALF_MESSAGES_PER_QUEUE: u64 = 10_000;
+/// Longest time between two checks of a half message.
+pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
+/// Commits and rollbacks that a queue remembers, so that repeating one succeeds.
+pub const MAX_TRANSACTION_OUTCOMES: usize = 1_024;
+/// Lanes that one round of a rewind looks at. Its command has at most one position for each.
+pub const MAX_REWIND_POSITIONS: usize = 1_024;
+
+/// Events that one queue keeps.
+pub const MAX_EVENTS_PER_QUEUE: u64 = 1_000_000;
+/// How long an event is kept: three days.
+pub const EVENT_RETENTION_MS: u64 = 3 * 86_400_000;
+/// Events that one item of a tick erases.
+pub const MAX_ERASED_EVENTS: u64 = 1_024;
+/// Events that a message trace contains: of the message, and of its queue.
+pub const MAX_TRACE_EVENTS: usize = 1_000;
+/// Rows that one search, or the lookup of one message, reads.
+pub const MAX_SEARCH_ROWS: usize = 1_000;
+/// Bytes of bodies that one search reads.
+pub const MAX_SEARCH_BODY_BYTES: usize = 16 * 1024 * 1024;
+/// Bytes of the search text.
+pub const MAX_SEARCH_TEXT_BYTES: usize = 256;
+/// Messages or events in one page of a list.
+pub const MAX_LIST_ITEMS: usize = 128;
+
+/// Key pairs of a cluster.
+pub const MAX_KEY_PAIRS: usize = 1_000;
+/// Grants of one key pair.
+pub const MAX_GRANTS: usize = 64;
+/// Bytes of a key's id.
+pub const MAX_KEY_ID_BYTES: usize = 64;
+/// Bytes of a secret.
+pub const MAX_SECRET_BYTES: usize = 128;
+
+/// Work items of one tick.
+pub const MAX_TICK_ITEMS: usize = 256;
+/// Deduplication ids and idempotency keys that one tick deletes. Ticks follow each other, so at
+/// 20 ms for a commit they delete 400,000 a second.
+pub const MAX_TICK_DEDUP_WINDOWS: usize = 8_192;
+/// Items of one tick that forward messages.
+pub const MAX_TICK_FORWARDS: usize = 128;
+/// Items of one tick that redrive.
+pub const MAX_TICK_REDRIVES: usize = 8;
+/// Items of one tick that migrate queues.
+pub const MAX_TICK_MIGRATIONS: usize = 4;
+/// Items of one tick that erase events.
+pub const MAX_TICK_EVENT_ERASES: usize = 4;
+/// Items of one tick that erase messages.
+pub const MAX_TICK_ERASES: usize = 4;
+/// Messages that one item of a tick erases.
+pub const MAX_ERASED_MESSAGES: usize = 4_096;
+/// Bytes of the bodies that one tick sends to other replication groups. The last body may exceed
+/// the limit. Forwarded and redriven messages, and dead letters by age, are added only while less
+/// than half of the limit is used.
+pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
+/// Messages of one queue on their way to other replication groups. Further ones wait in the queue.
+pub const MAX_IN_TRANSIT: usize = 10_000;
+/// Transfers that one outbox record accepts. The record is encoded again for each.
+pub const MAX_ACCEPTED_PER_RECORD: usize = 16;
+/// How long a message stays in its queue after a last delivery with a lease of zero duration.
+pub const MIN_LAST_LEASE_MS: u64 = 250;
+/// Longest delay before retrying a dead letter that the dead-letter queue rejected. The delay is
+/// the time for which the queue's dead letters have been blocked, so it doubles with each attempt.
+pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
+/// Shortest such delay.
+pub const MIN_DEAD_LETTER_RETRY_MS: u64 = 500;
+/// Shortest such delay for each lease of the queue, which limits the rate of retries.
+pub const DEAD_LETTER_RETRY_MS_PER_LEASE: u64 = 5;
+
+/// Positions in one page of the message index. A page is stored as a unit.
+pub const PAGE: u64 = 4_096;
+/// Ranges of positions, or of message ids, in the row of a page. In the worst case each position
+/// needs its own.
+pub const MAX_PAGE_PIECES: usize = 4_096;
+/// Consecutive messages, or deliveries, that may share a row.
+pub const PACK_SIZE: u64 = 32;
+/// Delayed messages are counted in memory in time buckets of `1 << DELAY_SPAN_BITS` milliseconds.
+pub const DELAY_SPAN_BITS: u32 = 10;
+
+/// Bytes of a message in a command besides its body and headers, with room for the rest of the
+/// command.
+const MESSAGE_FRAME_BYTES: usize = 2_048;
+/// Rows that a command reads for each message.
+const ROWS_PER_MESSAGE: usize = 2;
+/// Rows that one tick reads, without migrations.
+const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_WINDOWS) as u64
+    + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
+
+// Ids.
+const _: () = assert!(GROUP_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);
+const _: () = assert!(QUEUE_ID_BITS + DELIVERY_BITS == u64::BITS);
+const _: () = assert!(LANE_BITS + LANE_NUMBER_BITS == u64::BITS && MAX_LANES < 1 << LANE_BITS);
+const _: () = assert!(MESSAGE_BITS < LANE_NUMBER_BITS);
+const _: () = assert!(MAX_QUEUE_SLOTS < MAX_QUEUE_ID as usize);
+const _: () =
+    assert!(MAX_TOPICS + MAX_QUEUE_SLOTS + MAX_MIGRATIONS < MAX_ASSIGNED_QUEUE_ID as usize);
+
+// Rows. Offsets within a page are u16, including the one after its last number.
+const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
+const _: () = assert!(PAGE <= u16::MAX as u64 && MAX_PAGE_PIECES as u64 == PAGE);
+const _: () = assert!(PAGE.is_multiple_of(PACK_SIZE) && PACK_SIZE <= u8::MAX as u64);
+
+// Attributes.
+const _: () = assert!(PRIORITY_DEFAULT <= MAX_PRIORITY);
+const _: () = assert!(MAX_HALF_MESSAGES_PER_QUEUE < MAX_UNSETTLED_PER_QUEUE);
+const _: () = assert!(MAX_UNSETTLED_PER_QUEUE <= MAX_UNSETTLED);
+const _: () = assert!(MAX_FIRST_CHECK_S as u64 * 1_000 <= MAX_CHECK_INTERVAL_MS);
+const _: () = assert!(
+    MIN_DEAD_LETTER_AGE_S <= MAX_DEAD_LETTER_AGE_S && MAX_DEAD_LETTER_AGE_S < MAX_RETENTION_S
+);
+const _: () =
+    assert!(MIN_RETENTION_S <= RETENTION_S_DEFAULT && RETENTION_S_DEFAULT <= MAX_RETENTION_S);
+const _: () = assert!(
+    MAX_MESSAGES_LOWER_BOUND <= MAX_MESSAGES_DEFAULT
+        && MAX_MESSAGES_DEFAULT <= MAX_MESSAGES_UPPER_BOUND
+);
+const _: () =
+    assert!(DECAY_RETRIES < MAX_DEAD_LETTER_LIMIT && BACKOFF_RETRIES < MAX_DEAD_LETTER_LIMIT);
+
+// Bytes and rows of one command.
+const _: () = assert!(MAX_MESSAGE_BYTES_UPPER_BOUND as usize <= MAX_SEND_BYTES);
+const _: () = assert!(
+    MAX_SEND_BYTES + MAX_BATCH * MESSAGE_FRAME_BYTES < tercet_machine::limits::MAX_COMMAND_BYTES
+);
+const _: () = assert!(MAX_TICK_ROWS <= tercet_machine::limits::MAX_ROWS_PER_COMMAND as u64);
+const _: () = assert!(
+    ROWS_PER_MESSAGE * MAX_REWIND_POSITIONS <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
+);
+const _: () = assert!(MAX_TICK_ERASES <= MAX_TICK_ITEMS);
+const _: () = assert!(MAX_TICK_FORWARDS < MAX_TICK_ITEMS && MAX_TICK_REDRIVES < MAX_TICK_ITEMS);
+const _: () = assert!(
+    ROWS_PER_MESSAGE * (MAX_TICK_ITEMS + MAX_TICK_REDRIVES * MAX_REDRIVE_CANDIDATES)
+        <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
+);
+const _: () = assert!(
+    MAX_TICK_ROWS
+        + (MAX_TICK_MIGRATIONS
+            * (ROWS_PER_MESSAGE * MAX_MIGRATION_MESSAGES + MAX_MIGRATION_DEDUP_IDS))
+            as u64
+        <= tercet_machine::limits::MAX_ROWS_PER_COMMAND as u64
+);
+// The bodies in a tick exceed `MAX_TICK_BYTES` by at most one body. The limit applies twice: once
+// to redrives and migrations, and once to all other items.
+const _: () = assert!(
+    2 * (MAX_TICK_BYTES + MAX_MESSAGE_BYTES_UPPER_BOUND as usize)
+        + MAX_TICK_ITEMS * MESSAGE_FRAME_BYTES
+        < tercet_machine::limits::MAX_COMMAND_BYTES
+);
+
+// Bytes of one outbox record: a batch of deduplication ids, or a message with all its headers.
+const _: () = assert!(
+    MAX_RECORD_DEDUP_IDS * (MAX_BATCH * 32 + MESSAGE_FRAME_BYTES)
+        <= tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES
+);
+const _: () = assert!(
+    MAX_MESSAGE_BYTES_UPPER_BOUND as usize
+        + MAX_HEADERS * (MAX_HEADER_NAME_BYTES + MAX_HEADER_VALUE_BYTES + 8)
+        + MESSAGE_FRAME_BYTES
+        <= tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES
+);
+const _: () =
+    assert!(2 * MAX_METADATA_BYTES_PER_QUEUE <= tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES);

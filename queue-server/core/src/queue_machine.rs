@@ -1,0 +1,134 @@
+//! The state machine that holds the queues of one replication group, and how queues are found in
+//! it. The commands are in other files, see `apply`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tercet_machine::{GroupId, TimestampMs};
+
+use crate::ids::{QueueId, TopicId};
+use crate::migration::{IncomingMigration, OutgoingMigration};
+use crate::names::stored_name;
+use crate::queue::Queue;
+use crate::redrive::RedriveJob;
+use crate::refusal::Refusal;
+use crate::rows::MachineRow;
+use crate::subscription::Subscription;
+use crate::topic::Topic;
+
+/// All queues and topics of one replication group.
+///
+/// Invariant: its state is a function of its rows. The rows of messages, and bodies, are not in
+/// memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueMachine {
+    /// Live queues, and deleted ones that are not erased yet.
+    pub(crate) queues: BTreeMap<QueueId, Queue>,
+    /// Live queues by name.
+    pub(crate) names: BTreeMap<String, QueueId>,
+    pub(crate) row: MachineRow,
+    /// The groups of queues that were looked for here, see `name_release`.
+    pub(crate) located: BTreeMap<String, GroupId>,
+    /// The number of unacked deliveries and half messages of all queues, see `Queue::unsettled`.
+    pub(crate) unsettled: u64,
+    pub(crate) topics: Topics,
+    /// The last redrive of each queue.
+    pub(crate) redrives: BTreeMap<QueueId, RedriveJob>,
+    /// The redrives before the last one, newest first.
+    pub(crate) earlier_redrives: BTreeMap<QueueId, Vec<RedriveJob>>,
+    /// Migrations to other replication groups, by name. A finished one redirects to the new group.
+    pub(crate) outgoing: BTreeMap<String, OutgoingMigration>,
+    /// Migrations from other replication groups that have not finished.
+    pub(crate) incoming: BTreeMap<QueueId, IncomingMigration>,
+    /// The number of lanes of all queues (see `lanes`), without their default lanes.
+    pub(crate) lanes: u64,
+    /// Queues with changes that are only in memory.
+    pub(crate) dirty: BTreeSet<QueueId>,
+    /// Queues by when a tick has to visit them, so that idle ones cost no time. It is updated at
+    /// the end of each batch.
+    pub(crate) due_queues: BTreeSet<(TimestampMs, QueueId)>,
+}
+
+/// All topics of a replication group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Topics {
+    pub(crate) by_id: BTreeMap<TopicId, Topic>,
+    /// The ids of the topics by name.
+    pub(crate) names: BTreeMap<String, TopicId>,
+    /// All subscriptions, by the queue that holds their copies.
+    pub(crate) subscriptions: BTreeMap<QueueId, Subscription>,
+}
+
+impl QueueMachine {
+    /// A queue that is neither deleted nor migrated to another replication group.
+    pub(crate) fn live_queue(&self, id: QueueId) -> Option<&Queue> {
+        self.queues.get(&id).filter(|queue| !queue.definition.is_deleted && !queue.is_cut_over)
+    }
+
+    /// The id of the queue `name`.
+    #[must_use]
+    pub fn queue_id(&self, name: &str) -> Option<QueueId> {
+        self.names.get(stored_name(name)).copied()
+    }
+
+    /// Whether the queue `name` is in this group, or was migrated from here and has a redirect.
+    pub(crate) fn has_queue_or_redirect(&self, name: &str) -> bool {
+        self.queue_id(name).is_some() || self.redirect(name).is_some()
+    }
+
+    /// The id of the queue `name` if it is being migrated here and cannot be used yet.
+    #[must_use]
+    pub fn incoming_queue_id(&self, name: &str) -> Option<QueueId> {
+        let wanted_name = stored_name(name);
+        let has_name = |id: &QueueId| {
+            self.live_queue(*id)
+                .is_some_and(|queue| stored_name(&queue.definition.name) == wanted_name)
+        };
+        let not_open = self.incoming.iter().rev().filter(|(_, migration)| !migration.is_open);
+        not_open.map(|(id, _)| *id).find(has_name)
+    }
+
+    /// The refusal of a command to a queue that is not live.
+    pub(crate) fn refusal_for_missing(&self, id: QueueId) -> Refusal {
+        if self.redirect_by_id(id).is_some() {
+            Refusal::QueueMigrated
+        } else {
+            Refusal::QueueMissing
+        }
+    }
+
+    /// The finished or cut-over migration of the queue `name`, if any. It redirects requests to the
+    /// replication group that owns the queue now.
+    pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
+        self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
+    }
+
+    /// As [`Self::redirect`], by the id that the queue had here.
+    pub(crate) fn redirect_by_id(&self, id: QueueId) -> Option<&OutgoingMigration> {
+        self.outgoing
+            .values()
+            .find(|migration| migration.queue == id && migration.phase.is_cut_over())
+    }
+
+    /// Changes one queue, and updates the sums over all queues. Returns `None` if the queue does
+    /// not exist.
+    pub(crate) fn change_queue<R>(
+        &mut self,
+        id: QueueId,
+        change: impl FnOnce(&mut Queue) -> R,
+    ) -> Option<R> {
+        let queue = self.queues.get_mut(&id)?;
+        let (unsettled_before, lanes_before) = (queue.unsettled(), queue.lanes.count());
+        let result = change(queue);
+        queue.update_group_batches();
+        self.unsettled =
+            self.unsettled.saturating_add(queue.unsettled()).saturating_sub(unsettled_before);
+        self.lanes = self.lanes.saturating_add(queue.lanes.count()).saturating_sub(lanes_before);
+        self.dirty.insert(id);
+        Some(result)
+    }
+
+    /// How many lanes may still be created.
+    pub(crate) const fn free_lanes(&self) -> u64 {
+        self.row.lane_limit.lanes.saturating_sub(self.lanes)
+    }
+}

@@ -1,0 +1,108 @@
+//! Refusals: the reasons why a command is not applied. Their numbers are part of the public API.
+
+tercet_machine::refusals! {
+    /// Why a command was not applied. It changed nothing. If several refusals apply, every replica
+    /// returns the same one.
+    pub enum Refusal;
+
+    CountOutOfRange = 1, "the batch is empty or has too many entries";
+    NameInvalid = 2, "the name must be 1 to 80 letters, digits, '-' or '_', and may end with .fifo";
+    QueueMissing = 3, "the queue does not exist";
+    QueueExists = 4, "a queue with this name already exists";
+    MaxMessagesOutOfRange = 5, "max_messages is out of range";
+    PollingWaitOutOfRange = 6, "polling_wait_s is out of range";
+    VisibilityTimeoutOutOfRange = 7, "visibility_timeout_s is out of range";
+    MaxMessageBytesOutOfRange = 8, "max_message_bytes is out of range";
+    RetentionOutOfRange = 9, "retention_s is out of range";
+    RewindOutOfRange = 10, "rewind_s exceeds the retention";
+    DeadLetterLimitOutOfRange = 11, "the limit of the dead-letter policy is out of range";
+    DeadLetterQueueIsItself = 12, "a queue cannot be its own dead-letter queue";
+    DeadLetterQueueMissing = 13, "the dead-letter queue does not exist";
+    TooManyQueues = 14, "the maximum number of queues is reached";
+    DelayOutOfRange = 15, "the delay exceeds the limit";
+    LeaseOutOfRange = 16, "the lease duration is out of range";
+    BodyEmpty = 17, "the message has no body";
+    BodyTooLarge = 18, "the body and the attributes of the message exceed the limit of the queue";
+    HeadersOutOfRange = 19, "the message has too many headers or attributes, or one that is too long or has no name";
+    SendTooLarge = 20, "the batch of messages is too large";
+    QueueFull = 21, "the queue is full";
+    TooManyLeased = 23, "too many messages were received and not acked";
+    StaleReceipt = 24, "the receipt is unknown, or its lease has ended";
+    NumbersExhausted = 25, "ids are exhausted, or the replication group id is too large";
+    PriorityOutOfRange = 26, "the priority must be 0 to 9";
+    TenantOutOfRange = 27, "the tenant name is longer than 128 bytes";
+    MessageGroupOutOfRange = 28, "the message group name is longer than 128 bytes";
+    DedupIdOutOfRange = 29, "the deduplication id or the idempotency key is longer than 128 bytes";
+    DedupWindowOutOfRange = 30, "dedup_window_s is out of range";
+    TooManyLanes = 31, "the queues of this Raft group hold too many message groups and tenants: consume messages, or move a queue to another group";
+    IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
+    TransactionOutOfRange = 35, "the transaction policy is out of range";
+    DelayInTransaction = 36, "a transactional queue accepts no delayed messages";
+    NotTransactional = 37, "the queue has no transaction policy";
+    TooManyHalfMessages = 38, "too many half messages are waiting for a commit or rollback";
+    HalfUnknown = 39, "no half message with this id was sent to this queue";
+    HalfSettled = 40, "the half message was already committed or rolled back, or has expired";
+    RewindOff = 41, "the queue retains no acked messages, so it cannot be rewound";
+    RewindPositionChanged = 42, "the queue changed while the rewind was prepared: try again";
+    LeaseExpired = 43, "the lease has ended, and the message is still in the queue";
+    ReceivedAgain = 44, "the lease has ended, and the message was received again";
+    MessageMissing = 45, "the message is not in the queue";
+    LeaseTooLong = 46, "the lease would end more than 12 hours after the receive";
+    DefaultDelayOutOfRange = 47, "delay_s must be 0 to 900";
+    MetadataOutOfRange = 48, "metadata allows 256 keys of 1 to 1024 bytes, 128 KiB in all";
+    GroupOutOfRange = 50, "this replication group cannot hold queues";
+    TopicMissing = 51, "the topic does not exist";
+    TopicExists = 52, "a topic with this name already exists";
+    TooManyTopics = 53, "the maximum number of topics is reached";
+    TopicHasSubscriptions = 54, "the topic has subscriptions: delete them first";
+    SubscriptionMissing = 55, "the subscription does not exist";
+    SubscriptionExists = 56, "a subscription with this name already exists";
+    TagsOutOfRange = 57, "there are too many tags, or one is empty or too long";
+    BindingKeysOutOfRange = 58, "there are too many binding keys, or one is empty, too long or has too many dots";
+    RoutingKeyOutOfRange = 59, "the routing key is too long or has too many dots";
+    EndpointInvalid = 60, "the endpoint is neither an http URL nor a queue name";
+    EndpointQueueMissing = 61, "the queue of the endpoint does not exist";
+    TooManySubscriptions = 62, "the maximum number of subscriptions is reached";
+    NoSubscription = 63, "the topic has no subscription";
+    NothingMatches = 64, "a message matches no subscription";
+    PublishTooLarge = 65, "the messages are too large for the number of matching subscriptions";
+    MetadataChanged = 66, "the metadata does not have the expected values: read it again";
+    TooMuchMetadata = 67, "the queues of the replication group have too much metadata: remove some";
+    RedriveRunning = 70, "the queue is already being redriven";
+    RedriveMissing = 71, "the queue is not being redriven";
+    RateOutOfRange = 72, "the redrive rate is out of range, or max_messages is 0";
+    RedriveToItself = 73, "a queue cannot be redriven to itself";
+    RedriveTargetMissing = 74, "the target of the redrive does not exist";
+    FilterUnusable = 75, "a redrive does not support this filter";
+    RedriveIdOutOfRange = 76, "the id of the redrive is longer than 128 bytes";
+    QueueMigrated = 80, "the queue was migrated to another replication group";
+    QueueMigrating = 81, "the queue is being migrated";
+    MigrationToSameGroup = 82, "the queue is already in this replication group";
+    MigrationMissing = 83, "the queue is not being migrated";
+    MigrationCutOver = 84, "the migration cannot be cancelled after the cutover";
+    TokenFenced = 85, "the creation took too long, and the name was freed meanwhile: try again";
+}
+
+impl Refusal {
+    /// Returns this refusal as an error unless the condition holds.
+    pub(crate) const fn unless(self, condition: bool) -> Result<(), Self> {
+        if condition { Ok(()) } else { Err(self) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Refusal;
+    use tercet_machine::Layout;
+
+    #[test]
+    fn every_refusal_has_its_own_number_and_text() {
+        let mut texts: Vec<String> = Vec::new();
+        assert!(Refusal::ALL.is_sorted_by(|before, after| before < after), "sorted by precedence");
+        for refusal in Refusal::ALL {
+            assert_eq!(Refusal::from_bytes(&refusal.to_bytes()), Ok(*refusal));
+            assert!(!texts.contains(&refusal.to_string()), "{refusal} is used twice");
+            texts.push(refusal.to_string());
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Message attributes: they count towards the size of a message, and follow it everywhere.
+
+use bytes::Bytes;
+use tercet_queue_core::{
+    Attributes, Command, DeadLetterCount, MessageAttribute, NewMessage, PeekState, Publication,
+    QueueId, RedriveOptions, Refusal, Reply, SearchFilter, TopicAttributes, TopicCommand,
+    append_attributes,
+};
+
+use crate::migrations::{REMOTE, run_until_idle, start_migration};
+use crate::test_group::{TestGroup, with_dead_letter_queue};
+use crate::topics::{create_topic, subscribe, to_queue};
+
+fn attribute(name: &str, value: &[u8]) -> MessageAttribute {
+    let (name, data_type) = (name.to_owned(), "Binary".to_owned());
+    MessageAttribute { name, data_type, value: Bytes::copy_from_slice(value) }
+}
+
+fn with_attributes(body: &'static str, attributes: Vec<MessageAttribute>) -> NewMessage {
+    let (body, attribute_bytes) = append_attributes(body.into(), attributes);
+    NewMessage { body, attribute_bytes, ..NewMessage::default() }
+}
+
+#[test]
+fn attributes_count_towards_the_size_and_are_checked() {
+    let attributes = Attributes { max_message_bytes: 1_024, ..Attributes::default() };
+    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let with_value_bytes = |bytes| with_attributes("x", vec![attribute("n", &vec![0; bytes])]);
+    let with_wrong_size = |attribute_bytes| NewMessage { attribute_bytes, ..with_value_bytes(1) };
+    let table = [
+        (with_value_bytes(1_016), None),
+        (with_value_bytes(1_017), Some(Refusal::BodyTooLarge)),
+        (with_attributes("", vec![attribute("n", b"v")]), Some(Refusal::BodyEmpty)),
+        (with_attributes("x", vec![attribute("", b"v")]), Some(Refusal::HeadersOutOfRange)),
+        (with_attributes("x", vec![attribute("n", b"v"); 16]), None),
+        (with_attributes("x", vec![attribute("n", b"v"); 17]), Some(Refusal::HeadersOutOfRange)),
+        (with_wrong_size(3), Some(Refusal::HeadersOutOfRange)),
+        (with_wrong_size(u32::MAX), Some(Refusal::BodyEmpty)),
+    ];
+    for (index, (message, expected)) in table.into_iter().enumerate() {
+        let reply = test.run(&Command::Send { queue, messages: vec![message] });
+        let refusal = if let Reply::Refused(refusal) = reply { Some(refusal) } else { None };
+        assert_eq!(refusal, expected, "row {index}");
+    }
+}
+
+#[test]
+fn body_search_ignores_attributes() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let messages = vec![with_attributes("apple", vec![attribute("n", b"pear")])];
+    test.run(&Command::Send { queue, messages });
+    for (text, expected) in [("apple", 1), ("pear", 0)] {
+        let filter = SearchFilter { body_contains: Some(text.into()), ..SearchFilter::default() };
+        let page =
+            test.machine().search(&test.store, queue, (PeekState::Visible, &filter), None, 9);
+        assert_eq!(page.expect("rows can be read").messages.len(), expected, "{text}");
+    }
+}
+
+#[test]
+fn attributes_follow_a_topic_a_migration_a_dead_letter_and_a_redrive() {
+    let attributes = vec![attribute("z", &vec![0xff; 60_000]), attribute("a", b"")];
+    // Receives the message, checks it, and releases it. Returns whether it was redriven.
+    let check = |test: &mut TestGroup, queue: QueueId| {
+        let deliveries = test.receive(queue, 9, 1_000);
+        let read = test.machine().delivered(&test.store, queue, &deliveries);
+        let (row, stored) = read.expect("rows can be read").remove(0).expect("it exists");
+        assert_eq!(row.split_body(stored), ("body".into(), attributes.clone()));
+        test.release(queue, deliveries[0].receipt, 0);
+        row.origin.map(|origin| origin.is_redriven)
+    };
+    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let dead = local.create("dead", Attributes::default());
+    let queue =
+        local.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Received, 2));
+    let topic = create_topic(&mut local, "news", TopicAttributes::default());
+    subscribe(&mut local, "news", "all", to_queue("orders"));
+    let (body, attribute_bytes) = append_attributes("body".into(), attributes.clone());
+    let messages = vec![Publication { body, attribute_bytes, ..Publication::default() }];
+    local.run_topic(TopicCommand::Publish { topic, messages });
+    local.tick();
+    assert_eq!(check(&mut local, queue), None);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    let queue = remote.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(check(&mut remote, queue), None);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(check(&mut local, dead), Some(false));
+    local.run_topic(TopicCommand::Redrive { queue: dead, options: RedriveOptions::default() });
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(check(&mut remote, queue), Some(true));
+}

@@ -1,0 +1,711 @@
+//! Migrations: a queue moves to another group with all its messages while clients use it.
+//!
+//! The queue `orders` moves from the group `local` to the group `remote`. The groups exchange
+//! outbox records, which the tests deliver by hand. At the *cutover*, the source stops serving the
+//! queue. See `src/migration.rs` for the phases.
+
+use bytes::Bytes;
+use tercet_machine::{
+    DeliveryReply, EntryWriter, GroupId, Layout as _, LogIndex, Machine as _, MemoryStore,
+    RequestId, SystemCommand,
+};
+use tercet_queue_core::limits::DEAD_LETTER_RETRY_MS;
+use tercet_queue_core::{
+    AssignLocation, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DirectoryCommand,
+    DirectoryMachine, DueWork, MessageId, MigrationPhase, NameKind, NewMessage, QueueId, Refusal,
+    Reply, SettleAction, TransactionPolicy,
+};
+
+use crate::golden::hex;
+use crate::test_group::{GROUP, START, TestGroup, message, settled_ok, with_dead_letter_queue};
+
+pub(crate) const REMOTE: GroupId = GroupId(9);
+
+/// Delivers up to `max_bytes` of each outbox stream to the other group. If `is_acknowledged` is
+/// false, the sender keeps the records, and sends them again next time. Returns whether any record
+/// was applied.
+pub(crate) fn deliver_outbox_with(
+    from: &mut TestGroup,
+    to: &mut TestGroup,
+    max_bytes: usize,
+    is_acknowledged: bool,
+) -> bool {
+    let mut has_applied = false;
+    let streams =
+        from.host.outbox_status().into_iter().filter(|status| status.target.group == to.group);
+    for status in streams.collect::<Vec<_>>() {
+        let records = from
+            .host
+            .outbox_records(status.target, max_bytes, &from.store)
+            .expect("rows can be read");
+        let records = records.into_iter().map(|record| record.bytes).collect();
+        let (source, stream, epoch) = (from.group, status.target.stream, from.host.outbox_epoch());
+        let reply = to.run_system(SystemCommand::Deliver {
+            source,
+            stream,
+            epoch,
+            first: status.first,
+            records,
+        });
+        let delivery = DeliveryReply::from_bytes(&reply).expect("reply is valid");
+        assert_eq!(delivery.refused, None, "no record is rejected");
+        if is_acknowledged {
+            from.run_system(SystemCommand::Acknowledge {
+                target: status.target,
+                upto: delivery.applied,
+            });
+        }
+        has_applied |= delivery.applied >= status.first;
+    }
+    has_applied
+}
+
+/// Delivers and acknowledges up to 1 MiB of each outbox stream. Returns whether any record was
+/// applied.
+pub(crate) fn deliver_outbox(from: &mut TestGroup, to: &mut TestGroup) -> bool {
+    let is_acknowledged = true;
+    deliver_outbox_with(from, to, 1 << 20, is_acknowledged)
+}
+
+/// Applies one tick if something is due. Returns whether there was one.
+pub(crate) fn tick_once(test: &mut TestGroup) -> bool {
+    let command = test.machine().due(&test.store, test.now).expect("rows in memory can be read");
+    command.is_some_and(|command| matches!(test.run(&command), Reply::Ticked { .. }))
+}
+
+/// Applies ticks and delivers records until nothing changes any more.
+pub(crate) fn run_until_idle(local: &mut TestGroup, remote: &mut TestGroup) {
+    loop {
+        let ticked = tick_once(local) | tick_once(remote);
+        if !(deliver_outbox(local, remote) | deliver_outbox(remote, local) | ticked) {
+            return;
+        }
+    }
+}
+
+pub(crate) fn start_migration(test: &mut TestGroup, to: GroupId) -> Reply {
+    test.run(&Command::MigrateQueue { name: "orders".to_owned(), to })
+}
+
+pub(crate) fn phase(test: &TestGroup) -> Option<MigrationPhase> {
+    test.machine().outgoing_migration("orders").map(|outgoing| outgoing.phase)
+}
+
+/// Continues until the source has reached a phase.
+pub(crate) fn run_until_phase(
+    local: &mut TestGroup,
+    remote: &mut TestGroup,
+    wanted: MigrationPhase,
+) {
+    for _ in 0..100 {
+        if phase(local) == Some(wanted) {
+            return;
+        }
+        if !deliver_outbox(local, remote) && !deliver_outbox(remote, local) {
+            tick_once(local);
+        }
+    }
+    panic!("the migration did not reach {wanted:?}; its phase is {:?}", phase(local));
+}
+
+/// The source with its queue `orders`, and the target. The target has a queue already, so that the
+/// migrated queue gets a different id.
+fn two_groups(attributes: Attributes) -> (TestGroup, QueueId, TestGroup) {
+    let (local, queue) = TestGroup::with_queue(attributes);
+    let mut remote = TestGroup::with_id(REMOTE);
+    remote.create("other", Attributes::default());
+    (local, queue, remote)
+}
+
+fn grouped(body: &'static str) -> NewMessage {
+    NewMessage { group: "g".to_owned(), ..message(body, 0) }
+}
+
+fn orders_id(test: &TestGroup) -> QueueId {
+    test.machine().queue_id("orders").expect("the queue exists")
+}
+
+#[test]
+fn messages_of_every_state_migrate_and_receipts_stay_valid() {
+    let attributes = Attributes { dedup_window_s: 600, ..Attributes::default() };
+    let (mut local, queue, mut remote) = two_groups(attributes);
+    let deduplicated = NewMessage { dedup_id: "once".to_owned(), ..message("known", 0) };
+    let ids = local.send_messages(
+        queue,
+        vec![message("out", 0), message("tried", 0), deduplicated.clone(), message("later", 9_000)],
+    );
+    let deliveries = local.receive(queue, 2, 60_000);
+    assert_eq!(local.release_failed(queue, deliveries[1].receipt, 0), settled_ok());
+    let before = local.status(queue);
+    assert_eq!(start_migration(&mut local, REMOTE), Reply::Done);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    assert_eq!(
+        (phase(&local), local.leftover_rows()),
+        (Some(MigrationPhase::Done), 0),
+        "the source keeps only the redirect"
+    );
+    assert_eq!(remote.counts(target), (2, 1, 1));
+    let delayed = remote.machine().find_message(&remote.store, ids[3]).expect("rows can be read");
+    assert_eq!(delayed.found.map(|found| found.queue), Some(target), "it is found by its old id");
+    let after = remote.status(target);
+    assert_eq!(
+        (after.totals, after.attributes, after.created),
+        (before.totals, before.attributes, before.created)
+    );
+    assert_eq!(remote.machine().incoming_migration(target), None, "it is complete");
+    assert_eq!(
+        remote.ack(target, &[deliveries[0].receipt]),
+        [None],
+        "the receipt is valid in the new group"
+    );
+    assert_eq!(
+        remote.send_messages(target, vec![deduplicated]),
+        ids[2..3],
+        "a repeated send is a duplicate"
+    );
+    let again = remote.receive(target, 9, 60_000);
+    let bodies: Vec<String> = again.iter().map(|delivery| remote.body(delivery.id)).collect();
+    assert_eq!(bodies, ["tried", "known"]);
+    assert_eq!((again[0].attempts.received, again[0].attempts.failed), (2, 1), "attempts are kept");
+    assert!(
+        again.iter().all(|delivery| delivery.receipt.0 & 0xfff_ffff_ffff
+            > deliveries[1].receipt.0 & 0xfff_ffff_ffff)
+    );
+    remote.advance_ms(9_000);
+    remote.tick();
+    assert_eq!(remote.receive_bodies(target, 9, 60_000), ["later"]);
+}
+
+#[test]
+fn half_messages_migrate_and_can_be_decided() {
+    let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { transaction, ..Attributes::default() });
+    let half = |body| NewMessage { is_half: true, ..message(body, 0) };
+    let ids = local.send_messages(queue, vec![half("yes"), half("no"), half("late")]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    let confirm = |remote: &mut TestGroup, ids: &[MessageId], is_commit| {
+        remote.run(&Command::Confirm { queue: target, ids: ids.to_vec(), is_commit })
+    };
+    assert_eq!(confirm(&mut remote, &ids[..1], true), settled_ok());
+    assert_eq!(confirm(&mut remote, &ids[1..2], false), settled_ok());
+    assert_eq!(confirm(&mut remote, &ids[1..2], false), settled_ok(), "the same outcome");
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["yes"]);
+    remote.advance_ms(5_000);
+    let reply = remote.run(&Command::TakeTransactionChecks { queue: target, count: 9 });
+    assert!(
+        matches!(reply, Reply::TransactionChecks { checks } if checks.len() == 1 && checks[0].id == ids[2])
+    );
+}
+
+#[test]
+fn source_redirects_after_the_cutover() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
+    let receipt = local.receive(queue, 1, 60_000)[0].receipt;
+    start_migration(&mut local, REMOTE);
+    assert_eq!(start_migration(&mut local, REMOTE), Reply::Refused(Refusal::QueueMigrating));
+    local.send_messages(queue, vec![message("until the cutover", 0)]);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Leases);
+    let commands = [
+        Command::Send { queue, messages: vec![message("c", 0)] },
+        Command::Receive { queue, count: 1, lease_ms: None },
+        Command::settle_each(queue, [receipt], SettleAction::Ack),
+        Command::Purge { queue },
+        Command::DeleteQueue { name: "orders".to_owned() },
+        Command::CreateQueue {
+            name: "orders".to_owned(),
+            attributes: Attributes::default(),
+            token: 0,
+        },
+        Command::MigrateQueue { name: "orders".to_owned(), to: REMOTE },
+    ];
+    for command in &commands {
+        assert_eq!(local.run(command), Reply::Refused(Refusal::QueueMigrated), "{command:?}");
+    }
+    assert_eq!(
+        local.run(&Command::CancelMigration { name: "orders".to_owned() }),
+        Reply::Refused(Refusal::MigrationCutOver)
+    );
+    let machine = remote.machine();
+    assert_eq!(
+        (local.machine().migrated_to("orders"), machine.queue_id("orders")),
+        (Some(REMOTE), None),
+        "not open yet"
+    );
+    assert!(machine.incoming_queue_id("orders").is_some());
+    run_until_idle(&mut local, &mut remote);
+    for command in &commands {
+        assert_eq!(
+            local.run(command),
+            Reply::Refused(Refusal::QueueMigrated),
+            "{command:?}, after the migration has ended"
+        );
+    }
+    let target = orders_id(&remote);
+    assert_eq!(remote.ack(target, &[receipt]), [None]);
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["b", "until the cutover"]);
+}
+
+#[test]
+fn message_group_keeps_its_order_during_a_migration() {
+    // Retained messages must not block the following ones.
+    for rewind_s in [0, 60] {
+        order_during_migration(rewind_s);
+    }
+}
+
+fn order_during_migration(rewind_s: u32) {
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { rewind_s, ..Attributes::default() });
+    local.send_messages(queue, vec![grouped("1"), grouped("2"), grouped("3")]);
+    let first = local.receive(queue, 1, 60_000)[0];
+    local.send_messages(queue, vec![message("free", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    remote.send_messages(target, vec![grouped("4"), message("new", 0)]);
+    assert_eq!(
+        remote.receive_bodies(target, 9, 60_000),
+        ["new"],
+        "available messages are received at once"
+    );
+    assert_eq!(remote.ack(target, &[first.receipt]), [None]);
+    assert_eq!(
+        remote.receive_bodies(target, 9, 60_000),
+        Vec::<String>::new(),
+        "earlier ones have not arrived yet"
+    );
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(remote.machine().incoming_migration(target), None);
+    let mut order = Vec::new();
+    loop {
+        let deliveries = remote.receive(target, 1, 60_000);
+        let Some(delivery) = deliveries.first() else { break };
+        order.push(remote.body(delivery.id));
+        assert_eq!(remote.ack(target, &[delivery.receipt]), [None]);
+    }
+    order.retain(|body| body != "free");
+    assert_eq!(order, ["2", "3", "4"]);
+    let lanes = remote.status(target).memory.lanes;
+    assert!(rewind_s > 0 || lanes == 0, "deferred lanes are removed: {lanes}");
+}
+
+#[test]
+fn migration_completes_when_the_queue_has_no_free_lane() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let in_group =
+        |group: &str, delay_ms| NewMessage { group: group.to_owned(), ..message("x", delay_ms) };
+    local.send_messages(
+        queue,
+        vec![in_group("out", 0), in_group("waiting", 0), in_group("delayed", 5_000)],
+    );
+    local.receive(queue, 1, 60_000);
+    start_migration(&mut local, REMOTE);
+    deliver_outbox(&mut local, &mut remote);
+    let target = remote.machine().incoming_queue_id("orders").expect("the migration has started");
+    // A send would get only one of these lanes.
+    remote.set_lane_limit(3);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!((phase(&local), local.leftover_rows()), (Some(MigrationPhase::Done), 0));
+    assert_eq!(
+        (remote.machine().incoming_migration(target), remote.counts(target)),
+        (None, (1, 1, 1))
+    );
+}
+
+#[test]
+fn full_incoming_queue_does_not_block_its_migration() {
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { max_messages: 2, ..Attributes::default() });
+    let source =
+        local.create("source", with_dead_letter_queue("orders", DeadLetterCount::Failed, 1));
+    local.send_messages(source, vec![message("letter", 0)]);
+    local.send_messages(queue, vec![grouped("1"), grouped("2")]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    // Fill the target queue with messages that wait for earlier ones of their message group.
+    remote.send_messages(target, vec![grouped("3"), grouped("4")]);
+    let dead = local.receive(source, 1, 60_000)[0];
+    assert_eq!(local.release_failed(source, dead.receipt, 0), settled_ok());
+    let (delivery, seq, body) = (dead.receipt, dead.seq, Some(Bytes::from_static(b"letter")));
+    let letter =
+        Command::Tick { items: vec![DueWork::Lease { queue: source, delivery, seq, body }] };
+    assert_eq!(
+        local.run(&letter),
+        Reply::Ticked { applied: 1, readied: vec![] },
+        "the dead letter is sent before the backlog"
+    );
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(
+        (phase(&local), remote.machine().incoming_migration(target)),
+        (Some(MigrationPhase::Done), None)
+    );
+    let mut order = Vec::new();
+    while let Some(delivery) = remote.receive(target, 1, 60_000).pop() {
+        order.push(remote.body(delivery.id));
+        assert_eq!(remote.ack(target, &[delivery.receipt]), [None]);
+    }
+    order.retain(|body| body != "letter");
+    assert_eq!(order, ["1", "2", "3", "4"]);
+}
+
+#[test]
+fn unavailable_queue_migrates_before_the_backlog_of_another() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let hot =
+        local.create("hot", Attributes { max_message_bytes: 1 << 20, ..Attributes::default() });
+    let large = NewMessage { body: Bytes::from(vec![b'x'; 1 << 20]), ..NewMessage::default() };
+    local.send_messages(hot, vec![large; 15]);
+    local.send_messages(queue, vec![message("out", 0), message("waits", 0)]);
+    local.receive(queue, 1, 60_000);
+    // When `orders` is cut over, `hot` still has more backlog than one tick can move.
+    for name in ["hot", "orders"] {
+        assert_eq!(
+            local.run(&Command::MigrateQueue { name: name.to_owned(), to: REMOTE }),
+            Reply::Done
+        );
+        assert!(deliver_outbox(&mut local, &mut remote) && deliver_outbox(&mut remote, &mut local));
+        assert!(
+            tick_once(&mut local) && local.machine().migrated_to(name) == Some(REMOTE),
+            "{name} is cut over"
+        );
+    }
+    assert!(tick_once(&mut local) && local.machine().messages_left_to_migrate("hot") > 4);
+    assert_eq!(phase(&local), Some(MigrationPhase::Backlog), "the queue was opened at the target");
+}
+
+#[test]
+fn purge_drops_messages_that_have_not_arrived_yet() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    local.send_messages(
+        queue,
+        vec![message("old", 0), message("held", 0), message("delayed", 5_000)],
+    );
+    let leased = local.receive(queue, 1, 60_000)[0];
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    assert_eq!(remote.machine().incoming_migration(target).map(|incoming| incoming.left), Some(2));
+    remote.run(&Command::Purge { queue: target });
+    remote.send_messages(target, vec![message("new", 0)]);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!((remote.counts(target), remote.status(target).totals.purged), ((1, 1, 0), 2));
+    assert_eq!(remote.ack(target, &[leased.receipt]), [None]);
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["new"]);
+}
+
+#[test]
+fn rejected_or_cancelled_migration_leaves_the_queue() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    remote.create("orders", Attributes::default());
+    local.send_messages(queue, vec![message("a", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(phase(&local), Some(MigrationPhase::Rejected(Refusal::QueueExists)));
+    remote.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    let cancel = Command::CancelMigration { name: "orders".to_owned() };
+    assert_eq!(local.run(&cancel), Reply::Refused(Refusal::MigrationMissing));
+    // Cancel before and after the target has answered.
+    for has_answered in [false, true] {
+        start_migration(&mut local, REMOTE);
+        if has_answered {
+            run_until_phase(&mut local, &mut remote, MigrationPhase::DedupIds);
+        }
+        assert_eq!(local.run(&cancel), Reply::Done);
+        run_until_idle(&mut local, &mut remote);
+        assert_eq!(phase(&local), Some(MigrationPhase::Cancelled));
+        assert_eq!(
+            (remote.machine().queue_id("orders"), remote.machine().incoming_queue_id("orders")),
+            (None, None)
+        );
+        assert_eq!(remote.leftover_rows(), 0, "the target has no rows");
+    }
+    start_migration(&mut local, REMOTE);
+    local.run(&Command::DeleteQueue { name: "orders".to_owned() });
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(
+        (
+            remote.machine().incoming_queue_id("orders"),
+            remote.leftover_rows(),
+            local.leftover_rows()
+        ),
+        (None, 0, 0)
+    );
+}
+
+#[test]
+fn rejected_migration_does_not_cancel_another_one() {
+    let (mut local, _, mut remote) = two_groups(Attributes::default());
+    local.create("bills", Attributes::default());
+    remote.create("orders", Attributes::default());
+    let mut entry = EntryWriter::default();
+    for name in ["bills", "orders"] {
+        let command = Command::MigrateQueue { name: name.to_owned(), to: REMOTE };
+        entry.push(RequestId::NONE, &tercet_machine::Command::Machine(command.to_bytes()));
+    }
+    let outcome = local.host.apply(&[(LogIndex(1_000), entry.finish(local.now, 1))], &local.store);
+    local.store.commit(&outcome.expect("rows can be read").rows);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(phase(&local), Some(MigrationPhase::Rejected(Refusal::QueueExists)));
+    assert_eq!(local.machine().migrated_to("bills"), Some(REMOTE));
+}
+
+#[test]
+fn queue_can_migrate_back_and_the_redirect_ends() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let ids = local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
+    let receipt = local.receive(queue, 1, 60_000)[0].receipt;
+    for _ in 0..2 {
+        start_migration(&mut local, REMOTE);
+        run_until_idle(&mut local, &mut remote);
+        start_migration(&mut remote, GROUP);
+        run_until_idle(&mut local, &mut remote);
+        assert_eq!(
+            (local.machine().migrated_to("orders"), remote.machine().migrated_to("orders")),
+            (None, Some(GROUP))
+        );
+    }
+    let home = orders_id(&local);
+    assert_ne!(home, queue);
+    assert_eq!(local.ack(home, &[receipt]), [None]);
+    assert_eq!(local.receive(home, 9, 1_000)[0].id, ids[1]);
+    assert_eq!(
+        local.run(&Command::Purge { queue }),
+        Reply::Refused(Refusal::QueueMissing),
+        "queue ids are not reused"
+    );
+}
+
+#[test]
+fn messages_for_a_migrated_queue_follow_it() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let policy = |group| DeadLetterPolicy {
+        group,
+        queue: "orders".to_owned(),
+        count: DeadLetterCount::Failed,
+        limit: 1,
+    };
+    let source = local
+        .create("source", Attributes { dead_letter: Some(policy(None)), ..Attributes::default() });
+    let far = remote.create(
+        "far",
+        Attributes { dead_letter: Some(policy(Some(GROUP))), ..Attributes::default() },
+    );
+    local.send_messages(source, vec![message("near", 0)]);
+    remote.send_messages(far, vec![message("far", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    for (test, queue) in [(&mut local, source), (&mut remote, far)] {
+        let receipt = test.receive(queue, 1, 1_000)[0].receipt;
+        assert_eq!(test.release_failed(queue, receipt, 0), settled_ok());
+    }
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    let mut bodies = remote.receive_bodies(target, 9, DEAD_LETTER_RETRY_MS);
+    bodies.sort();
+    assert_eq!(bodies, ["far", "near"]);
+    assert_eq!(local.machine().queue_id("orders"), None);
+    assert_ne!(target, queue);
+}
+
+#[test]
+fn dead_letters_of_a_migrated_queue_find_their_queue() {
+    let policy = DeadLetterPolicy {
+        group: None,
+        queue: "dead".to_owned(),
+        count: DeadLetterCount::Failed,
+        limit: 1,
+    };
+    let mut local = TestGroup::new();
+    let dead = local.create("dead", Attributes::default());
+    let queue =
+        local.create("orders", Attributes { dead_letter: Some(policy), ..Attributes::default() });
+    let mut remote = TestGroup::with_id(REMOTE);
+    local.send_messages(queue, vec![message("poison", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    let target = orders_id(&remote);
+    let receipt = remote.receive(target, 1, 1_000)[0].receipt;
+    remote.release_failed(target, receipt, 0);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(local.receive_bodies(dead, 9, 1_000), ["poison"]);
+}
+
+#[test]
+fn deleted_incoming_queue_drops_messages_that_still_arrive() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    assert_eq!(remote.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
+    let recreated = remote.create("orders", Attributes::default());
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(
+        (remote.counts(recreated), remote.leftover_rows(), local.leftover_rows()),
+        ((0, 0, 0), 0, 0)
+    );
+    assert_eq!(
+        remote.store.bodies().map(|(_, body)| body.clone()).collect::<Vec<Bytes>>(),
+        Vec::<Bytes>::new()
+    );
+}
+
+#[test]
+fn migration_refusals_are_checked_in_order() {
+    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let migrate = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) };
+    let table = [
+        (migrate("a b", 0), Refusal::NameInvalid),
+        (migrate("nowhere", 0), Refusal::QueueMissing),
+        (migrate("orders", 0), Refusal::GroupOutOfRange),
+        (migrate("orders", 256), Refusal::GroupOutOfRange),
+        (migrate("orders", GROUP.0), Refusal::MigrationToSameGroup),
+    ];
+    for (command, expected) in table {
+        assert_eq!(local.run(&command), Reply::Refused(expected), "{command:?}");
+    }
+    start_migration(&mut local, REMOTE);
+    let changes = tercet_queue_core::AttributeChanges {
+        retention_s: Some(60),
+        ..tercet_queue_core::AttributeChanges::default()
+    };
+    let set = Command::SetQueueAttributes { name: "orders".to_owned(), changes };
+    assert_eq!(local.run(&set), Reply::Refused(Refusal::QueueMigrating));
+    local.send_messages(queue, vec![message("a", 0)]);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    assert_eq!(
+        start_migration(&mut remote, GROUP),
+        Reply::Refused(Refusal::QueueMigrating),
+        "it is not complete yet"
+    );
+}
+
+/// The records for the directory.
+fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
+    let streams = test
+        .host
+        .outbox_status()
+        .into_iter()
+        .filter(|status| status.target.group == GroupId::DIRECTORY);
+    let deliver = |status: tercet_machine::OutboxStatus| {
+        let records = test
+            .host
+            .outbox_records(status.target, 1 << 20, &test.store)
+            .expect("rows can be read");
+        let records = records.into_iter().map(|record| record.bytes).collect();
+        let (source, stream, epoch) = (test.group, status.target.stream, test.host.outbox_epoch());
+        SystemCommand::Deliver { source, stream, epoch, first: status.first, records }
+    };
+    streams.map(deliver).collect()
+}
+
+#[test]
+fn directory_keeps_the_last_location_in_any_order_of_updates() {
+    let (mut local, _, mut remote) = two_groups(Attributes::default());
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    remote.advance_ms(5);
+    local.advance_ms(5);
+    start_migration(&mut remote, GROUP);
+    run_until_idle(&mut local, &mut remote);
+    let (first, second) = (directory_records(&remote), directory_records(&local));
+    assert_eq!((first.len(), second.len()), (1, 1));
+    for (updates, expected) in
+        [([&first, &second], GROUP), ([&second, &first], GROUP), ([&first, &first], REMOTE)]
+    {
+        let mut store = MemoryStore::default();
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let (name, groups) = ("orders".to_owned(), vec![GROUP]);
+        let command =
+            AssignLocation { kind: NameKind::Queue, name, groups, colocate_with: String::new() };
+        store
+            .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(command))
+            .expect("a location is assigned");
+        for (index, update) in (2..).zip(updates.into_iter().flatten()) {
+            let mut entry = EntryWriter::default();
+            entry.push(RequestId::NONE, &tercet_machine::Command::System(update.clone()));
+            let outcome = host
+                .apply(&[(LogIndex(index), entry.finish(START, 1))], &store)
+                .expect("rows can be read");
+            store.commit(&outcome.rows);
+        }
+        let location = host.machine().location("orders").expect("it has a location");
+        assert_eq!(location.group, expected);
+        assert!(location.epoch > 1, "a migration raises the epoch of the location");
+        let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+        assert_eq!(reloaded.machine(), host.machine());
+    }
+}
+
+/// All records of a migration in their order, including those for the directory.
+fn migration_records(local: &mut TestGroup, remote: &mut TestGroup) -> Vec<String> {
+    let mut records_in_hex = Vec::new();
+    loop {
+        for test in [&*local, &*remote] {
+            for status in test.host.outbox_status() {
+                let records = test
+                    .host
+                    .outbox_records(status.target, 1 << 20, &test.store)
+                    .expect("rows can be read");
+                records_in_hex.extend(
+                    records
+                        .iter()
+                        .map(|record| hex(&record.bytes))
+                        .filter(|record| !records_in_hex.contains(record))
+                        .collect::<Vec<_>>(),
+                );
+            }
+        }
+        let has_delivered = deliver_outbox(local, remote) | deliver_outbox(remote, local);
+        if !has_delivered && !tick_once(local) {
+            return records_in_hex;
+        }
+    }
+}
+
+#[test]
+fn format_of_migration_records_and_rows_is_stable() {
+    let (mut local, queue, mut remote) =
+        two_groups(Attributes { dedup_window_s: 60, ..Attributes::default() });
+    let deduplicated = NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) };
+    local.send_messages(queue, vec![deduplicated, message("y", 0)]);
+    local.receive(queue, 1, 60_000);
+    start_migration(&mut local, REMOTE);
+    let row = |test: &TestGroup, kind: u8| {
+        let found = test.store.rows().find(|(key, _)| key.first() == Some(&kind));
+        found.map(|(key, value)| format!("{} {}", hex(key), hex(value)))
+    };
+    assert_eq!(
+        row(&local, 0x2c).as_deref(),
+        Some(
+            "2c6f7264657273 040105066f72646572730409050205000480cf94febb300480cf94febb300c040c80cf94febb30"
+        )
+    );
+    let is_acknowledged = false;
+    deliver_outbox_with(&mut local, &mut remote, 1 << 20, is_acknowledged);
+    assert_eq!(row(&remote, 0x2d).as_deref(), Some("2d00000002 04070c80cf94febb30"));
+    let golden = [
+        "051305066f7264657273050904090481cf94febb30",
+        "090425020402",
+        "090e0d0c040405066f72646572730402",
+        "0923212104020480ffbefffefe0204010506040208011802050b040104e0a398febb300401",
+        "0926192404020520050700e0a398febb30051505050503090164050c050a0481fffefefe80fffe05",
+        "09291d27040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb3004011404050179",
+        "092f092d040405066f726465727305110880c1d62e081e0480ff0204808b14083c0480cf94febb300480cf94febb300801",
+        "09471d45040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb3004011404050178",
+    ];
+    let mut records = migration_records(&mut local, &mut remote);
+    // Records that two groups send at the same time have no order.
+    records.sort();
+    assert_eq!(records, golden);
+}

@@ -1,0 +1,387 @@
+//! The life of a name: the directory and three groups exchange outbox records, which the tests
+//! deliver by hand. See `src/name_records.rs` for the protocol.
+
+use proptest::prelude::*;
+use tercet_machine::{
+    Answer, DeliveryReply, EntryWriter, GroupId, Host, Layout, LogIndex, Machine, MemoryStore,
+    RequestId, SystemCommand, TimestampMs,
+};
+use tercet_queue_core::limits::NAME_CHECK_DELAY_MS;
+use tercet_queue_core::{
+    AssignLocation, Assignment, Attributes, Command, DeadLetterCount, DeadLetterPolicy,
+    DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind, QueueMachine, Refusal, Reply,
+    SetPartitions, TopicAttributes, TopicCommand,
+};
+
+use crate::golden::hex;
+use crate::test_group::{START, message};
+
+/// A group with any state machine.
+struct Member<M: Machine> {
+    id: GroupId,
+    store: MemoryStore,
+    host: Host<M>,
+    now: TimestampMs,
+    index: u64,
+}
+
+impl<M: Machine + PartialEq> Member<M> {
+    fn new(id: GroupId) -> Self {
+        let store = MemoryStore::default();
+        Self { id, host: store.host(id).expect("empty store"), store, now: START, index: 0 }
+    }
+
+    fn run(&mut self, command: &M::Command) -> M::Reply {
+        let reply = self.apply(&tercet_machine::Command::Machine(command.to_bytes()));
+        M::Reply::from_bytes(&reply).expect("the reply is valid")
+    }
+}
+
+/// What the tests do with the directory and with groups of queues alike.
+trait AnyMember {
+    fn apply(&mut self, command: &tercet_machine::Command) -> bytes::Bytes;
+    fn advance_ms(&mut self, ms: u64);
+    /// Applies one tick if something is due. Returns whether there was one.
+    fn tick(&mut self) -> bool;
+    /// A delivery for each stream with records for `to`.
+    fn deliveries(&self, to: GroupId) -> Vec<SystemCommand>;
+}
+
+impl<M: Machine + PartialEq> AnyMember for Member<M> {
+    fn apply(&mut self, command: &tercet_machine::Command) -> bytes::Bytes {
+        self.index += 1;
+        let mut entry = EntryWriter::default();
+        entry.push(RequestId::NONE, command);
+        let entries = [(LogIndex(self.index), entry.finish(self.now, 1))];
+        let outcome = self.host.apply(&entries, &self.store).expect("rows in memory can be read");
+        self.store.commit(&outcome.rows);
+        let reloaded = self.store.host::<M>(self.id).expect("rows are valid");
+        assert!(reloaded.machine() == self.host.machine(), "the state is a function of the rows");
+        let answer = outcome.answers.into_iter().flatten().next();
+        let Some(Answer::Reply(reply)) = answer else { panic!("unexpected answer {answer:?}") };
+        reply
+    }
+
+    fn advance_ms(&mut self, ms: u64) {
+        self.now = self.now.plus(ms);
+    }
+
+    fn tick(&mut self) -> bool {
+        let due = self.host.machine().due(&self.store, self.now).expect("rows can be read");
+        due.map(|command| self.run(&command)).is_some()
+    }
+
+    fn deliveries(&self, to: GroupId) -> Vec<SystemCommand> {
+        let streams = self.host.outbox_status().into_iter();
+        let delivery = |status: tercet_machine::OutboxStatus| {
+            let records = self.host.outbox_records(status.target, 1 << 20, &self.store);
+            let records = records.expect("rows can be read").into_iter();
+            SystemCommand::Deliver {
+                source: self.id,
+                stream: status.target.stream,
+                epoch: self.host.outbox_epoch(),
+                first: status.first,
+                records: records.map(|record| record.bytes).collect(),
+            }
+        };
+        streams.filter(|status| status.target.group == to).map(delivery).collect()
+    }
+}
+
+/// The directory is group 0.
+struct Cluster {
+    directory: Member<DirectoryMachine>,
+    groups: [Member<QueueMachine>; 3],
+    /// All records from and to the directory, in hexadecimal digits.
+    name_records: Vec<String>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let groups = [1, 2, 3].map(|id| Member::new(GroupId(id)));
+        Self { directory: Member::new(GroupId::DIRECTORY), groups, name_records: Vec::new() }
+    }
+
+    fn group(&mut self, id: u32) -> &mut Member<QueueMachine> {
+        &mut self.groups[id as usize - 1]
+    }
+
+    fn member(&mut self, id: u32) -> &mut dyn AnyMember {
+        if id == 0 { &mut self.directory } else { self.group(id) }
+    }
+
+    fn assign(&mut self, kind: NameKind, name: &str, group: u32) -> Assignment {
+        let (name, groups) = (name.to_owned(), vec![GroupId(group)]);
+        let command = AssignLocation { kind, name, groups, colocate_with: String::new() };
+        match self.directory.run(&DirectoryCommand::AssignLocation(command)) {
+            DirectoryReply::Location(Ok(assignment)) => assignment,
+            other => panic!("unexpected reply {other:?}"),
+        }
+    }
+
+    fn create_with(&mut self, name: &str, to: Assignment, attributes: Attributes) -> Reply {
+        let command = Command::CreateQueue { name: name.to_owned(), attributes, token: to.token };
+        self.group(to.location.group.0).run(&command)
+    }
+
+    fn create(&mut self, name: &str, group: u32) {
+        let assignment = self.assign(NameKind::Queue, name, group);
+        let reply = self.create_with(name, assignment, Attributes::default());
+        assert!(matches!(reply, Reply::Created { .. }), "{reply:?}");
+    }
+
+    /// The groups that serve a queue with this name.
+    fn holders(&self, name: &str) -> Vec<GroupId> {
+        let has_queue =
+            |group: &&Member<QueueMachine>| group.host.machine().queue_id(name).is_some();
+        self.groups.iter().filter(has_queue).map(|group| group.id).collect()
+    }
+
+    fn run_at_holder(&mut self, name: &str, command: &Command) {
+        for group in self.holders(name) {
+            self.group(group.0).run(command);
+        }
+    }
+
+    fn delete(&mut self, name: &str) {
+        self.run_at_holder(name, &Command::DeleteQueue { name: name.to_owned() });
+    }
+
+    fn migrate(&mut self, name: &str, to: u32) {
+        self.run_at_holder(name, &Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) });
+    }
+
+    /// The group at which a lookup arrives, as in the server's router.
+    fn route(&mut self, name: &str) -> Option<GroupId> {
+        let location = self.directory.host.machine().location(name)?;
+        let (mut group, mut epoch) = (location.group, location.epoch);
+        loop {
+            let machine = self.group(group.0).host.machine();
+            let migration = machine.outgoing_migration(name).filter(|out| out.epoch >= epoch);
+            match migration.zip(machine.migrated_to(name)) {
+                Some((migration, to)) => (group, epoch) = (to, migration.epoch + 1),
+                None => return Some(group),
+            }
+        }
+    }
+
+    /// Returns whether there were records.
+    fn deliver(&mut self, from: u32, to: u32) -> bool {
+        let deliveries = self.member(from).deliveries(GroupId(to));
+        for delivery in &deliveries {
+            let SystemCommand::Deliver { stream, records, .. } = delivery else { continue };
+            if from == 0 || to == 0 {
+                self.name_records.extend(records.iter().map(|record| hex(record)));
+            }
+            let reply = self.member(to).apply(&tercet_machine::Command::System(delivery.clone()));
+            let reply = DeliveryReply::from_bytes(&reply).expect("the reply is valid");
+            assert_eq!(reply.refused, None);
+            let target = tercet_machine::Destination { group: GroupId(to), stream: *stream };
+            let acknowledge = SystemCommand::Acknowledge { target, upto: reply.applied };
+            self.member(from).apply(&tercet_machine::Command::System(acknowledge));
+        }
+        !deliveries.is_empty()
+    }
+
+    /// Applies ticks and delivers records until nothing changes any more.
+    fn run_until_idle(&mut self) {
+        for _ in 0..1_000 {
+            let mut is_busy = false;
+            for from in 0..4 {
+                is_busy |= self.member(from).tick();
+                (0..4).for_each(|to| is_busy |= self.deliver(from, to));
+            }
+            if !is_busy {
+                return;
+            }
+        }
+        panic!("the groups never come to rest");
+    }
+
+    fn wait_a_minute(&mut self) {
+        self.run_until_idle();
+        (0..4).for_each(|id| self.member(id).advance_ms(NAME_CHECK_DELAY_MS));
+        self.run_until_idle();
+    }
+
+    /// The keys of all rows, except those of the hosts and the one of each state machine itself.
+    fn leftovers(&self) -> Vec<String> {
+        let keys = |store: &MemoryStore, own: u8| -> Vec<String> {
+            let keys = store.rows().map(|(key, _)| key);
+            keys.filter(|key| key[0] >= 0x10 && key[0] != own).map(|key| hex(key)).collect()
+        };
+        let in_groups = self.groups.iter().flat_map(|group| keys(&group.store, 0x10));
+        in_groups.chain(keys(&self.directory.store, 0x24)).collect()
+    }
+}
+
+#[test]
+fn names_of_deleted_and_never_created_queues_and_topics_are_freed() {
+    let mut cluster = Cluster::new();
+    cluster.assign(NameKind::Queue, "Never", 1);
+    cluster.assign(NameKind::Topic, "never", 2);
+    for (name, group) in [("orders", 1), ("orders.1", 2), ("moved", 1)] {
+        cluster.create(name, group);
+    }
+    let partitions = SetPartitions { name: "orders".to_owned(), partitions: 2 };
+    cluster.directory.run(&DirectoryCommand::SetPartitions(partitions));
+    let token = cluster.assign(NameKind::Topic, "news", 3).token;
+    let (name, attributes) = ("news".to_owned(), TopicAttributes::default());
+    cluster.group(3).run(&Command::Topic(TopicCommand::Create { name, attributes, token }));
+    for group in [2, 3] {
+        cluster.migrate("moved", group);
+        cluster.wait_a_minute();
+    }
+    assert_eq!(cluster.directory.host.machine().name_count(), 4, "the live ones stay");
+
+    for name in ["orders.1", "orders", "moved"] {
+        cluster.delete(name);
+    }
+    cluster.group(3).run(&Command::Topic(TopicCommand::Delete { name: "news".to_owned() }));
+    cluster.wait_a_minute();
+    assert_eq!(cluster.leftovers(), [""; 0]);
+}
+
+#[test]
+fn a_create_that_arrives_after_its_name_was_freed_is_refused() {
+    let mut cluster = Cluster::new();
+    let late = cluster.assign(NameKind::Queue, "orders", 1);
+    let token = cluster.assign(NameKind::Topic, "news", 1).token;
+    cluster.wait_a_minute();
+    cluster.create("orders", 2);
+    let fenced = Reply::Refused(Refusal::TokenFenced);
+    assert_eq!(cluster.create_with("orders", late, Attributes::default()), fenced);
+    let (name, attributes) = ("news".to_owned(), TopicAttributes::default());
+    let create = Command::Topic(TopicCommand::Create { name, attributes, token });
+    assert_eq!(cluster.group(1).run(&create), fenced);
+}
+
+#[test]
+fn dead_letters_find_a_queue_that_was_created_again_in_another_group() {
+    // The groups of the dead-letter queue before and after. The source is in group 1.
+    for (old, new) in [(1, 2), (2, 3), (2, 1)] {
+        let mut cluster = Cluster::new();
+        cluster.create("dead", old);
+        let (group, queue) = (Some(GroupId(old)), "dead".to_owned());
+        let policy = DeadLetterPolicy { group, queue, count: DeadLetterCount::Received, limit: 1 };
+        let attributes = Attributes { dead_letter: Some(policy), ..Attributes::default() };
+        let assignment = cluster.assign(NameKind::Queue, "orders", 1);
+        let Reply::Created { queue } = cluster.create_with("orders", assignment, attributes) else {
+            panic!("the queue is created")
+        };
+        cluster.delete("dead");
+        cluster.wait_a_minute();
+        cluster.create("dead", new);
+        cluster.group(1).run(&Command::Send { queue, messages: vec![message("x", 0)] });
+        cluster.group(1).run(&Command::Receive { queue, count: 1, lease_ms: Some(1) });
+        (0..2).for_each(|_| cluster.wait_a_minute());
+        let machine = cluster.group(new).host.machine();
+        let dead = machine.queue_id("dead").and_then(|dead| machine.status(dead));
+        assert_eq!(dead.map(|dead| dead.counts.visible), Some(1), "from {old} to {new}");
+
+        cluster.delete("dead");
+        cluster.delete("orders");
+        cluster.wait_a_minute();
+        assert_eq!(cluster.leftovers(), [""; 0]);
+        if (old, new) == (1, 2) {
+            // Deleted, Check, Unused, Locate, Located and Freed.
+            for golden in [
+                "0906090464656164",
+                "310f050d0904646561640480cf94febb30",
+                "0d0d0904646561640480cf94febb30",
+                "1106050464656164",
+                "310a0d080504646561640402",
+                "3116091405046465616404e0a398febb3004e0a398febb30",
+            ] {
+                let records = &cluster.name_records;
+                assert!(records.contains(&golden.to_owned()), "{golden} in {records:?}");
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Assign {
+        group: u32,
+    },
+    /// Creates the queue with any earlier assignment: the node was slow.
+    Create {
+        age: usize,
+    },
+    Delete,
+    Migrate {
+        to: u32,
+    },
+    /// Only the records between these groups flow, so that others are overtaken.
+    Exchange(u32, u32),
+    /// The clocks of the groups drift apart.
+    Advance(u32),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        2 => (1..4_u32).prop_map(|group| Step::Assign { group }),
+        3 => (0..3_usize).prop_map(|age| Step::Create { age }),
+        1 => Just(Step::Delete),
+        3 => (1..4_u32).prop_map(|to| Step::Migrate { to }),
+        14 => (0..4_u32, 1..4_u32).prop_map(|(one, other)| Step::Exchange(one, other)),
+        2 => Just(Step::Advance(0)),
+        1 => (1..4_u32).prop_map(Step::Advance),
+    ]
+}
+
+/// Checks after each step that a live queue is in one group and is found there, and at the end that
+/// its deletion leaves no row.
+fn run_steps(steps: &[Step]) {
+    let (mut cluster, mut assignments) = (Cluster::new(), Vec::new());
+    for step in steps {
+        match *step {
+            Step::Assign { group } => assignments.push(cluster.assign(NameKind::Queue, "q", group)),
+            Step::Create { age } => {
+                if let Some(assignment) = assignments.iter().rev().nth(age) {
+                    cluster.create_with("q", *assignment, Attributes::default());
+                }
+            }
+            Step::Delete => cluster.delete("q"),
+            Step::Migrate { to } => cluster.migrate("q", to),
+            Step::Exchange(one, other) => {
+                for (from, to) in [(one, other), (other, one), (one, other)] {
+                    cluster.member(from).tick();
+                    cluster.deliver(from, to);
+                }
+            }
+            Step::Advance(id) => cluster.member(id).advance_ms(NAME_CHECK_DELAY_MS),
+        }
+        let holders = cluster.holders("q");
+        assert!(holders.len() <= 1, "the queue is in {holders:?}");
+        assert!(holders.is_empty() || cluster.route("q") == Some(holders[0]));
+    }
+    cluster.run_until_idle();
+    cluster.delete("q");
+    cluster.wait_a_minute();
+    assert_eq!(cluster.leftovers(), [""; 0]);
+}
+
+#[test]
+fn a_redirect_is_removed_although_its_group_reports_after_the_name_was_freed() {
+    use Step::{Advance, Assign, Create, Delete, Exchange, Migrate};
+    let there = [Migrate { to: 1 }, Exchange(2, 1), Exchange(1, 2)];
+    let back = [Migrate { to: 2 }, Exchange(1, 2), Exchange(1, 2)];
+    let created = [Assign { group: 2 }, Create { age: 0 }];
+    let freed = [Assign { group: 1 }, Advance(0), Delete, Exchange(0, 2)];
+    for end in [&[][..], &[Assign { group: 1 }], &[Assign { group: 3 }, Create { age: 0 }]] {
+        run_steps(&[&created[..], &there, &back, &freed, end].concat());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_live_queue_is_in_one_group_and_is_found_whatever_is_delayed(
+        steps in prop::collection::vec(step(), 1..250),
+    ) {
+        run_steps(&steps);
+    }
+}

@@ -1,0 +1,173 @@
+//! The command `Settle`, which acks a message or changes its lease: what a receipt can still do
+//! after its lease has ended, and leases of zero length.
+
+use tercet_queue_core::SettleAction::{Ack, AckLate, SetLease};
+use tercet_queue_core::limits::MAX_LEASE_MS;
+use tercet_queue_core::{
+    Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, QueueId, Refusal, Reply,
+    SettleAction, Settlement,
+};
+
+use crate::migrations::{self, REMOTE, start_migration};
+use crate::test_group::{TestGroup, with_dead_letter_queue};
+
+pub(crate) fn settle(
+    test: &mut TestGroup,
+    queue: QueueId,
+    delivery: LeasedMessage,
+    action: SettleAction,
+) -> Option<Refusal> {
+    let settlements =
+        vec![Settlement { receipt: delivery.receipt, message: Some(delivery.id), action }];
+    match test.run(&Command::Settle { queue, settlements }) {
+        Reply::Settled { results } => results[0],
+        other => panic!("unexpected reply {other:?}"),
+    }
+}
+
+fn with_leased_message(
+    attributes: Attributes,
+    lease_ms: u64,
+) -> (TestGroup, QueueId, LeasedMessage) {
+    let (mut test, queue) = TestGroup::with_queue(attributes);
+    test.send(queue, &[("a", 0)]);
+    let delivery = test.receive(queue, 1, lease_ms)[0];
+    (test, queue, delivery)
+}
+
+fn expire_lease(test: &mut TestGroup) {
+    test.advance_ms(1_000);
+    test.tick();
+}
+
+#[test]
+fn result_depends_on_what_happened_since_the_receive() {
+    type History = fn(&mut TestGroup, QueueId, LeasedMessage);
+    let [expired, again, missing] =
+        [Refusal::LeaseExpired, Refusal::ReceivedAgain, Refusal::MessageMissing].map(Some);
+    // The results of `Ack`, `AckLate` and `SetLease`.
+    let table: [(&str, History, [Option<Refusal>; 3]); 8] = [
+        ("leased", |test, _, _| test.advance_ms(999), [None; 3]),
+        ("expired, no tick", |test, _, _| test.advance_ms(1_000), [expired, None, expired]),
+        ("expired", |test, _, _| expire_lease(test), [expired, None, expired]),
+        (
+            "released",
+            |test, queue, delivery| drop(test.release(queue, delivery.receipt, 5)),
+            [expired, None, expired],
+        ),
+        (
+            "received again",
+            |test, queue, _| {
+                expire_lease(test);
+                test.receive(queue, 1, 1_000);
+            },
+            [again; 3],
+        ),
+        (
+            "expired twice",
+            |test, queue, _| {
+                expire_lease(test);
+                test.receive(queue, 1, 1_000);
+                expire_lease(test);
+            },
+            [expired, None, expired],
+        ),
+        ("acked", |test, queue, delivery| drop(test.ack(queue, &[delivery.receipt])), [missing; 3]),
+        (
+            "purged",
+            |test, queue, _| {
+                expire_lease(test);
+                test.run(&Command::Purge { queue });
+            },
+            [missing; 3],
+        ),
+    ];
+    for (name, history, results) in table {
+        for (action, expected) in [Ack, AckLate, SetLease(5)].into_iter().zip(results) {
+            let (mut test, queue, delivery) = with_leased_message(Attributes::default(), 1_000);
+            history(&mut test, queue, delivery);
+            let before = test.machine().clone();
+            assert_eq!(settle(&mut test, queue, delivery, action), expected, "{name}: {action:?}");
+            if expected.is_some() {
+                assert_eq!(test.machine(), &before, "{name}: {action:?}");
+            } else if action != SetLease(5) {
+                assert_eq!(
+                    (test.leftover_rows(), test.status(queue).totals.acked),
+                    (0, 1),
+                    "{name}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn settlement_does_not_touch_another_message() {
+    let (mut test, queue, delivery) = with_leased_message(Attributes::default(), 1_000);
+    let waiting = test.send(queue, &[("b", 0)])[0];
+    for id in [waiting, MessageId(0)] {
+        let result = settle(&mut test, queue, LeasedMessage { id, ..delivery }, AckLate);
+        assert_eq!((result, test.counts(queue)), (Some(Refusal::MessageMissing), (1, 1, 0)));
+    }
+}
+
+#[test]
+fn lease_ends_at_most_twelve_hours_after_the_receive() {
+    let (mut test, queue, delivery) = with_leased_message(Attributes::default(), 1_000);
+    test.advance_ms(500);
+    test.run(&Command::settle_each(queue, [delivery.receipt], SettleAction::Extend(5_000)));
+    test.advance_ms(2_500);
+    for (lease_ms, expected) in [
+        (MAX_LEASE_MS + 1, Some(Refusal::LeaseOutOfRange)),
+        (MAX_LEASE_MS - 2_999, Some(Refusal::LeaseTooLong)),
+        (MAX_LEASE_MS - 3_000, None),
+        (10, None),
+        (MAX_LEASE_MS - 2_999, Some(Refusal::LeaseTooLong)),
+        (0, None),
+    ] {
+        assert_eq!(settle(&mut test, queue, delivery, SetLease(lease_ms)), expected, "{lease_ms}");
+    }
+    let again = test.receive(queue, 1, 1_000)[0];
+    assert_eq!((again.attempts.received, again.attempts.failed), (2, 0));
+    assert_eq!(
+        settle(&mut test, queue, again, SetLease(MAX_LEASE_MS)),
+        None,
+        "the limit counts from the latest receive"
+    );
+}
+
+#[test]
+fn zero_length_lease_counts_as_a_receive_and_leaves_the_message_visible() {
+    let mut test = TestGroup::new();
+    let dead = test.create("dead", Attributes::default());
+    let attributes = with_dead_letter_queue("dead", DeadLetterCount::Received, 2);
+    let queue = test.create("orders", Attributes { visibility_timeout_s: 0, ..attributes });
+    test.send(queue, &[("a", 0), ("b", 0)]);
+    let reply = test.run(&Command::Receive { queue, count: 9, lease_ms: None });
+    let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+    assert_eq!((deliveries.len(), test.counts(queue)), (2, (2, 0, 0)), "each is returned once");
+    let read = test.machine().delivered(&test.store, queue, &deliveries).expect("rows can be read");
+    assert!(read.iter().all(Option::is_some));
+    assert_eq!(settle(&mut test, queue, deliveries[0], AckLate), None);
+    let last = test.receive(queue, 9, 0);
+    assert_eq!(last[0].attempts.received, 2);
+    assert_eq!(test.receive(queue, 9, 0), []);
+    test.tick();
+    let read = test.machine().delivered(&test.store, queue, &last).expect("rows can be read");
+    assert!(read[0].is_some(), "a tick may come before the reply is read");
+    test.advance_ms(tercet_queue_core::limits::MIN_LAST_LEASE_MS);
+    test.tick();
+    assert_eq!(test.receive_bodies(dead, 9, 1_000), ["b"]);
+}
+
+#[test]
+fn late_ack_finds_its_message_after_a_migration() {
+    let (mut local, _, delivery) = with_leased_message(Attributes::default(), 1_000);
+    let mut remote = TestGroup::with_id(REMOTE);
+    expire_lease(&mut local);
+    start_migration(&mut local, REMOTE);
+    migrations::run_until_idle(&mut local, &mut remote);
+    let queue = remote.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(settle(&mut remote, queue, delivery, AckLate), None);
+    assert_eq!(remote.counts(queue), (0, 0, 0));
+}

@@ -1,0 +1,44 @@
+//! The entry points of `tercet server` and `tercet dev`. Each runs until its process ends.
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use clap::Parser as _;
+use tercet_telemetry::LogFormat;
+
+use crate::config::Config;
+use crate::dev::{self, DevOptions};
+use crate::recover::{Recover, recover};
+use crate::serve;
+
+/// The exit code with which `tercet` reports a failure.
+const DEV_FAILURE_EXIT_CODE: i32 = 3;
+
+/// Runs `tercet server` with the arguments after these two words.
+#[tokio::main]
+pub async fn run_server(arguments: Vec<OsString>) -> ExitCode {
+    if arguments.first().is_some_and(|word| word == "recover") {
+        tercet_telemetry::start_log(LogFormat::Text);
+        return recover(&Recover::parse_from(arguments)).await.into();
+    }
+    let config = tercet_config::parse::<Config>("tercet server", arguments);
+    let config = config.unwrap_or_else(|error| error.exit());
+    if let Err(error) = config.telemetry.start("tercet", config.node) {
+        tracing::error!(%error, "the node cannot start");
+        return ExitCode::FAILURE;
+    }
+    let Err(error) = serve::run(config).await else { return ExitCode::SUCCESS };
+    tracing::error!(%error, "the node has stopped");
+    // Exits at once: dropping the runtime would wait for tasks that may wait for a disk.
+    std::process::exit(error.exit_code().into())
+}
+
+/// Runs `tercet dev`.
+#[tokio::main]
+pub async fn run_dev(options: DevOptions) -> ExitCode {
+    tercet_telemetry::start_quiet_log();
+    let Err(error) = Box::pin(dev::run(options)).await else { std::process::exit(0) };
+    let _ = writeln!(std::io::stderr(), "error: {error}");
+    std::process::exit(DEV_FAILURE_EXIT_CODE)
+}

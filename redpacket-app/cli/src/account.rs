@@ -1,0 +1,292 @@
+//! `redpacket-app account`: shows, restricts and closes accounts of the ledger. These commands never move
+//! money. A posting is one debit or credit of an account, and amounts are in fen (1/100 yuan).
+
+use clap::Subcommand;
+use redpacket_proto::ledger::v1::{
+    CloseAccountRequest, GetAccountReply, GetAccountRequest, RestrictAccountRequest, StatementLine,
+    StatementRequest,
+};
+use tercet_admin::backup::to_hex;
+
+use crate::ledger::{LedgerCalls, LedgerError, account_number, id_bytes};
+use tercet_cli::error::Error;
+use tercet_cli::output::{Confirmation, Record};
+use tercet_cli::target::CommonOptions;
+use tercet_cli::units;
+
+use crate::money::WithMoney as _;
+
+const PAGE_SIZE: u32 = 1000;
+
+/// Commands of `redpacket-app account`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AccountCommand {
+    /// Show the balance and the state of an account.
+    #[command(
+        after_help = "Example: redpacket-app account describe 0000000000000000000000000000000a"
+    )]
+    Describe {
+        #[command(flatten)]
+        account: AccountArgument,
+    },
+    /// Show the postings of an account, the newest first.
+    #[command(after_help = "Examples:
+  redpacket-app account statement 0000000000000000000000000000000a -n 100
+  redpacket-app account statement 0000000000000000000000000000000a --since 2026-01-01T00:00:00Z --oldest-first")]
+    Statement {
+        #[command(flatten)]
+        account: AccountArgument,
+        #[command(flatten)]
+        postings: PostingOptions,
+    },
+    /// Freeze an account: it can receive money, and not spend it.
+    #[command(
+        after_help = "Example: redpacket-app account freeze 0000000000000000000000000000000a"
+    )]
+    Freeze {
+        #[command(flatten)]
+        account: AccountArgument,
+    },
+    /// Allow a frozen account to spend money again.
+    #[command(
+        after_help = "Example: redpacket-app account unfreeze 0000000000000000000000000000000a"
+    )]
+    Unfreeze {
+        #[command(flatten)]
+        account: AccountArgument,
+    },
+    /// Set the maximum balance of an account. A higher balance is kept, but cannot grow.
+    #[command(
+        after_help = "Example: redpacket-app account set-limit 0000000000000000000000000000000a 1000.00"
+    )]
+    SetLimit {
+        #[command(flatten)]
+        account: AccountArgument,
+        /// Maximum balance in yuan; 0 removes the limit.
+        #[arg(value_parser = crate::money::yuan)]
+        limit: i64,
+    },
+    /// Close an account permanently. Refused while it holds or expects money.
+    #[command(after_help = "Example: redpacket-app account close 0000000000000000000000000000000a")]
+    Close {
+        #[command(flatten)]
+        account: AccountArgument,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+}
+
+/// An account.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct AccountArgument {
+    /// Number of the account, 32 hexadecimal digits. A user's wallet has the number of the user.
+    /// Set TERCET_PROGRAM_KEY in the environment unless the cluster has open registration.
+    #[arg(value_name = "ACCOUNT", value_parser = account_number)]
+    number: u128,
+}
+
+/// The postings to show.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PostingOptions {
+    /// Maximum number of postings.
+    #[arg(short = 'n', long, default_value_t = 20, value_name = "POSTINGS")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    count: u32,
+    /// Only postings at this time or later: an RFC 3339 time, or a duration before now such as -1h.
+    #[arg(long, value_name = "TIME", value_parser = units::time_ms, allow_hyphen_values = true)]
+    since: Option<u64>,
+    /// Only postings before this time.
+    #[arg(long, value_name = "TIME", value_parser = units::time_ms, allow_hyphen_values = true)]
+    until: Option<u64>,
+    /// Show the oldest postings first.
+    #[arg(long)]
+    oldest_first: bool,
+}
+
+/// Runs a command. Returns `false` if the ledger refused it.
+pub(crate) async fn run(options: &CommonOptions, command: AccountCommand) -> Result<bool, Error> {
+    match run_and_print(options, command).await {
+        Ok(()) => Ok(true),
+        Err(LedgerError::Refused(reason)) => {
+            let record = Record::default().with("refused", reason.as_str());
+            options.output.result(&format!("refused: {reason}"), &record);
+            Ok(false)
+        }
+        Err(LedgerError::Failed(error)) => Err(error),
+    }
+}
+
+/// Runs a command. Every command except `statement` ends by printing the account.
+async fn run_and_print(
+    options: &CommonOptions,
+    command: AccountCommand,
+) -> Result<(), LedgerError> {
+    let ledger = LedgerCalls::new(&options.cluster.nodes().await?)?;
+    let number = match command {
+        AccountCommand::Describe { account } => account.number,
+        AccountCommand::Statement { account, postings } => {
+            let lines = statement(&ledger, account.number, &postings).await?;
+            options.output.list(&lines.iter().map(posting_record).collect::<Vec<_>>());
+            return Ok(());
+        }
+        AccountCommand::Freeze { account } => set_frozen(&ledger, account, true).await?,
+        AccountCommand::Unfreeze { account } => set_frozen(&ledger, account, false).await?,
+        AccountCommand::SetLimit { account, limit } => {
+            let (frozen, ceiling_fen) = (None, Some(limit));
+            restrict(&ledger, account, frozen, ceiling_fen).await?
+        }
+        AccountCommand::Close { account, confirmation } => {
+            let name = to_hex(&id_bytes(account.number));
+            confirmation.confirm(&format!("Close account {name}? It cannot be opened again."))?;
+            let request = CloseAccountRequest { account: id_bytes(account.number) };
+            let reply = ledger.call("account close", &request, |mut client, request| async move {
+                client.close_account(request).await
+            });
+            reply.await?;
+            account.number
+        }
+    };
+    let request = GetAccountRequest { account: id_bytes(number), max_stale_ms: 0 };
+    let reply = ledger.call("account", &request, |mut client, request| async move {
+        client.get_account(request).await
+    });
+    options.output.details(&account_record(number, &reply.await?));
+    Ok(())
+}
+
+/// Freezes or unfreezes an account, and returns its number.
+async fn set_frozen(
+    ledger: &LedgerCalls,
+    account: AccountArgument,
+    frozen: bool,
+) -> Result<u128, LedgerError> {
+    restrict(ledger, account, Some(frozen), None).await
+}
+
+/// Sets the restrictions that are not `None`, and returns the account's number.
+async fn restrict(
+    ledger: &LedgerCalls,
+    account: AccountArgument,
+    frozen: Option<bool>,
+    ceiling_fen: Option<i64>,
+) -> Result<u128, LedgerError> {
+    let request = RestrictAccountRequest { account: id_bytes(account.number), ceiling_fen, frozen };
+    let reply = ledger.call("account", &request, |mut client, request| async move {
+        client.restrict_account(request).await
+    });
+    reply.await?;
+    Ok(account.number)
+}
+
+/// Collects pages until there are as many postings as requested.
+async fn statement(
+    ledger: &LedgerCalls,
+    account: u128,
+    options: &PostingOptions,
+) -> Result<Vec<StatementLine>, LedgerError> {
+    let (mut lines, mut cursor, mut remaining) = (Vec::new(), 0, options.count);
+    loop {
+        let request = StatementRequest {
+            account: id_bytes(account),
+            cursor,
+            limit: remaining.min(PAGE_SIZE),
+            from_ms: options.since.unwrap_or_default(),
+            before_ms: options.until.unwrap_or_default(),
+            oldest_first: options.oldest_first,
+            ..StatementRequest::default()
+        };
+        let page = ledger.call("account statement", &request, |mut client, request| async move {
+            client.statement(request).await
+        });
+        let page = page.await?;
+        remaining = remaining.saturating_sub(u32::try_from(page.lines.len()).unwrap_or(u32::MAX));
+        lines.extend(page.lines);
+        cursor = page.next;
+        if cursor == 0 || remaining == 0 {
+            return Ok(lines);
+        }
+    }
+}
+
+fn account_record(number: u128, account: &GetAccountReply) -> Record {
+    let state = match (account.is_open, account.frozen) {
+        (false, _) => "closed",
+        (true, true) => "frozen",
+        (true, false) => "open",
+    };
+    Record::default()
+        .with("account", to_hex(&id_bytes(number)))
+        .with("kind", enum_label(account.kind().as_str_name(), "ACCOUNT_KIND_"))
+        .with("state", state)
+        .with("currency", account.currency)
+        .with_money("balance_fen", account.balance_fen)
+        .with_money("held_fen", account.held_fen)
+        .with_money("pending_fen", account.pending_fen)
+        .with("pending_credits", account.pending_credits)
+        .with_money("incoming_fen", account.incoming_fen)
+        .with_money("ceiling_fen", account.ceiling_fen)
+        .with_time("opened_ms", account.opened_ms)
+        .with("group", account.group)
+        .with("journal", account.journal)
+}
+
+fn posting_record(line: &StatementLine) -> Record {
+    Record::default()
+        .with_time("booked_ms", line.booked_ms)
+        .with("kind", enum_label(line.kind().as_str_name(), "STATEMENT_LINE_KIND_"))
+        .with_money("amount_fen", line.amount_fen)
+        .with_money("balance_fen", line.balance_fen)
+        .with("other", to_hex(&line.other))
+        .with("transfer", to_hex(&line.transfer))
+        .wide()
+        .with("number", line.number)
+        .wide()
+        .with("journal", line.journal)
+        .wide()
+        .with("code", line.code)
+        .wide()
+        .with("memo", to_hex(&line.memo))
+        .wide()
+}
+
+/// The name of an enum value without its prefix.
+fn enum_label(name: &str, prefix: &str) -> String {
+    name.trim_start_matches(prefix).to_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use redpacket_proto::ledger::v1::{AccountKind, StatementLineKind};
+
+    use super::*;
+
+    #[test]
+    fn an_account_is_open_frozen_or_closed() {
+        for (is_open, frozen, state) in
+            [(true, false, "open"), (true, true, "frozen"), (false, false, "closed")]
+        {
+            let kind = AccountKind::User.into();
+            let balance_fen = 7;
+            let account = GetAccountReply {
+                kind,
+                is_open,
+                frozen,
+                balance_fen,
+                ..GetAccountReply::default()
+            };
+            let json = account_record(10, &account).json();
+            assert_eq!((&json["state"], &json["kind"]), (&state.into(), &"user".into()));
+            assert_eq!(json["balance_fen"], 7);
+        }
+    }
+
+    #[test]
+    fn a_posting_has_an_amount_and_the_balance_after_it() {
+        let kind = StatementLineKind::Withdrawn.into();
+        let line =
+            StatementLine { kind, amount_fen: -5, balance_fen: 9, ..StatementLine::default() };
+        let record = posting_record(&line);
+        assert_eq!(record.json()["kind"], "withdrawn");
+        assert_eq!((record.text("amount_fen"), record.text("balance_fen")), ("-0.05", "0.09"));
+    }
+}

@@ -1,0 +1,275 @@
+//! `redpacket-app audit`: checks that the books of the payment server are consistent. One of its nodes (an
+//! app node) checks the numbered accounting invariants. That node cannot see the other replicas. So
+//! with `--full` this command also compares the replicas of each Raft group, and adds the result.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use redpacket_proto::admin::v1::audits_client::AuditsClient;
+use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
+use serde_json::Value;
+use tercet_admin::replica_check::{self, GroupHashes, ReplicaHash};
+use tonic::{Response, Status};
+
+use tercet_cli::admin;
+use tercet_cli::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use tercet_cli::error::Error;
+use tercet_cli::limits::AUDIT_TIMEOUT;
+use tercet_cli::output::{BAD, GOOD, Output, Progress, Record, WARNING, out};
+use tercet_cli::target::CommonOptions;
+
+use crate::money::WithMoney as _;
+
+/// The number of the invariant that all replicas of a group are equal.
+const REPLICAS_EQUAL_INVARIANT: u32 = 12;
+
+/// Options of `redpacket-app audit`.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct AuditArgs {
+    /// Read everything instead of continuing from the last audit, and compare the replicas.
+    #[arg(long)]
+    full: bool,
+}
+
+/// Whether an audit passed. An audit without items has checked nothing, so it has not passed.
+#[must_use]
+pub fn audit_passed(reply: &AuditReply) -> bool {
+    reply.ok && !reply.items.is_empty() && reply.items.iter().all(|item| item.ok)
+}
+
+/// Runs an audit and prints it. Returns `true` if it found no broken invariant.
+pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool, Error> {
+    let (reply, is_complete) = fetch_and_compare(&options.cluster.nodes().await?, args).await?;
+    out(&render(options.output, &reply, is_complete));
+    Ok(audit_passed(&reply))
+}
+
+/// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
+/// Fails if no app node answers. The audit can pass although some replicas were not compared.
+pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
+    Ok(fetch_and_compare(cluster, AuditArgs { full: true }).await?.0)
+}
+
+/// As [`fetch`]. Also returns `false` if a comparison of the replicas was incomplete.
+async fn fetch_and_compare(
+    cluster: &ClusterFile,
+    AuditArgs { full }: AuditArgs,
+) -> Result<(AuditReply, bool), Error> {
+    let mut last_error = Error::NoApp;
+    for address in cluster.addresses(NodeKind::App) {
+        let client = AuditsClient::new(tercet_cli::connection::authorized(&address)?);
+        let call = |job| {
+            let mut client = client.clone();
+            async move { client.audit(AuditRequest { full, job }).await }
+        };
+        match follow(call, |reply| Some(reply)).await {
+            Ok(reply) if !full => return Ok((reply, true)),
+            Ok(mut reply) => {
+                let (item, is_complete) = compare_replicas(cluster.of(NodeKind::App)).await;
+                merge_item(&mut reply, item);
+                return Ok((reply, is_complete));
+            }
+            Err(status) => last_error = Error::call("audit")(status.message()),
+        }
+    }
+    Err(last_error)
+}
+
+/// Repeats a call with the number of its job until the audit has ended, and shows the progress.
+/// Only each call has a timeout, the audit has none.
+pub(crate) async fn follow<R, F: Future<Output = Result<Response<R>, Status>>>(
+    call: impl Fn(u64) -> F,
+    audit_of: fn(&R) -> Option<&AuditReply>,
+) -> Result<R, Status> {
+    let (mut job, mut progress) = (0, Progress::default());
+    loop {
+        let reply = call(job).await?.into_inner();
+        let Some(running) = audit_of(&reply).filter(|audit| audit.job != 0) else {
+            return Ok(reply);
+        };
+        progress.show(&format!("auditing: {}", running.progress));
+        job = running.job;
+    }
+}
+
+/// Merges a result into the invariant of the same number.
+fn merge_item(reply: &mut AuditReply, replicas: AuditItem) {
+    reply.ok &= replicas.ok;
+    match reply.items.iter_mut().find(|item| item.number == replicas.number) {
+        Some(item) => {
+            item.ok &= replicas.ok;
+            let details = [item.detail.as_str(), replicas.detail.as_str()].into_iter();
+            let details = details.filter(|detail| !detail.is_empty()).collect::<Vec<_>>();
+            item.detail = details.join("; ");
+        }
+        None => reply.items.push(replicas),
+    }
+}
+
+/// The result of the comparison, and whether every replica was compared.
+async fn compare_replicas(nodes: &[NodeEntry]) -> (AuditItem, bool) {
+    let hashes = match admin::connections(nodes) {
+        Ok(connections) => replica_check::compare(&connections, AUDIT_TIMEOUT).await,
+        Err(error) => Err(error.to_string()),
+    };
+    let is_complete = hashes.as_ref().is_ok_and(|hashes| {
+        !hashes.is_empty() && hashes.values().all(|replicas| replicas.missing().is_none())
+    });
+    let (ok, detail) = match hashes {
+        Ok(hashes) => evaluate_replicas(nodes.len(), &hashes),
+        Err(reason) => (false, format!("no replica responds: {reason}")),
+    };
+    let name = "the replicas of each group are equal".to_owned();
+    (AuditItem { number: REPLICAS_EQUAL_INVARIANT, name, ok, detail }, is_complete)
+}
+
+/// Whether the compared replicas are equal and a majority of each group responds, and a text with
+/// the details.
+fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
+    let majority = node_count / 2 + 1;
+    let (mut violations, mut skipped): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
+    for (group, replicas) in hashes {
+        if let Some((first, other)) = replicas.difference() {
+            let index = replicas.index;
+            violations.push(format!("group {group}: {first} and {other} differ at index {index}"));
+        }
+        let answers = replicas.replicas.values();
+        let responding =
+            answers.filter(|answer| !matches!(answer, ReplicaHash::Unreachable(_))).count();
+        if responding < majority {
+            violations.push(format!("group {group}: only {responding} replicas respond"));
+        }
+        if let Some(reason) = replicas.missing() {
+            skipped.push(format!("group {group} was not fully compared: {reason}"));
+        }
+    }
+    if hashes.is_empty() {
+        violations.push("no replica responds".to_owned());
+    }
+    if !violations.is_empty() {
+        return (false, violations.join("; "));
+    }
+    let equal_groups = hashes.len() - skipped.len();
+    let mut text = format!("{equal_groups} of {} groups are equal on all replicas", hashes.len());
+    if let Some(first) = skipped.first() {
+        text += &format!("; {first}");
+    }
+    (true, text)
+}
+
+/// Prints the audit of one node, which includes no comparison of replicas.
+pub(crate) fn print(output: Output, reply: &AuditReply) {
+    let is_complete = true;
+    out(&render(output, reply, is_complete));
+}
+
+/// An audit as text or JSON. `is_complete` is false if some replicas were not compared.
+fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
+    let items: Vec<Record> =
+        reply.items.iter().map(|item| item_record(item, is_complete)).collect();
+    let totals = Record::default()
+        .with("packets", reply.packets)
+        .with_money("fen_in", reply.fen_in)
+        .with_money("fen_out", reply.fen_out)
+        .with("credits_now", reply.credits_now)
+        .with("credits_queued", reply.credits_queued)
+        .with_duration("longest_wait_ms", reply.longest_wait_ms);
+    if output == Output::Json {
+        let mut json = totals.json();
+        json["ok"] = audit_passed(reply).into();
+        json["items"] = items.iter().map(Record::json).collect::<Value>();
+        json["complete"] = is_complete.into();
+        return json.to_string();
+    }
+    let broken = reply.items.iter().filter(|item| !item.ok).count();
+    let total = reply.items.len();
+    let headline = if !audit_passed(reply) {
+        format!("{BAD}NOT OK{BAD:#}: {broken} of {total} invariants are broken")
+    } else if is_complete {
+        format!("{GOOD}ok{GOOD:#}: all {total} invariants hold")
+    } else {
+        let held = total - 1;
+        format!(
+            "{WARNING}ok{WARNING:#}: {held} of {total} invariants hold; invariant \
+             {REPLICAS_EQUAL_INVARIANT} is unknown, because not all replicas were compared"
+        )
+    };
+    format!("{headline}\n\n{}\n\n{}", output.table(&items), output.table(&[totals]))
+}
+
+fn item_record(item: &AuditItem, is_complete: bool) -> Record {
+    let (ok, text) = if !item.ok {
+        (Some(false), "NO")
+    } else if is_complete || item.number != REPLICAS_EQUAL_INVARIANT {
+        (Some(true), "yes")
+    } else {
+        (None, "unknown")
+    };
+    Record::default()
+        .with("number", item.number)
+        .with_text("ok", ok, text)
+        .with("name", item.name.as_str())
+        .with("detail", item.detail.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_that_differ_or_are_too_few_break_the_invariant() {
+        let hash = |byte: u8| ReplicaHash::Hash(vec![byte; 32].into());
+        let late = || ReplicaHash::NotCompared("late".to_owned());
+        let down = || ReplicaHash::Unreachable("down".to_owned());
+        let table = [
+            (vec![hash(1), hash(1), hash(1)], true, "1 of 1 groups are equal"),
+            (vec![hash(1), late(), hash(1)], true, "0 of 1 groups are equal"),
+            (vec![hash(1), hash(1), down()], true, "not fully compared: node a3: down"),
+            (vec![hash(1), hash(2), hash(1)], false, "group 1: a1 and a2 differ at index 5"),
+            (vec![hash(1), down(), down()], false, "group 1: only 1 replicas respond"),
+        ];
+        for (answers, ok, text) in table {
+            let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
+            let (is_ok, detail) = evaluate_replicas(
+                3,
+                &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]),
+            );
+            assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
+        }
+        assert!(!evaluate_replicas(3, &BTreeMap::new()).0);
+    }
+
+    #[test]
+    fn unequal_replicas_fail_an_audit_that_passed_otherwise() {
+        let item = |ok| AuditItem {
+            number: REPLICAS_EQUAL_INVARIANT,
+            name: String::new(),
+            ok,
+            detail: String::new(),
+        };
+        for (items, ok) in [(vec![item(true)], false), (vec![], false), (vec![item(true)], true)] {
+            let mut reply = AuditReply { ok: true, items, ..AuditReply::default() };
+            merge_item(&mut reply, item(ok));
+            assert_eq!((audit_passed(&reply), reply.items.len()), (ok, 1));
+        }
+    }
+
+    #[test]
+    fn replicas_that_were_not_compared_are_not_shown_as_equal() {
+        let item = |number| AuditItem { number, ok: true, ..AuditItem::default() };
+        let items = vec![item(1), item(REPLICAS_EQUAL_INVARIANT)];
+        let reply = AuditReply { ok: true, items, ..AuditReply::default() };
+        for (is_complete, headline, replicas_ok) in [
+            (true, "all 2 invariants hold", Value::Bool(true)),
+            (false, "1 of 2 invariants hold", Value::Null),
+        ] {
+            let text = render(Output::Text, &reply, is_complete);
+            assert!(text.contains(headline), "{text}");
+            let json = render(Output::Json, &reply, is_complete);
+            let json: Value = serde_json::from_str(&json).expect("valid JSON");
+            assert_eq!(json["complete"], is_complete);
+            assert_eq!(json["items"][0]["ok"], true);
+            assert_eq!(json["items"][1]["ok"], replicas_ok);
+        }
+    }
+}
