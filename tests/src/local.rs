@@ -5,8 +5,9 @@
 //! its directory.
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -20,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A local cluster in a temporary directory.
 pub struct LocalCluster {
     dir: TempDir,
+    /// Stops the nodes when its standard input is closed, so also if the test is killed.
+    watchdog: Child,
 }
 
 impl LocalCluster {
@@ -42,7 +45,13 @@ impl LocalCluster {
     /// A directory without nodes, for tests that run `dev up` with their own options.
     #[must_use]
     pub fn empty() -> Self {
-        Self { dir: temp_dir() }
+        let dir = temp_dir();
+        let mut watchdog = Command::new("sh");
+        watchdog.args(["-c", r#"read -r _; "$0" dev down --dir "$1" && rm -rf "$1""#]);
+        // A timeout kills the process group of the test.
+        watchdog.arg(binary("tercet")).arg(dir.path()).process_group(0);
+        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        Self { dir, watchdog: watchdog.spawn().expect("start the watchdog") }
     }
 
     fn run_program(&self, program: &str, args: &[&str], env: &[(&str, &str)]) -> Output {
@@ -171,9 +180,9 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        let output = self.run(&["dev", "down"]);
-        if !output.status.success() {
-            eprintln!("the cluster did not stop: {}", output_text(&output));
+        // `wait` closes the standard input first.
+        if !self.watchdog.wait().is_ok_and(|status| status.success()) {
+            eprintln!("the cluster in {} did not stop", self.dir.path().display());
         }
     }
 }

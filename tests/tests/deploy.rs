@@ -119,8 +119,8 @@ fn systemd_analyze_accepts_the_units() {
 #[test]
 fn each_documented_command_has_a_man_page() {
     let folder = tempfile::tempdir().expect("create a temporary directory");
-    let status = Command::new(binary("tercet-man")).arg(folder.path()).status();
-    assert!(status.expect("run tercet-man").success());
+    let status = Command::new(binary("tercet")).arg("man").arg(folder.path()).status();
+    assert!(status.expect("run tercet man").success());
     let files = std::fs::read_dir(folder.path()).expect("list the pages");
     let pages: Vec<String> = files
         .filter_map(|file| file.ok()?.file_name().into_string().ok())
@@ -136,7 +136,7 @@ fn each_documented_command_has_a_man_page() {
         let is_word = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
         let mut words =
             command.split(' ').take_while(is_word).filter(|word| !word.starts_with('-'));
-        let Some(subcommand) = words.next() else { continue };
+        let Some(subcommand) = words.next().filter(|word| *word != "man") else { continue };
         let name = format!("tercet-{subcommand}");
         assert!(pages.contains(&name), "there is no page {name}");
         let has_subcommands = pages.iter().any(|page| page.starts_with(&format!("{name}-")));

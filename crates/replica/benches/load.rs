@@ -1,7 +1,7 @@
 //! Measures three replicas in one process: throughput, latency, processor time and disk writes.
 //!
 //! ```text
-//!  cargo bench -p replica --bench load -- IN_FLIGHT BODY_BYTES SECONDS LIVE [BODIES [STEPS]]
+//!  cargo bench -p tercet-replica --bench load -- IN_FLIGHT BODY_BYTES SECONDS LIVE [BODIES [STEPS]]
 //! ```
 //! IN_FLIGHT callers propose concurrently. Each proposal stores BODIES bodies, one by default.
 //! Beyond LIVE bodies the oldest are deleted: a small LIVE simulates short-lived messages, a large

@@ -1,6 +1,6 @@
 //! Benchmark of batches of transfers, and of the bytes of rows per transfer.
 //!
-//! Run `cargo bench -p ledger`, or `cargo bench -p ledger -- NAME` for the cases with NAME in their
+//! Run `cargo bench -p redpacket-ledger`, or `cargo bench -p redpacket-ledger -- NAME` for the cases with NAME in their
 //! name. The time to read and commit rows in memory is reported separately.
 //!
 //! This does not measure a cluster: there is no log, network or disk.

@@ -31,6 +31,16 @@ fn shellcheck_accepts_the_scripts() {
 }
 
 #[test]
+fn actionlint_accepts_the_workflow() {
+    lint("actionlint", &[".github/workflows/ci.yml"]);
+}
+
+#[test]
+fn just_accepts_the_justfile() {
+    lint("just", &["--summary"]);
+}
+
+#[test]
 fn hadolint_accepts_the_containerfile() {
     // DL3008 demands pinned packages, but Debian keeps only the newest version of each.
     lint("hadolint", &["--ignore", "DL3008", "deploy/container/Containerfile"]);

@@ -97,7 +97,7 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
     let file = cluster.cluster_file();
     let address = file["app"][1]["grpc"].as_str().expect("address");
     let run = |args: &[&str]| {
-        let output = Command::new(binary("tercet"))
+        let output = Command::new(binary("redpacket-app"))
             .args(args)
             .args(["--server", address, "-o", "json"])
             .output();

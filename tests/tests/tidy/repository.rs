@@ -174,7 +174,9 @@ fn all_files_and_crates_are_read() {
     }
     let ledger = crates.iter().find(|member| member.name == "redpacket-ledger").expect("a member");
     assert_eq!(ledger.directory, "redpacket-app/ledger");
-    assert!(ledger.dependencies.contains("machine") && !ledger.dependencies.contains("proptest"));
+    assert!(
+        ledger.dependencies.contains("tercet-machine") && !ledger.dependencies.contains("proptest")
+    );
     assert!(ledger.dev_dependencies.contains("proptest"));
 }
 

@@ -689,7 +689,7 @@ mod tests {
             leader: Some(9),
         };
         vec![
-            layout_row(&health, &format!("02 01 00 {EIGHT} 01 {NINE}")),
+            layout_row(&health, "0402 0401 0808 0409"),
             status_row(Ok(Bytes::new()), "00"),
             status_row(Ok(hi()), "00 6869"),
             status_row(Err("hi".to_owned()), "01 6869"),

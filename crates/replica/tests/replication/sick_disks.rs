@@ -170,7 +170,7 @@ async fn sick_node_leads_if_the_healthy_ones_cannot_elect_a_leader() {
     cluster.restart(leader).await.expect("the node starts");
     cluster.drain(leader);
     sleep(HANDOVER_TIME * 2).await;
-    assert_eq!(cluster.leader(), Some(sick));
+    assert_eq!(cluster.leader(), Some(behind), "the sick node has led until this one caught up");
     stop(&cluster).await;
 }
 

@@ -1,5 +1,5 @@
-//! The time that the state machine needs for a message. `cargo bench -p queue-core` runs
-//! everything, `cargo bench -p queue-core -- WORD` only benchmarks whose names contain the word.
+//! The time that the state machine needs for a message. `cargo bench -p tercet-queue-core` runs
+//! everything, `cargo bench -p tercet-queue-core -- WORD` only benchmarks whose names contain the word.
 //!
 //! This measures only the apply step, which every replica does for every command. There is no log,
 //! network or disk. The commit of the rows to a store in memory is measured separately.
