@@ -15,7 +15,7 @@ use tercet_replica::{Group, GroupStatus, RaftNode, Role, StartError};
 use tokio::time::sleep;
 
 use crate::config::Config;
-use crate::service::request_counters::RequestCounters;
+use crate::service::metrics::request_counters::RequestCounters;
 use crate::tls_listeners::TlsListeners;
 
 /// Pause before the next attempt to reopen a group that this node has left.

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{GroupId, TimestampMs};
 
-use crate::ids::{QueueId, TopicId};
-use crate::migration::{IncomingMigration, OutgoingMigration};
-use crate::names::stored_name;
-use crate::queue::Queue;
-use crate::redrive::RedriveJob;
-use crate::refusal::Refusal;
-use crate::rows::MachineRow;
-use crate::subscription::Subscription;
-use crate::topic::Topic;
+use crate::migration::state::{IncomingMigration, OutgoingMigration};
+use crate::model::ids::{QueueId, TopicId};
+use crate::model::names::stored_name;
+use crate::model::redrive::RedriveJob;
+use crate::model::refusal::Refusal;
+use crate::model::subscription::Subscription;
+use crate::model::topic::Topic;
+use crate::queue::state::Queue;
+use crate::storage::rows::MachineRow;
 
 /// All queues and topics of one replication group.
 ///

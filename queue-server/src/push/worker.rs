@@ -36,7 +36,7 @@ use super::notification::Notification;
 use super::post::{POST_TIMEOUT, post};
 use super::tls_client::TlsClient;
 use crate::node::Node;
-use crate::service::request_counters::{CountedRequest, RequestCounters};
+use crate::service::metrics::request_counters::{CountedRequest, RequestCounters};
 
 /// Concurrent requests to one endpoint.
 const MAX_CONCURRENCY: usize = 16;

@@ -13,7 +13,7 @@
 //!
 //! A method with the suffix `_in` runs *in* one group, on that group's leader: `send` runs on any
 //! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
-//! `forwarding.rs` maps each request to its `_in` method.
+//! `calls/table.rs` maps each request to its `_in` method.
 //!
 //! To add a protocol, add a folder in `api/`. The protocol creates a [`Caller`] labelled with the
 //! protocol's name ([`Caller::with_protocol`]), counts the call against the caller's rate limit,
@@ -26,39 +26,19 @@
 //! - safe retries: a call with a request id of a session, or with an idempotency key, is applied
 //!   once
 
-mod api_keys;
-mod audit_log;
-mod backups;
-mod caller;
-mod cluster;
+mod access;
+mod calls;
+pub(crate) mod cluster;
 pub(crate) mod convert;
 mod error;
-mod forwarding;
-mod half_messages;
-mod history;
-mod key_ring;
-mod lists;
-mod message_spans;
 mod messages;
-mod migrations;
-mod name_matching;
-mod operations;
-pub(crate) mod overview;
-mod partitions;
-mod permissions;
+pub(crate) mod metrics;
 mod queues;
-mod rate_limits;
-mod receive;
-pub(crate) mod request_counters;
-mod request_durations;
-mod request_ids;
-mod router;
 #[cfg(test)]
 pub(crate) mod test_node;
 #[cfg(test)]
 mod tests;
 mod topics;
-mod waiters;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -66,21 +46,22 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 
-pub(crate) use self::audit_log::AuditEntry;
-pub(crate) use self::caller::Caller;
-pub(crate) use self::cluster::LedGroup;
-pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult};
-pub(crate) use self::forwarding::ForwardedCalls;
+pub(crate) use self::access::audit_log::AuditEntry;
+pub(crate) use self::access::caller::Caller;
 #[cfg(test)]
-pub(crate) use self::key_ring::pair;
-pub(crate) use self::key_ring::{KeyRing, LOCAL_KEY, read_operator_key};
-pub(crate) use self::name_matching::choose_spelling;
-pub(crate) use self::operations::ServiceOperation;
-pub(crate) use self::permissions::RequiredPermission;
-pub(crate) use self::receive::Undelivered;
-use self::request_durations::RequestDurations;
-use self::router::Router;
-use self::waiters::Waiters;
+pub(crate) use self::access::key_ring::pair;
+pub(crate) use self::access::key_ring::{KeyRing, LOCAL_KEY, read_operator_key};
+pub(crate) use self::access::permissions::RequiredPermission;
+pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
+pub(crate) use self::calls::operations::ServiceOperation;
+use self::calls::router::Router;
+pub(crate) use self::calls::table::calls;
+pub(crate) use self::cluster::nodes::LedGroup;
+pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult};
+pub(crate) use self::messages::receive::Undelivered;
+use self::messages::waiters::Waiters;
+use self::metrics::request_durations::RequestDurations;
+pub(crate) use self::queues::name_matching::choose_spelling;
 use crate::node::Node;
 
 /// The service of this node.

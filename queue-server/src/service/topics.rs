@@ -10,12 +10,12 @@ use tercet_queue_core::{
 use tercet_replica::Group;
 
 use super::QueueService;
+use super::calls::forwarding::{propose, propose_change, request_id};
 use super::convert::{self, ReplacedFields};
 use super::error::{ServiceError, ServiceResult};
-use super::forwarding::{propose, propose_change, request_id};
-use super::lists::{page, page_limit};
-use super::messages::durability;
-use super::request_counters::CountedRequest;
+use super::messages::send::durability;
+use super::metrics::request_counters::CountedRequest;
+use super::queues::lists::{page, page_limit};
 use crate::push::generate_secret;
 
 /// Creates a topic in the group that the directory has assigned. Only nodes send it.

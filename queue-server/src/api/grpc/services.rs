@@ -19,7 +19,9 @@ use super::authentication::{caller_of, response_budget};
 use super::long_calls::LongCalls;
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
-use crate::service::QueueService;
+use crate::service::{NamedCall, QueueService, ServiceOperation, calls};
+
+type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
 /// All services of a node.
 #[derive(Clone)]
@@ -32,191 +34,97 @@ impl GrpcServices {
     pub(super) fn new(service: QueueService) -> Self {
         Self { service, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
     }
+
+    async fn call<O: ServiceOperation>(&self, request: Request<O>) -> Result<O::Reply, Status> {
+        Ok(self.service.call(&caller_of(&request)?, request.into_inner()).await?)
+    }
+
+    async fn call_leader<O, R>(&self, request: Request<O>) -> Result<R, Status>
+    where
+        O: ServiceOperation<Reply = R> + NamedCall<Reply = R>,
+    {
+        Ok(self.service.call_leader(&caller_of(&request)?, request.into_inner()).await?)
+    }
+
+    async fn session_call(
+        &self,
+        request: Request<OpenSessionRequest>,
+    ) -> Result<OpenSessionReply, Status> {
+        Ok(self.service.open_session(&caller_of(&request)?, request.into_inner()).await?)
+    }
+
+    async fn long_call(&self, request: Request<ReceiveRequest>) -> Result<ReceiveReply, Status> {
+        let caller = caller_of(&request)?;
+        // The call counts toward the limit of long calls until this guard is dropped.
+        let _call = self.long_calls.begin(request.extensions().get())?;
+        Ok(self.service.call_leader(&caller, request.into_inner()).await?)
+    }
+
+    async fn consume_stream(
+        &self,
+        request: Request<Streaming<ConsumeRequest>>,
+    ) -> Result<Replies<ConsumeReply>, Status> {
+        let (caller, budget) = (caller_of(&request)?, response_budget(&request)?);
+        let call = self.long_calls.begin(request.extensions().get())?;
+        let service = self.service.clone();
+        let replies = consume::consume(service, caller, &budget, request.into_inner()).await?;
+        let replies = replies.map(move |reply| {
+            // The closure owns the `LongCall`, so the call counts until the stream is dropped.
+            let _call = &call;
+            reply
+        });
+        Ok(replies.boxed())
+    }
+
+    #[expect(clippy::unused_async, reason = "all entries have the same form")]
+    async fn exchange_stream(
+        &self,
+        request: Request<Streaming<ExchangeRequest>>,
+    ) -> Result<Replies<ExchangeReply>, Status> {
+        let client = exchange::StreamClient {
+            service: self.service.clone(),
+            caller: caller_of(&request)?,
+            long_calls: self.long_calls.clone(),
+            connection: request.extensions().get().cloned(),
+        };
+        let budget = response_budget(&request)?;
+        Ok(exchange::exchange(client, &budget, request.into_inner()))
+    }
+
+    async fn backup_stream(
+        &self,
+        request: Request<BackupRequest>,
+    ) -> Result<Replies<BackupPart>, Status> {
+        Ok(self.call(request).await?.map(|part| part.map_err(Status::from)).boxed())
+    }
 }
 
-/// Implements a gRPC service. Each block names a method of [`QueueService`] and lists the rpcs that
-/// are passed to that method. Rpcs with a handwritten body follow `=>`.
+/// Implements the gRPC services from the table of calls.
 macro_rules! rpcs {
     (
-        $trait:ident
-        $($method:ident { $($rpc:ident($request:ident) -> $reply:ident;)* })*
-        $(=> { $($others:tt)* })?
-    ) => {
+        $($service:ident {$(
+            $rpc:ident($request:ident $(<$streamed:ident>)?) -> $reply:ident $(in $stream:ident)?
+            $(by $entry:ident)? { $($service_parts:tt)* }
+        )*})*
+        ; $($internal:tt)*
+    ) => {$(
         #[tonic::async_trait]
-        impl $trait for GrpcServices {
-            $($(async fn $rpc(
+        impl $service for GrpcServices {$(
+            $(type $stream = Replies<$reply>;)?
+
+            async fn $rpc(
                 &self,
-                request: Request<$request>,
-            ) -> Result<Response<$reply>, Status> {
-                let caller = caller_of(&request)?;
-                let reply = self.service.$method(&caller, request.into_inner()).await?;
-                Ok(Response::new(reply))
-            })*)*
-
-            $($($others)*)?
-        }
-    };
+                request: Request<$request $(<$streamed>)?>,
+            ) -> Result<Response<first!($({Self::$stream})? {$reply})>, Status> {
+                first!($({Self::$entry})? {Self::call})(self, request).await.map(Response::new)
+            }
+        )*}
+    )*};
 }
 
-rpcs! { Queue
-    call {
-        locate(LocateRequest) -> LocateReply;
-        create_queue(CreateQueueRequest) -> CreateQueueReply;
-        list_queues(ListQueuesRequest) -> ListQueuesReply;
-        get_queue(GetQueueRequest) -> GetQueueReply;
-        set_queue_attributes(SetQueueAttributesRequest) -> SetQueueAttributesReply;
-        delete_queue(DeleteQueueRequest) -> DeleteQueueReply;
-        purge_queue(PurgeQueueRequest) -> PurgeQueueReply;
-        peek(PeekRequest) -> PeekReply;
-        confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply;
-        take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply;
-    }
-    // These calls are not forwarded to the leader, because that would add a hop for each message.
-    // Clients connect to the leaders of their queues instead.
-    call_leader {
-        send(SendRequest) -> SendReply;
-        ack(AckRequest) -> AckReply;
-        extend(ExtendRequest) -> ExtendReply;
-        release(ReleaseRequest) -> ReleaseReply;
-        settle(SettleRequest) -> SettleReply;
-    }
-    open_session { open_session(OpenSessionRequest) -> OpenSessionReply; }
-    => {
-        async fn receive(
-            &self,
-            request: Request<ReceiveRequest>,
-        ) -> Result<Response<ReceiveReply>, Status> {
-            let caller = caller_of(&request)?;
-            // The call counts toward the limit of long calls until this guard is dropped.
-            let _call = self.long_calls.begin(request.extensions().get())?;
-            let reply = self.service.call_leader(&caller, request.into_inner()).await?;
-            Ok(Response::new(reply))
-        }
-
-        type ConsumeStream = BoxStream<'static, Result<ConsumeReply, Status>>;
-
-        async fn consume(
-            &self,
-            request: Request<Streaming<ConsumeRequest>>,
-        ) -> Result<Response<Self::ConsumeStream>, Status> {
-            let (caller, budget) = (caller_of(&request)?, response_budget(&request)?);
-            let call = self.long_calls.begin(request.extensions().get())?;
-            let service = self.service.clone();
-            let replies = consume::consume(service, caller, &budget, request.into_inner()).await?;
-            let replies = replies.map(move |reply| {
-                // The closure owns the `LongCall`, so the call counts until the stream is dropped.
-                let _call = &call;
-                reply
-            });
-            Ok(Response::new(replies.boxed()))
-        }
-
-        type ExchangeStream = BoxStream<'static, Result<ExchangeReply, Status>>;
-
-        async fn exchange(
-            &self,
-            request: Request<Streaming<ExchangeRequest>>,
-        ) -> Result<Response<Self::ExchangeStream>, Status> {
-            let client = exchange::StreamClient {
-                service: self.service.clone(),
-                caller: caller_of(&request)?,
-                long_calls: self.long_calls.clone(),
-                connection: request.extensions().get().cloned(),
-            };
-            let budget = response_budget(&request)?;
-            Ok(Response::new(exchange::exchange(client, &budget, request.into_inner())))
-        }
-    }
+/// The first of several alternatives, each in braces.
+macro_rules! first {
+    ({$($first:tt)*} $($others:tt)*) => { $($first)* };
 }
 
-rpcs! { Topics
-    call {
-        create_topic(CreateTopicRequest) -> CreateTopicReply;
-        list_topics(ListTopicsRequest) -> ListTopicsReply;
-        get_topic(GetTopicRequest) -> GetTopicReply;
-        set_topic_attributes(SetTopicAttributesRequest) -> SetTopicAttributesReply;
-        delete_topic(DeleteTopicRequest) -> DeleteTopicReply;
-        subscribe(SubscribeRequest) -> SubscribeReply;
-        list_subscriptions(ListSubscriptionsRequest) -> ListSubscriptionsReply;
-        get_subscription(GetSubscriptionRequest) -> GetSubscriptionReply;
-        set_subscription(SetSubscriptionRequest) -> SetSubscriptionReply;
-        unsubscribe(UnsubscribeRequest) -> UnsubscribeReply;
-    }
-    call_leader { publish(PublishRequest) -> PublishReply; }
-}
-
-rpcs! { History
-    call {
-        search(SearchRequest) -> SearchReply;
-        explain(ExplainRequest) -> ExplainReply;
-        list_events(ListEventsRequest) -> ListEventsReply;
-        rewind(RewindRequest) -> RewindReply;
-        list_dead_letter_sources(ListDeadLetterSourcesRequest) -> ListDeadLetterSourcesReply;
-        start_redrive(StartRedriveRequest) -> StartRedriveReply;
-        stop_redrive(StopRedriveRequest) -> StopRedriveReply;
-        get_redrive(GetRedriveRequest) -> GetRedriveReply;
-    }
-}
-
-rpcs! { Migrations
-    call {
-        migrate_queue(MigrateQueueRequest) -> MigrateQueueReply;
-        cancel_migration(CancelMigrationRequest) -> CancelMigrationReply;
-        get_migration(GetMigrationRequest) -> GetMigrationReply;
-    }
-}
-
-rpcs! { Partitions
-    call {
-        scale_queue(ScaleQueueRequest) -> ScaleQueueReply;
-        find_ready(FindReadyRequest) -> FindReadyReply;
-    }
-}
-
-rpcs! { Keys
-    call {
-        create_key(CreateKeyRequest) -> CreateKeyReply;
-        list_keys(ListKeysRequest) -> ListKeysReply;
-        rotate_key(RotateKeyRequest) -> RotateKeyReply;
-        grant_key(GrantKeyRequest) -> GrantKeyReply;
-        revoke_key(RevokeKeyRequest) -> RevokeKeyReply;
-    }
-}
-
-rpcs! { Admin
-    call {
-        status(StatusRequest) -> StatusReply;
-        transfer_leader(TransferLeaderRequest) -> TransferLeaderReply;
-        state_hash(StateHashRequest) -> StateHashReply;
-        outbox_status(OutboxStatusRequest) -> OutboxStatusReply;
-        queues(QueuesRequest) -> QueuesReply;
-    }
-}
-
-rpcs! { Members
-    call {
-        add_member(AddMemberRequest) -> AddMemberReply;
-        promote_member(PromoteMemberRequest) -> PromoteMemberReply;
-        remove_member(RemoveMemberRequest) -> RemoveMemberReply;
-        drain(DrainRequest) -> DrainReply;
-    }
-}
-
-rpcs! { Backups
-    call {
-        pause_writes(PauseWritesRequest) -> PauseWritesReply;
-        resume_writes(ResumeWritesRequest) -> ResumeWritesReply;
-    }
-    => {
-        type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;
-
-        async fn backup(
-            &self,
-            request: Request<BackupRequest>,
-        ) -> Result<Response<Self::BackupStream>, Status> {
-            let caller = caller_of(&request)?;
-            let parts = self.service.call(&caller, request.into_inner()).await?;
-            Ok(Response::new(parts.map(|part| part.map_err(Status::from)).boxed()))
-        }
-    }
-}
+calls!(rpcs);

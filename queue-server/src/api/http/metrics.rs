@@ -14,7 +14,7 @@ use tercet_telemetry::{Labels, MetricsPage, group_label, seconds};
 use crate::api::console::cluster_health;
 use crate::node::Node;
 use crate::service::QueueService;
-use crate::service::request_counters::{CountedRequest, RequestCounts};
+use crate::service::metrics::request_counters::{CountedRequest, RequestCounts};
 
 /// A queue or a topic at the time of the scrape.
 struct Sample<S> {

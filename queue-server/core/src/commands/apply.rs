@@ -1,0 +1,242 @@
+//! The entry point of the state machine: implements [`Machine`], and dispatches each command to the
+//! module that handles it (in the right column).
+//!
+//! ```text
+//!  command ──> QueueMachine ── by name ──> create, set attributes, delete    queue_admin
+//!                   ├── by id ──> send, receive, settle, purge, rewind, ...   send, receive, ...
+//!                   ├── tick ───> the queues of its items                     tick
+//!                   ├── topics ─> topics, subscriptions, redrives             topic_admin
+//!                   └── migrations to other groups                            migration_source
+//! ```
+
+use bytes::Bytes;
+use tercet_machine::{
+    Context, DenseKeyRange, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows,
+    StoreFailure, TimestampMs,
+};
+
+use crate::commands::command::{Command, NewMessage};
+use crate::commands::outbox_record::OutboxRecord;
+use crate::commands::reply::Reply;
+use crate::commands::topic_command::TopicCommand;
+use crate::delivery::dedup;
+use crate::delivery::dedup::DedupKey;
+use crate::delivery::receive::ReceiveOptions;
+use crate::delivery::send::SendCapacity;
+use crate::limits::{MAX_BATCH, MAX_REWIND_POSITIONS, MAX_UNSETTLED};
+use crate::migration::messages::MigrationMessage;
+use crate::model::ids::QueueId;
+use crate::model::refusal::Refusal;
+use crate::queue::advance_ids;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::storage::{keys, load};
+use crate::timers::work_finder;
+
+impl QueueMachine {
+    /// Applies a command to one queue. Refuses it if the queue is missing, deleted or migrated.
+    fn apply_to(
+        &mut self,
+        id: QueueId,
+        apply: impl FnOnce(&mut Queue) -> Result<Reply, Refusal>,
+    ) -> Result<Reply, Refusal> {
+        self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
+        self.change_queue(id, apply).unwrap_or(Err(Refusal::QueueMissing))
+    }
+
+    fn send(
+        &mut self,
+        context: &Context,
+        queue: QueueId,
+        key: Option<DedupKey>,
+        messages: Vec<NewMessage>,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        check_batch_size(messages.len())?;
+        // Only a publish adds messages to the queue of a subscription.
+        Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
+        let capacity = SendCapacity {
+            unsettled: MAX_UNSETTLED.saturating_sub(self.unsettled),
+            lanes: self.free_lanes(),
+        };
+        let reply =
+            self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))?;
+        self.renew_queue_ids(queue, rows);
+        Ok(reply)
+    }
+
+    /// Checks the batch size of a receive, and builds its options. They include how many more
+    /// unsettled messages this replication group can hold.
+    fn receive_options(
+        &self,
+        count: u32,
+        lease_ms: Option<u64>,
+    ) -> Result<ReceiveOptions, Refusal> {
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        check_batch_size(count)?;
+        Ok(ReceiveOptions {
+            count,
+            lease_ms,
+            unsettled_capacity: MAX_UNSETTLED.saturating_sub(self.unsettled),
+        })
+    }
+
+    fn apply_command(
+        &mut self,
+        context: &Context,
+        command: Command,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        match command {
+            Command::CreateQueue { name, attributes, token } => {
+                self.create_queue(context, name, attributes, token, rows)
+            }
+            Command::SetQueueAttributes { name, changes } => {
+                self.set_attributes(context, &name, changes, rows)
+            }
+            Command::DeleteQueue { name } => self.delete_queue(context.now, &name, rows),
+            Command::Send { queue, messages } => self.send(context, queue, None, messages, rows),
+            Command::SendWithKey { queue, key, messages } => {
+                self.send(context, queue, Some(DedupKey::Send(key)), messages, rows)
+            }
+            Command::Receive { queue, count, lease_ms } => {
+                let options = self.receive_options(count, lease_ms)?;
+                self.apply_to(queue, |queue| queue.receive(context, options, rows))
+            }
+            Command::ReceiveWithKey { queue, key, count, lease_ms } => {
+                let (key, options) =
+                    (DedupKey::Receive(key), self.receive_options(count, lease_ms)?);
+                self.apply_to(queue, |queue| queue.receive_with_key(context, key, options, rows))
+            }
+            Command::Settle { queue, settlements } => {
+                check_batch_size(settlements.len())?;
+                self.apply_to(queue, |queue| queue.settle(context, &settlements, rows))
+            }
+            Command::Purge { queue } => {
+                let purge = |queue: &mut Queue| {
+                    Ok(Reply::Purged { messages: queue.purge(context.now, rows) })
+                };
+                let reply = self.apply_to(queue, purge)?;
+                self.record_purge(queue, rows);
+                Ok(reply)
+            }
+            Command::Tick { items } => self.tick(context, items, rows),
+            Command::Rewind { queue, to, positions } => {
+                Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)?;
+                self.apply_to(queue, |queue| queue.rewind(context.now, to, &positions, rows))
+            }
+            Command::Confirm { queue, ids, is_commit } => {
+                check_batch_size(ids.len())?;
+                self.apply_to(queue, |queue| Ok(queue.confirm(context, &ids, is_commit, rows)))
+            }
+            Command::TakeTransactionChecks { queue, count } => {
+                let count = usize::try_from(count).unwrap_or(usize::MAX);
+                check_batch_size(count)?;
+                let apply =
+                    |queue: &mut Queue| queue.take_transaction_checks(context.now, count, rows);
+                self.apply_to(queue, apply)
+            }
+            Command::MigrateQueue { name, to } => self.start_migration(context, &name, to, rows),
+            Command::CancelMigration { name } => self.cancel_migration(context, &name, rows),
+            Command::Topic(command) => self.apply_topic_command(context, command, rows),
+        }
+    }
+}
+
+fn check_batch_size(count: usize) -> Result<(), Refusal> {
+    Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&count))
+}
+
+impl Machine for QueueMachine {
+    type Command = Command;
+    type Reply = Reply;
+
+    const DENSE_KEYS: Option<DenseKeyRange> = Some(keys::MESSAGES);
+
+    fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
+        load::load(rows)
+    }
+
+    fn keys(&self, command: &Command, keys: &mut Vec<Key>) {
+        match command {
+            Command::Tick { items } => items.iter().for_each(|item| item.keys(keys)),
+            Command::Rewind { queue, positions, .. } => {
+                positions
+                    .iter()
+                    .take(MAX_REWIND_POSITIONS)
+                    .for_each(|seq| keys::prefetch_message(*queue, *seq, keys));
+            }
+            Command::Confirm { queue, ids, .. } => {
+                keys.extend(ids.iter().take(MAX_BATCH).map(|id| keys::half(*queue, *id)));
+            }
+            Command::Send { queue, messages } => dedup::prefetch_keys(*queue, messages, keys),
+            Command::SendWithKey { queue, key, messages } => {
+                keys.extend(DedupKey::Send(key.clone()).row_key(*queue));
+                dedup::prefetch_keys(*queue, messages, keys);
+            }
+            Command::ReceiveWithKey { queue, key, .. } => {
+                keys.extend(DedupKey::Receive(key.clone()).row_key(*queue));
+            }
+            Command::Topic(TopicCommand::PublishWithKey { topic, key, .. }) => {
+                keys.extend(dedup::publish_row_key(*topic, key));
+            }
+            _ => {}
+        }
+    }
+
+    fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> Reply {
+        self.apply_command(context, command, rows).unwrap_or_else(Reply::Refused)
+    }
+
+    fn save(&mut self, rows: &mut Rows) {
+        for id in std::mem::take(&mut self.dirty) {
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.write(rows);
+                queue.update_due_index(&mut self.due_queues);
+            }
+        }
+    }
+
+    fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
+        let record = OutboxRecord::from_bytes(record);
+        if let Ok(OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids })) = record {
+            keys.extend(ids.iter().filter_map(|id| id.entry.key.row_key(target)));
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        context: &Context,
+        source: GroupId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        match OutboxRecord::from_bytes(record).map_err(|error| error.to_string())? {
+            OutboxRecord::Transfer(record) => {
+                self.handle_transfer(context, source, *record, rows);
+            }
+            OutboxRecord::Accepted(transfers) => {
+                for transfer in transfers {
+                    self.finish_transfer(context, transfer, rows);
+                }
+            }
+            OutboxRecord::Rejected { source, reason, body } => {
+                self.undo_transfer(context, source, reason, body, rows);
+            }
+            OutboxRecord::Directory(record) => self.handle_directory_record(record, rows),
+            OutboxRecord::Migration(message) => {
+                return self.handle_migration_message(context, source, message, rows);
+            }
+        }
+        Ok(())
+    }
+
+    fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
+        let items = work_finder::find_due_work(self, rows, now)?;
+        Ok((!items.is_empty()).then_some(Command::Tick { items }))
+    }
+
+    fn fence_old_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
+        advance_ids::advance_ids(rows, changes)
+    }
+}

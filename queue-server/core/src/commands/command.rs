@@ -1,0 +1,320 @@
+//! The commands of the queue state machine. Queues are managed by name, and used by id: a name can
+//! be reused by a later queue, but an id cannot.
+//!
+//! A receive gives the consumer a *lease* on each message, which keeps the message invisible until
+//! a deadline, and a *receipt*, which identifies the lease in later commands. A *half message* is a
+//! transactional message that is neither committed nor rolled back yet. "Refuses" lists the
+//! variants of [`crate::Refusal`] that a command can return.
+
+use bytes::Bytes;
+use tercet_machine::{GroupId, Tagged, TimestampMs};
+
+use crate::commands::topic_command::TopicCommand;
+use crate::limits::PRIORITY_DEFAULT;
+use crate::model::attributes::{AttributeChanges, Attributes};
+use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::model::message::Header;
+use crate::timers::due_work::DueWork;
+
+/// A command. Each variant documents its reply, and its refusals in order of precedence.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum Command {
+    /// Creates a queue. Reply: `Created`.
+    ///
+    /// Refuses: `NameInvalid`, `QueueExists`, the ranges of attributes, `DeadLetterQueueIsItself`,
+    /// `DeadLetterQueueMissing`, `TooManyQueues`, `DedupWindowOutOfRange`,
+    /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
+    /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`, `TokenFenced`.
+    #[bilrost(tag(1), message)]
+    CreateQueue {
+        /// Its name.
+        name: String,
+        /// Its attributes.
+        attributes: Attributes,
+        /// The fencing token from the directory, see [`crate::Assignment`].
+        token: u64,
+    },
+    /// Changes attributes of a queue. Reply: `Done`. Leases keep their deadlines.
+    ///
+    /// Refuses: `NameInvalid`, `QueueMissing`, the ranges of attributes, `DeadLetterQueueIsItself`,
+    /// `DeadLetterQueueMissing` (if the policy is changed), `DedupWindowOutOfRange`,
+    /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
+    /// `MetadataOutOfRange`, `GroupOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
+    /// `QueueMigrating`.
+    #[bilrost(tag(2), message)]
+    SetQueueAttributes {
+        /// The queue's name.
+        name: String,
+        /// The changes.
+        changes: AttributeChanges,
+    },
+    /// Deletes a queue with all its messages. Reply: `Done`. Rows and bodies are erased by later
+    /// ticks.
+    ///
+    /// Refuses: `NameInvalid`, `QueueMissing`.
+    #[bilrost(tag(3), message)]
+    DeleteQueue {
+        /// The queue's name.
+        name: String,
+    },
+    /// Sends messages to a queue, all or none. Duplicates get the ids of the messages that they
+    /// repeat. Reply: `Sent`.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`, `DelayOutOfRange`, `BodyEmpty`, `BodyTooLarge`,
+    /// `HeadersOutOfRange`, `SendTooLarge`, `QueueFull`, `NumbersExhausted`,
+    /// `PriorityOutOfRange`, `TenantOutOfRange`, `MessageGroupOutOfRange`, `DedupIdOutOfRange`,
+    /// `TooManyLanes`, `DelayInTransaction`, `NotTransactional`,
+    /// `TooManyHalfMessages`.
+    #[bilrost(tag(4), message)]
+    Send {
+        /// The queue.
+        queue: QueueId,
+        /// The messages in order.
+        messages: Vec<NewMessage>,
+    },
+    /// Takes leases on ready messages: highest priority first, then round-robin over tenants, then
+    /// round-robin over each tenant's message groups. Reply: `Received`, or `Empty` if none is
+    /// ready.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`, `TooManyLeased`,
+    /// `NumbersExhausted`.
+    #[bilrost(tag(5), message)]
+    Receive {
+        /// The queue.
+        queue: QueueId,
+        /// Maximum number of messages to return.
+        count: u32,
+        /// Duration of the leases. The default is the queue's visibility timeout. With 0, the
+        /// messages count as received, but stay visible. Units: milliseconds.
+        lease_ms: Option<u64>,
+    },
+    /// Drops all visible, delayed and half messages, and the acked messages that are kept for a
+    /// rewind, and forgets the deduplication ids. Reply: `Purged`. A leased message is dropped when
+    /// its lease ends.
+    ///
+    /// Refuses: `QueueMissing`.
+    #[bilrost(tag(9), message)]
+    Purge {
+        /// The queue.
+        queue: QueueId,
+    },
+    /// Does the work that depends on time, such as ending expired leases. The leader proposes it.
+    /// Items that are not due by the timestamp of the entry do nothing. Reply: `Ticked`.
+    ///
+    /// Refuses: `CountOutOfRange`.
+    #[bilrost(tag(10), message)]
+    Tick {
+        /// The items.
+        items: Vec<DueWork>,
+    },
+    /// Makes acked messages visible again, in their old order and without their delivery attempts.
+    /// Other messages do not change. Reply: `Rewound`.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`, `RewindOff`, `RewindPositionChanged`.
+    #[bilrost(tag(11), message)]
+    Rewind {
+        /// The queue.
+        queue: QueueId,
+        /// Messages that were enqueued at this time or later are restored.
+        to: TimestampMs,
+        /// The position of the first message to restore in each lane (an ordered list of messages
+        /// within the queue), from [`crate::QueueMachine::rewind_positions`]. Empty if there is
+        /// nothing to restore.
+        positions: Vec<u64>,
+    },
+    /// Commits half messages, or rolls them back. Reply: `Settled`, with success, `HalfUnknown` or
+    /// `HalfSettled` for each id. Repeating a decision succeeds as long as the queue remembers it.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`.
+    #[bilrost(tag(12), message)]
+    Confirm {
+        /// The queue.
+        queue: QueueId,
+        /// The half messages.
+        ids: Vec<MessageId>,
+        /// True commits the messages, and false rolls them back.
+        is_commit: bool,
+    },
+    /// Returns the undecided half messages that are due to be checked with their producers, and
+    /// schedules the next check of each. Reply: `TransactionChecks`, or `Empty`.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`, `NotTransactional`.
+    #[bilrost(tag(13), message)]
+    TakeTransactionChecks {
+        /// The queue.
+        queue: QueueId,
+        /// Maximum number of checks to return.
+        count: u32,
+    },
+    /// Starts to migrate a queue to another replication group while it is used. Reply: `Done`.
+    /// Ticks continue the migration.
+    ///
+    /// Refuses: `NameInvalid`, `QueueMissing`, `TooManyQueues`, `GroupOutOfRange`,
+    /// `RedriveRunning`, `QueueMigrated`, `QueueMigrating`, `MigrationToSameGroup`.
+    #[bilrost(tag(14), message)]
+    MigrateQueue {
+        /// The queue's name.
+        name: String,
+        /// The target replication group.
+        to: GroupId,
+    },
+    /// Cancels a migration before its cutover, the point at which the target takes over the queue.
+    /// Reply: `Done`.
+    ///
+    /// Refuses: `MigrationMissing`, `MigrationCutOver`.
+    #[bilrost(tag(15), message)]
+    CancelMigration {
+        /// The queue's name.
+        name: String,
+    },
+    /// As `Send`, unless the queue remembers a send with this key: then the original reply is
+    /// returned.
+    ///
+    /// Refuses: as `Send`. If the key is remembered: `IdempotencyKeyReused` if the first send had a
+    /// different number of messages.
+    #[bilrost(tag(17), message)]
+    SendWithKey {
+        /// The queue.
+        queue: QueueId,
+        /// The idempotency key, at most 128 bytes.
+        key: String,
+        /// The messages in order.
+        messages: Vec<NewMessage>,
+    },
+    /// As `Receive`, unless the queue remembers a receive with this key, and all its leases are
+    /// unchanged: then the leases restart, and the reply has the same messages and receipts.
+    ///
+    /// Refuses: as `Receive`, and `DedupIdOutOfRange`.
+    #[bilrost(tag(18), message)]
+    ReceiveWithKey {
+        /// The queue.
+        queue: QueueId,
+        /// The idempotency key, at most 128 bytes.
+        key: String,
+        /// Maximum number of messages to return.
+        count: u32,
+        /// As for `Receive`.
+        lease_ms: Option<u64>,
+    },
+    /// Ends or changes leases. Reply: `Settled`, or `Extended` if an action is `Extend`. Each
+    /// settlement has its own result: success, `StaleReceipt`, `LeaseOutOfRange`, `LeaseExpired`,
+    /// `ReceivedAgain`, `MessageMissing` or `LeaseTooLong`.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange` (of an `Extend`),
+    /// `DelayOutOfRange`.
+    #[bilrost(tag(19), message)]
+    Settle {
+        /// The queue.
+        queue: QueueId,
+        /// The deliveries, and what to do with each.
+        settlements: Vec<Settlement>,
+    },
+    /// A command for topics or redrives.
+    #[bilrost(20)]
+    Topic(TopicCommand),
+}
+
+tercet_machine::tagged_enum!(Command::DeleteQueue { name });
+impl Tagged for Command {
+    fn is_valid(&self) -> bool {
+        !matches!(self, Self::Tick { items } if items.iter().any(DueWork::is_too_large))
+    }
+}
+
+impl Command {
+    /// A `Settle` with the same action for all receipts.
+    pub fn settle_each(
+        queue: QueueId,
+        receipts: impl IntoIterator<Item = DeliveryNumber>,
+        action: SettleAction,
+    ) -> Self {
+        let settlement = |receipt| Settlement { receipt, message: None, action };
+        Self::Settle { queue, settlements: receipts.into_iter().map(settlement).collect() }
+    }
+}
+
+/// What to do with one delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct Settlement {
+    /// Its receipt.
+    pub receipt: DeliveryNumber,
+    /// The id of the message, used to find it after the lease has ended. Without it, the result for
+    /// such a lease is `StaleReceipt`.
+    pub message: Option<MessageId>,
+    /// What to do.
+    pub action: SettleAction,
+}
+
+/// What a [`Settlement`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum SettleAction {
+    /// Acks the message while the lease lasts.
+    #[bilrost(tag(1), message)]
+    Ack,
+    /// Acks the message even if the lease has ended, unless it is leased again.
+    #[bilrost(tag(2), message)]
+    AckLate,
+    /// The lease ends after this time; 0 releases the message. A delivery lasts at most 12 hours in
+    /// all, as in SQS. Units: milliseconds.
+    #[bilrost(3)]
+    SetLease(u64),
+    /// The lease ends after this time, however long it has lasted. Units: milliseconds.
+    #[bilrost(4)]
+    Extend(u64),
+    /// Ends the lease early.
+    #[bilrost(tag(5), message)]
+    Release {
+        /// How long the message stays invisible. Units: milliseconds.
+        delay_ms: u64,
+        /// Whether the delivery counts as a failure.
+        failed: bool,
+    },
+    /// Returns a message that never reached a consumer. The delivery does not count.
+    #[bilrost(tag(6), message)]
+    Return,
+}
+
+tercet_machine::tagged_enum!(SettleAction::Ack);
+
+/// A message to send.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct NewMessage {
+    /// The body, followed by the attributes; see [`crate::append_attributes`].
+    pub body: Bytes,
+    /// Size of the attributes at the end of the body.
+    pub attribute_bytes: u32,
+    /// How long it stays invisible. The default is the queue's delay. Units: milliseconds.
+    pub delay_ms: Option<u64>,
+    /// The headers.
+    pub headers: Vec<Header>,
+    /// 0 to 9; higher priorities are delivered first.
+    #[bilrost(encoding(varint))]
+    pub priority: u8,
+    /// Its tenant, at most 128 bytes, or empty if it has none. Tenants with the same priority are
+    /// served in turn.
+    pub tenant: String,
+    /// Its message group, at most 128 bytes, or empty if it has none. A message is not delivered
+    /// while an earlier one of its message group is leased.
+    pub group: String,
+    /// Its deduplication id, which identifies repeated sends: at most 128 bytes, or empty if it has
+    /// none. See [`crate::Attributes::dedup_window_s`].
+    pub dedup_id: String,
+    /// Whether it stays invisible until it is committed.
+    pub is_half: bool,
+}
+
+impl Default for NewMessage {
+    fn default() -> Self {
+        Self {
+            body: Bytes::new(),
+            attribute_bytes: 0,
+            delay_ms: None,
+            headers: Vec::new(),
+            priority: PRIORITY_DEFAULT,
+            tenant: String::new(),
+            group: String::new(),
+            dedup_id: String::new(),
+            is_half: false,
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The half messages of a queue in memory. A *half message* is a transactional message that its
+//! producer has neither committed nor rolled back yet, and a *check* is a request to the producer
+//! to decide. This module tracks when each message is checked next, and whether recently decided
+//! messages were committed or rolled back.
+//!
+//! ```text
+//!             open ──check──> open ... ──last check──> exhausted ──no answer──> rolled back
+//!   send ──────┘  └──commit──> appended to the queue       │
+//!                 └──roll back──> gone <───────────────────┘
+//! ```
+//!
+//! This state is in memory because `TakeTransactionChecks` does not name its messages, so their
+//! rows could not be prefetched. The number of half messages is limited, and their headers and
+//! bodies stay on disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tercet_machine::{Tagged, TimestampMs};
+
+use crate::limits::MAX_TRANSACTION_OUTCOMES;
+use crate::model::ids::MessageId;
+
+/// When one half message is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct HalfMessage {
+    pub(crate) sent: TimestampMs,
+    /// When the next check is due; after the last one, when the message is rolled back.
+    pub(crate) deadline: TimestampMs,
+    /// Checks so far.
+    pub(crate) checks: u32,
+    /// Whether the maximum number of checks was made.
+    pub(crate) has_exhausted_checks: bool,
+    /// The lane (see `lanes`) to which the message is appended if it is committed.
+    pub(crate) lane: u32,
+}
+
+impl Tagged for HalfMessage {}
+
+/// The outcome of a half message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct TransactionOutcome {
+    pub(crate) id: MessageId,
+    pub(crate) is_commit: bool,
+}
+
+impl Tagged for TransactionOutcome {}
+
+/// The half messages of one queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HalfMessages {
+    by_id: BTreeMap<MessageId, HalfMessage>,
+    /// The messages by send time. This index is needed because the ids in a migrated queue come
+    /// from several replication groups, and do not sort by send time.
+    by_sent: BTreeSet<(TimestampMs, MessageId)>,
+    /// The messages that have checks left, by the time of their next check.
+    open: BTreeSet<(TimestampMs, MessageId)>,
+    /// The messages that have no check left, by the time at which they are rolled back.
+    exhausted: BTreeSet<(TimestampMs, MessageId)>,
+    /// The most recent outcomes, by their number.
+    outcomes: BTreeMap<u64, TransactionOutcome>,
+    /// For each message in `outcomes`, whether it was committed.
+    outcome_by_id: BTreeMap<MessageId, bool>,
+}
+
+impl HalfMessages {
+    pub(crate) fn len(&self) -> u64 {
+        u64::try_from(self.by_id.len()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn get(&self, id: MessageId) -> Option<&HalfMessage> {
+        self.by_id.get(&id)
+    }
+
+    /// The half messages from `id` on, in the order of their ids.
+    pub(crate) fn iter_from(
+        &self,
+        id: MessageId,
+    ) -> impl Iterator<Item = (MessageId, &HalfMessage)> {
+        self.by_id.range(id..).map(|(id, half)| (*id, half))
+    }
+
+    /// Adds or replaces a half message.
+    pub(crate) fn put(&mut self, id: MessageId, half: HalfMessage) {
+        self.remove(id);
+        let checks = if half.has_exhausted_checks { &mut self.exhausted } else { &mut self.open };
+        checks.insert((half.deadline, id));
+        self.by_sent.insert((half.sent, id));
+        self.by_id.insert(id, half);
+    }
+
+    pub(crate) fn remove(&mut self, id: MessageId) -> Option<HalfMessage> {
+        let half = self.by_id.remove(&id)?;
+        self.by_sent.remove(&(half.sent, id));
+        self.open.remove(&(half.deadline, id));
+        self.exhausted.remove(&(half.deadline, id));
+        Some(half)
+    }
+
+    /// When the next check is due.
+    pub(crate) fn next_check(&self) -> Option<TimestampMs> {
+        self.open.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Messages with a check due at `now`, in the order in which they became due.
+    pub(crate) fn due_checks(&self, now: TimestampMs) -> impl Iterator<Item = MessageId> {
+        self.open.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+    }
+
+    /// When the next half message is rolled back because it was not decided.
+    pub(crate) fn next_expiry(&self, retention_ms: u64) -> Option<TimestampMs> {
+        let oldest = self.by_sent.first().map(|(sent, _)| sent.plus(retention_ms));
+        oldest.into_iter().chain(self.exhausted.first().map(|(deadline, _)| *deadline)).min()
+    }
+
+    /// Messages that are rolled back at `now`: first those without an answer to their last check,
+    /// then those that have outlived the retention.
+    pub(crate) fn expired(
+        &self,
+        retention_ms: u64,
+        now: TimestampMs,
+    ) -> impl Iterator<Item = MessageId> {
+        let is_unanswered =
+            move |half: &HalfMessage| half.has_exhausted_checks && half.deadline <= now;
+        let unanswered = self
+            .exhausted
+            .iter()
+            .take_while(move |(deadline, _)| *deadline <= now)
+            .map(|(_, id)| *id);
+        let past_retention =
+            self.by_sent.iter().take_while(move |(sent, _)| sent.plus(retention_ms) <= now);
+        let is_listed_as_unanswered =
+            move |id: &MessageId| self.get(*id).is_some_and(is_unanswered);
+        unanswered
+            .chain(past_retention.map(|(_, id)| *id).filter(move |id| !is_listed_as_unanswered(id)))
+    }
+
+    /// Whether a half message was committed, if its outcome is remembered.
+    pub(crate) fn outcome(&self, id: MessageId) -> Option<bool> {
+        self.outcome_by_id.get(&id).copied()
+    }
+
+    /// Remembers an outcome. Outcomes are numbered, and only a limited number is kept. Returns the
+    /// number of the new outcome, and the number of the oldest outcome if that was evicted.
+    pub(crate) fn add_outcome(&mut self, outcome: TransactionOutcome) -> (u64, Option<u64>) {
+        let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
+        self.load_outcome(number, outcome);
+        let evicted = if self.outcomes.len() > MAX_TRANSACTION_OUTCOMES {
+            self.outcomes.pop_first()
+        } else {
+            None
+        };
+        if let Some((_, oldest)) = evicted {
+            self.outcome_by_id.remove(&oldest.id);
+        }
+        (number, evicted.map(|(number, _)| number))
+    }
+
+    /// Loads the row of an outcome.
+    pub(crate) fn load_outcome(&mut self, number: u64, outcome: TransactionOutcome) {
+        self.outcome_by_id.insert(outcome.id, outcome.is_commit);
+        self.outcomes.insert(number, outcome);
+    }
+
+    /// Forgets all outcomes. Returns their numbers.
+    pub(crate) fn clear_outcomes(&mut self) -> Vec<u64> {
+        self.outcome_by_id.clear();
+        std::mem::take(&mut self.outcomes).into_keys().collect()
+    }
+}

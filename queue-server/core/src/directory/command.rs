@@ -1,0 +1,116 @@
+//! The commands and replies of the directory: the state machine that records which replication
+//! group holds each queue and topic, and which key pairs exist (see `directory`).
+
+use tercet_machine::{GroupId, Tagged};
+
+use crate::directory::partition_counts::SetPartitions;
+use crate::model::key_pairs::{KeyCommand, KeyRefusal};
+
+/// Maximum number of groups that a command may list.
+const MAX_GROUPS: usize = 64;
+
+/// What a name belongs to. A queue and a topic may have the same name, and be in different groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
+pub enum NameKind {
+    /// A queue.
+    Queue = 1,
+    /// A topic, with its subscriptions.
+    Topic = 2,
+}
+
+bilrost::empty_state_via_for_overwrite!(NameKind);
+
+/// The replication group of a queue or topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct QueueLocation {
+    /// The group that holds the queue or topic, or will hold it once it is created.
+    pub group: GroupId,
+    /// The version of this location. It grows with each migration of the queue, so that the
+    /// directory can ignore an outdated update.
+    pub epoch: u64,
+}
+
+/// The permission to create a queue or topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct Assignment {
+    /// Where it may be created.
+    pub location: QueueLocation,
+    /// The fencing token for the create. It is valid only in that group, and until the group has
+    /// told the directory that the name is unused.
+    pub token: u64,
+}
+
+/// Looks up the location of a name, and assigns one if it has none. The name is freed again unless
+/// its queue or topic exists [`crate::limits::NAME_CHECK_DELAY_MS`] later.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct AssignLocation {
+    /// What the name belongs to.
+    pub kind: NameKind,
+    /// The name of the queue or topic.
+    pub name: String,
+    /// The replication groups to choose from. The one with the fewest names is chosen.
+    pub groups: Vec<GroupId>,
+    /// The name of a related queue, such as the dead-letter queue. If that queue has a location,
+    /// its group is chosen. May be empty.
+    pub colocate_with: String,
+}
+
+/// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+pub enum DirectoryRefusal {
+    /// The name is invalid.
+    NameInvalid = 1,
+    /// There is no group to choose from.
+    NoGroup = 2,
+    /// The directory contains too many names.
+    DirectoryFull = 3,
+    /// A queue cannot have so many partitions.
+    TooManyPartitions = 8,
+}
+
+bilrost::empty_state_via_for_overwrite!(DirectoryRefusal);
+
+/// A command for the directory.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum DirectoryCommand {
+    /// Reply: `Location`.
+    #[bilrost(1)]
+    AssignLocation(AssignLocation),
+    /// Sets the number of partitions of a queue. Reply: `Partitions`. A refusal is returned in a
+    /// `Location` reply.
+    #[bilrost(6)]
+    SetPartitions(SetPartitions),
+    /// Asks the groups about the names that may be unused. The leader proposes it. Reply: `Ticked`.
+    #[bilrost(tag(7), message)]
+    Tick,
+    /// Manages key pairs. Reply: `KeyDone`.
+    #[bilrost(8)]
+    Key(KeyCommand),
+}
+
+tercet_machine::tagged_enum!(DirectoryCommand::Tick);
+impl Tagged for DirectoryCommand {
+    fn is_valid(&self) -> bool {
+        !matches!(self, Self::AssignLocation(assign) if assign.groups.len() > MAX_GROUPS)
+    }
+}
+
+/// The reply of the directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum DirectoryReply {
+    /// The location of a name.
+    #[bilrost(tag(1), encoding(tercet_machine::Nested))]
+    Location(Result<Assignment, DirectoryRefusal>),
+    /// The result of a key command.
+    #[bilrost(tag(2), encoding(tercet_machine::Nested))]
+    KeyDone(Result<(), KeyRefusal>),
+    /// The number of partitions that the queue has now.
+    #[bilrost(3)]
+    Partitions(u32),
+    /// The tick was applied.
+    #[bilrost(tag(4), message)]
+    Ticked,
+}
+
+tercet_machine::tagged_enum!(DirectoryReply::Ticked);
+impl Tagged for DirectoryReply {}

@@ -1,0 +1,593 @@
+//! The directory: which replication group holds a queue or topic, and which key pairs may use it.
+//! It runs in a replication group of its own.
+//!
+//! Only the replication group of a queue records whether the queue exists; the directory does not.
+//! So a name keeps its location until that group has confirmed that the name is unused (see
+//! `name_records`). This way, an interrupted create, or a delete during a create, cannot put one
+//! name into two replication groups. The rows, by the first byte of their keys:
+//!
+//! ```text
+//!  0x20 name of a queue -> `NameRow`      0x22 key pairs, see `key_pairs`
+//!  0x21 name of a topic -> `NameRow`      0x23 partitions, see `partition_counts`
+//!  0x24                 -> `DirectoryRow`
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tercet_machine::{
+    Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, Tagged,
+    TimestampMs,
+};
+
+use crate::directory::command::{
+    AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
+    QueueLocation,
+};
+use crate::directory::name_records::{FromDirectory, ToDirectory};
+use crate::directory::partition_counts::{PartitionCounts, SetPartitions};
+use crate::limits::{MAX_NAMES, MAX_PARTITIONS, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
+use crate::model::key_pairs::{KeyPair, KeyPairs};
+use crate::model::names::{is_queue_name, stored_name};
+use crate::model::partition::{is_storable_name, partition_name};
+use crate::storage::keys;
+use crate::storage::load::{read_name, scan};
+
+const QUEUE_ROW: u8 = 0x20;
+const TOPIC_ROW: u8 = 0x21;
+const DIRECTORY_ROW: u8 = 0x24;
+
+/// The row of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+struct NameRow {
+    location: QueueLocation,
+    /// The token of the first assignment. Lower epochs belong to an earlier queue with this name.
+    first_token: u64,
+    /// The token of the latest assignment.
+    token: u64,
+    /// When its group is asked whether the name is unused.
+    check_at: Option<TimestampMs>,
+}
+
+impl Tagged for NameRow {}
+
+/// The row of the directory itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+struct DirectoryRow {
+    /// The greatest token or epoch that the directory has seen.
+    last_epoch: u64,
+    /// The groups that have had a name. Any of them may have a redirect.
+    groups: Vec<GroupId>,
+}
+
+impl Tagged for DirectoryRow {}
+
+/// The state of the directory. All of it is in memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DirectoryMachine {
+    row: DirectoryRow,
+    locations: BTreeMap<(NameKind, String), NameRow>,
+    /// The names by the time of their next check.
+    checks: BTreeSet<(TimestampMs, NameKind, String)>,
+    /// The number of names in each group that has any.
+    counts: BTreeMap<GroupId, usize>,
+    /// An index for lookups that ignore the case. For each name with upper-case letters it holds
+    /// the kind, the name in lower case, and the name itself.
+    mixed_case: BTreeSet<(NameKind, String, String)>,
+    partitions: PartitionCounts,
+    keys: KeyPairs,
+}
+
+impl DirectoryMachine {
+    /// Whether no further name can be assigned.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.locations.len() >= MAX_NAMES
+    }
+
+    /// The location of a queue.
+    #[must_use]
+    pub fn location(&self, name: &str) -> Option<QueueLocation> {
+        self.location_of(NameKind::Queue, name)
+    }
+
+    /// The location of a queue or topic.
+    #[must_use]
+    pub fn location_of(&self, kind: NameKind, name: &str) -> Option<QueueLocation> {
+        self.name(kind, name).map(|row| row.location)
+    }
+
+    fn name(&self, kind: NameKind, name: &str) -> Option<NameRow> {
+        self.locations.get(&(kind, stored_name(name).to_owned())).copied()
+    }
+
+    /// The number of names in use, at most [`MAX_NAMES`].
+    #[must_use]
+    pub fn name_count(&self) -> usize {
+        self.locations.len()
+    }
+
+    /// As [`Self::partitions`], including those that an interrupted call may have created.
+    #[must_use]
+    pub fn assigned_partitions(&self, name: &str) -> u32 {
+        let is_assigned = |number: &u32| self.location(&partition_name(name, *number)).is_some();
+        (1..MAX_PARTITIONS).rev().find(is_assigned).map_or(1, |last| last.saturating_add(1))
+    }
+
+    /// The names that equal `name` if the case is ignored. Their queues or topics may not exist.
+    #[must_use]
+    pub fn spellings(&self, kind: NameKind, name: &str) -> Vec<String> {
+        let lower = name.to_ascii_lowercase();
+        let entries = self.mixed_case.range((kind, lower.clone(), String::new())..);
+        let mixed_case_names = entries
+            .take_while(|(entry_kind, entry_lower, _)| *entry_kind == kind && *entry_lower == lower)
+            .map(|(_, _, spelling)| spelling.clone());
+        mixed_case_names.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
+    }
+
+    /// The number of partitions of the queue `name`: 1, unless it is partitioned. The result is
+    /// also 1 if `name` addresses a single partition, such as `orders.1`.
+    #[must_use]
+    pub fn partitions(&self, name: &str) -> u32 {
+        self.partitions.get(name)
+    }
+
+    /// The key pair with this id.
+    #[must_use]
+    pub fn key_pair(&self, id: &str) -> Option<&KeyPair> {
+        self.keys.get(id)
+    }
+
+    /// All key pairs, in the order of their ids.
+    pub fn key_pairs(&self) -> impl Iterator<Item = &KeyPair> {
+        self.keys.all()
+    }
+
+    fn assign_location(
+        &mut self,
+        now: TimestampMs,
+        command: &AssignLocation,
+        rows: &mut Rows,
+    ) -> Result<Assignment, DirectoryRefusal> {
+        if !is_storable_name(&command.name) {
+            return Err(DirectoryRefusal::NameInvalid);
+        }
+        let token = self.row.last_epoch.saturating_add(1).max(now.0);
+        let (location, first_token) = match self.name(command.kind, &command.name) {
+            Some(row) => (row.location, row.first_token),
+            None => (QueueLocation { group: self.choose_group(command)?, epoch: token }, token),
+        };
+        self.observe(location.group, token, rows);
+        let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
+        let row = NameRow { location, first_token, token, check_at };
+        self.put_name(command.kind, &command.name, row, rows);
+        Ok(Assignment { location, token })
+    }
+
+    fn choose_group(&self, command: &AssignLocation) -> Result<GroupId, DirectoryRefusal> {
+        let load = |group: &&GroupId| (self.counts.get(*group).copied().unwrap_or(0), group.0);
+        let emptiest_group = || command.groups.iter().min_by_key(load).copied();
+        let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
+        let group = colocate_with.or_else(emptiest_group).ok_or(DirectoryRefusal::NoGroup)?;
+        if self.locations.len() < MAX_NAMES {
+            Ok(group)
+        } else {
+            Err(DirectoryRefusal::DirectoryFull)
+        }
+    }
+
+    /// Records that a group has a name with this token or epoch.
+    fn observe(&mut self, group: GroupId, epoch: u64, rows: &mut Rows) {
+        self.row.last_epoch = self.row.last_epoch.max(epoch);
+        if !self.row.groups.contains(&group) {
+            self.row.groups.push(group);
+        }
+        rows.put(Key::from_static(&[DIRECTORY_ROW]), self.row.to_bytes());
+    }
+
+    fn put_name(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
+        let name = stored_name(name);
+        rows.put(name_key(kind, name), row.to_bytes());
+        self.remove(kind, name);
+        self.insert(kind, name.to_owned(), row);
+    }
+
+    fn insert(&mut self, kind: NameKind, name: String, row: NameRow) {
+        let lower = name.to_ascii_lowercase();
+        if lower != name {
+            self.mixed_case.insert((kind, lower, name.clone()));
+        }
+        self.checks.extend(row.check_at.map(|at| (at, kind, name.clone())));
+        let count = self.counts.entry(row.location.group).or_default();
+        *count = count.saturating_add(1);
+        self.locations.insert((kind, name), row);
+    }
+
+    fn remove(&mut self, kind: NameKind, name: &str) {
+        let Some(row) = self.locations.remove(&(kind, name.to_owned())) else { return };
+        self.mixed_case.remove(&(kind, name.to_ascii_lowercase(), name.to_owned()));
+        if let Some(at) = row.check_at {
+            self.checks.remove(&(at, kind, name.to_owned()));
+        }
+        let group = row.location.group;
+        if let Some(count @ 2..) = self.counts.remove(&group) {
+            self.counts.insert(group, count.saturating_sub(1));
+        }
+    }
+
+    /// Asks the groups about the names that are due.
+    fn tick(&mut self, now: TimestampMs, rows: &mut Rows) {
+        let due = self.checks.iter().take_while(|(at, ..)| *at <= now).take(MAX_TICK_NAME_CHECKS);
+        for (_, kind, name) in due.cloned().collect::<Vec<_>>() {
+            let Some(row) = self.name(kind, &name) else { continue };
+            self.put_name(kind, &name, NameRow { check_at: None, ..row }, rows);
+            FromDirectory::Check { kind, name, token: row.token }.post(row.location.group, rows);
+        }
+    }
+
+    fn check_later(&mut self, now: TimestampMs, kind: NameKind, name: &str, rows: &mut Rows) {
+        if let Some(row) = self.name(kind, name) {
+            let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
+            self.put_name(kind, name, NameRow { check_at, ..row }, rows);
+        }
+    }
+
+    fn record_migration(
+        &mut self,
+        now: TimestampMs,
+        name: &str,
+        location: QueueLocation,
+        rows: &mut Rows,
+    ) {
+        self.observe(location.group, location.epoch, rows);
+        match self.name(NameKind::Queue, name) {
+            Some(row) if row.location.epoch < location.epoch => {
+                self.put_name(NameKind::Queue, name, NameRow { location, ..row }, rows);
+            }
+            Some(row) if row.first_token <= location.epoch => {}
+            // The queue has moved on, and its name was freed before this report arrived. The group
+            // may have been unknown then, and its redirect may have failed a check since.
+            row => {
+                let epoch = row.map_or(self.row.last_epoch, |row| row.first_token);
+                FromDirectory::Freed { name: name.to_owned(), token: 0, epoch }
+                    .post(location.group, rows);
+                self.check_later(now, NameKind::Queue, name, rows);
+            }
+        }
+    }
+
+    fn free(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
+        rows.delete(name_key(kind, name));
+        self.remove(kind, name);
+        if kind == NameKind::Queue {
+            self.partitions.set(&SetPartitions { name: name.to_owned(), partitions: 0 }, rows);
+            let (token, epoch) = (row.token, row.location.epoch);
+            for group in self.row.groups.iter().filter(|group| **group != row.location.group) {
+                FromDirectory::Freed { name: name.to_owned(), token, epoch }.post(*group, rows);
+            }
+        }
+    }
+
+    fn set_partitions(
+        &mut self,
+        command: &SetPartitions,
+        rows: &mut Rows,
+    ) -> Result<u32, DirectoryRefusal> {
+        if !is_queue_name(&command.name) || self.location(&command.name).is_none() {
+            return Err(DirectoryRefusal::NameInvalid);
+        }
+        if command.partitions > MAX_PARTITIONS {
+            return Err(DirectoryRefusal::TooManyPartitions);
+        }
+        Ok(self.partitions.set(command, rows))
+    }
+}
+
+fn name_key(kind: NameKind, name: &str) -> Key {
+    keys::with_name(if kind == NameKind::Queue { QUEUE_ROW } else { TOPIC_ROW }, name)
+}
+
+impl Machine for DirectoryMachine {
+    type Command = DirectoryCommand;
+    type Reply = DirectoryReply;
+
+    fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
+        let (partitions, keys) = (PartitionCounts::load(rows)?, KeyPairs::load(rows)?);
+        let mut directory = Self { partitions, keys, ..Self::default() };
+        for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
+            scan(rows, key_prefix, &mut |key, value| {
+                directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
+                Ok(())
+            })?;
+        }
+        scan(rows, DIRECTORY_ROW, &mut |key, value| {
+            directory.row = DirectoryRow::from_bytes(value)?;
+            key.end()
+        })?;
+        Ok(directory)
+    }
+
+    fn keys(&self, _command: &DirectoryCommand, _keys: &mut Vec<Key>) {}
+
+    fn apply(
+        &mut self,
+        context: &Context,
+        command: DirectoryCommand,
+        rows: &mut Rows,
+    ) -> DirectoryReply {
+        match command {
+            DirectoryCommand::AssignLocation(command) => {
+                DirectoryReply::Location(self.assign_location(context.now, &command, rows))
+            }
+            DirectoryCommand::Tick => {
+                self.tick(context.now, rows);
+                DirectoryReply::Ticked
+            }
+            DirectoryCommand::Key(command) => {
+                DirectoryReply::KeyDone(self.keys.apply(context.now, command, rows))
+            }
+            DirectoryCommand::SetPartitions(command) => {
+                self.set_partitions(&command, rows).map_or_else(
+                    |refusal| DirectoryReply::Location(Err(refusal)),
+                    DirectoryReply::Partitions,
+                )
+            }
+        }
+    }
+
+    fn save(&mut self, _rows: &mut Rows) {}
+
+    fn deliver(
+        &mut self,
+        context: &Context,
+        source: GroupId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        match ToDirectory::from_bytes(record).map_err(|error| error.to_string())? {
+            ToDirectory::Migrated { name, location } => {
+                self.record_migration(context.now, &name, location, rows);
+            }
+            ToDirectory::Deleted { kind, name } => self.check_later(context.now, kind, &name, rows),
+            ToDirectory::Unused { kind, name, token } => {
+                // After a later assignment, the queue or topic may have been created.
+                let is_latest = |row: &NameRow| row.token == token && row.location.group == source;
+                if let Some(row) = self.name(kind, &name).filter(is_latest) {
+                    self.free(kind, &name, row, rows);
+                }
+            }
+            ToDirectory::Locate { name } => {
+                let group = self.location(&name).map(|location| location.group);
+                if let Some(group) = group.filter(|group| *group != source) {
+                    FromDirectory::Located { name, group }.post(source, rows);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn due(
+        &self,
+        _rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Option<DirectoryCommand>, StoreFailure> {
+        Ok(self.checks.first().filter(|(at, ..)| *at <= now).map(|_| DirectoryCommand::Tick))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tercet_machine::{LogIndex, MemoryStore, TimestampMs};
+
+    use crate::model::key_pairs::{Grant, KeyCommand, KeyRefusal, Secret};
+
+    fn assign(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Queue, name, groups, colocate_with)
+    }
+
+    fn assign_topic(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Topic, name, groups, colocate_with)
+    }
+
+    fn assign_command(
+        kind: NameKind,
+        name: &str,
+        groups: &[u32],
+        colocate_with: &str,
+    ) -> DirectoryCommand {
+        let groups = groups.iter().copied().map(GroupId).collect();
+        DirectoryCommand::AssignLocation(AssignLocation {
+            kind,
+            name: name.to_owned(),
+            groups,
+            colocate_with: colocate_with.to_owned(),
+        })
+    }
+
+    fn secret(text: &str) -> Secret {
+        Secret::new(text.to_owned())
+    }
+
+    fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
+        vec![Grant { pattern: pattern.to_owned(), permissions }]
+    }
+
+    fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
+        DirectoryCommand::Key(KeyCommand::Create {
+            id: id.to_owned(),
+            secret: secret(text),
+            grants,
+        })
+    }
+
+    #[test]
+    fn names_are_assigned_once_to_the_preferred_or_the_emptiest_group() {
+        let table = [
+            (assign("a", &[1, 2], ""), Ok(1)),
+            (assign("b", &[1, 2], ""), Ok(2)),
+            (assign("c", &[1, 2], "b"), Ok(2)),
+            (assign("a", &[2], ""), Ok(1)),
+            (assign("d", &[1, 2], ""), Ok(1)),
+            (assign("A", &[2], ""), Ok(2)),
+            (assign_topic("a", &[2], ""), Ok(2)),
+            (assign_topic("a", &[1], ""), Ok(2)),
+            (assign_topic("t", &[2], "a"), Ok(1)),
+            (assign("e", &[], ""), Err(DirectoryRefusal::NoGroup)),
+            (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
+        ];
+        let mut store = MemoryStore::default();
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        for (index, (command, expected)) in (1..).zip(table) {
+            let reply = store
+                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
+                .expect("command is valid");
+            let DirectoryReply::Location(location) = reply else {
+                panic!("unexpected reply to {command:?}")
+            };
+            assert_eq!(location.map(|assigned| assigned.location.group.0), expected, "{command:?}");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+            assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
+        }
+        let spellings = |kind, name| host.machine().spellings(kind, name);
+        assert_eq!(spellings(NameKind::Queue, "a"), ["A", "a"]);
+        assert_eq!(spellings(NameKind::Topic, "A"), ["a"]);
+        assert!(spellings(NameKind::Queue, "t").is_empty());
+    }
+
+    #[test]
+    fn keys_can_be_created_changed_and_revoked_and_are_stored() {
+        let id = "AKIDa".to_owned();
+        let rotate = KeyCommand::Rotate { id: id.clone(), secret: secret("new"), overlap_ms: 10 };
+        let change = KeyCommand::Grant { id: id.clone(), grants: grant("*", 7) };
+        let revoke = KeyCommand::Revoke { id: id.clone() };
+        let missing = KeyCommand::Revoke { id: "AKIDb".to_owned() };
+        let table = [
+            (create("AKIDa", "old", grant("or*", 1)), Ok(())),
+            (create("AKIDa", "other", vec![]), Err(KeyRefusal::KeyExists)),
+            (create("a", "s", vec![]), Err(KeyRefusal::KeyInvalid)),
+            (create("AKID", "s", vec![]), Err(KeyRefusal::KeyInvalid)),
+            (create("AKIDb", "", vec![]), Err(KeyRefusal::KeyInvalid)),
+            (create("AKIDb", "s", grant("", 1)), Err(KeyRefusal::KeyInvalid)),
+            (create("AKIDb", "s", grant("a*b", 1)), Err(KeyRefusal::KeyInvalid)),
+            (create("AKIDb", "s", grant("a", 8)), Err(KeyRefusal::KeyInvalid)),
+            (DirectoryCommand::Key(missing), Err(KeyRefusal::KeyMissing)),
+            (DirectoryCommand::Key(rotate), Ok(())),
+            (DirectoryCommand::Key(change), Ok(())),
+            (DirectoryCommand::Key(revoke), Ok(())),
+        ];
+        let mut store = MemoryStore::default();
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        for (index, (command, expected)) in (1..).zip(table) {
+            let reply = store
+                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
+                .expect("command is valid");
+            assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+            assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
+            // Entry 10 is the rotation. The old secret stays valid for 10 ms after it.
+            if index == 10 {
+                let pair = host.machine().key_pair("AKIDa").expect("key exists");
+                let valid =
+                    |now| pair.secrets(TimestampMs(now)).map(Secret::expose).collect::<Vec<_>>();
+                assert_eq!((valid(19), valid(20)), (vec!["new", "old"], vec!["new"]));
+            }
+        }
+        assert_eq!(host.machine().key_pairs().count(), 0);
+    }
+
+    #[test]
+    fn grant_changes_only_the_given_patterns() {
+        let mut store = MemoryStore::default();
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let change = |pattern, permissions| {
+            let (id, grants) = ("AKIDa".to_owned(), grant(pattern, permissions));
+            DirectoryCommand::Key(KeyCommand::Grant { id, grants })
+        };
+        let table = [
+            (create("AKIDa", "s", grant("a", 1)), vec![("a", 1)]),
+            (change("b*", 2), vec![("a", 1), ("b*", 2)]),
+            (change("a", 4), vec![("b*", 2), ("a", 4)]),
+            (change("b*", 0), vec![("a", 4)]),
+            (change("A", 1), vec![("a", 4), ("A", 1)]),
+        ];
+        for (index, (command, expected)) in (1..).zip(table) {
+            let reply = store
+                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
+                .expect("command is valid");
+            assert_eq!(reply, DirectoryReply::KeyDone(Ok(())), "{command:?}");
+            let pair = host.machine().key_pair("AKIDa").expect("key exists");
+            let grants =
+                pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));
+            assert_eq!(grants.collect::<Vec<_>>(), expected, "{command:?}");
+        }
+    }
+
+    #[test]
+    fn formats_are_stable() {
+        let hex =
+            |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let id = || "AKIDa".to_owned();
+        let commands = [
+            (assign("ab", &[1, 258], "c"), "050c090261620401008201050163"),
+            (
+                create("AKIDa", "s", grant("q*", 3)),
+                "211609140505414b494461050301017305060502712a0403",
+            ),
+            (
+                DirectoryCommand::Key(KeyCommand::Rotate {
+                    id: id(),
+                    secret: secret("t"),
+                    overlap_ms: 5,
+                }),
+                "21100d0e0505414b49446105030101740405",
+            ),
+            (
+                DirectoryCommand::Key(KeyCommand::Grant { id: id(), grants: grant("q", 1) }),
+                "2110110e0505414b49446105050501710401",
+            ),
+            (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "210915070505414b494461"),
+            (DirectoryCommand::Tick, "1d00"),
+        ];
+        for (command, golden) in commands {
+            assert_eq!(hex(&command.to_bytes()), golden.replace(' ', ""), "{command:?}");
+            assert_eq!(DirectoryCommand::from_bytes(&command.to_bytes()), Ok(command));
+        }
+        let replies = [
+            (
+                DirectoryReply::Location(Ok(Assignment {
+                    location: QueueLocation { group: GroupId(3), epoch: 1 },
+                    token: 2,
+                })),
+                "050a01080504040304010402",
+            ),
+            (DirectoryReply::Location(Err(DirectoryRefusal::NoGroup)), "05020402"),
+            (DirectoryReply::KeyDone(Err(KeyRefusal::KeyMissing)), "09020406"),
+            (DirectoryReply::KeyDone(Ok(())), "09020100"),
+        ];
+        for (reply, golden) in replies {
+            assert_eq!(hex(&reply.to_bytes()), golden, "{reply:?}");
+            assert_eq!(DirectoryReply::from_bytes(&reply.to_bytes()), Ok(reply));
+        }
+        let mut store = MemoryStore::default();
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let rotate = DirectoryCommand::Key(KeyCommand::Rotate {
+            id: id(),
+            secret: secret("t"),
+            overlap_ms: 5,
+        });
+        for (index, command) in (1..).zip([create("AKIDa", "s", grant("q*", 3)), rotate]) {
+            store
+                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
+                .expect("command is valid");
+        }
+        let row = store
+            .rows()
+            .find(|(key, _)| key.first() == Some(&0x22))
+            .map(|(key, value)| (hex(key), hex(value)));
+        let golden = "0505414b494461050301017405070103010173040705060502712a040304010402";
+        assert_eq!(row, Some(("22414b494461".to_owned(), golden.replace(' ', ""))));
+    }
+}

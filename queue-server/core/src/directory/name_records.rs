@@ -1,0 +1,80 @@
+//! The outbox records between the directory and the groups of queues. They keep the location of a
+//! name up to date, and free the name when nothing has it any more.
+//!
+//! ```text
+//!  directory                                     the group of the name
+//!   AssignLocation ─── token, via the service ──> create, unless the token is fenced
+//!   a minute later ─── Check { token } ─────────> no such queue: fence the token
+//!   frees the name <── Unused { token } ─────────┘
+//!        └──────────── Freed ───────────────────> other groups drop their redirects
+//!   checks again <──── Deleted ────────────────── delete
+//! ```
+//!
+//! Every assignment returns a new *fencing token*. A name is freed only after its group has fenced
+//! the latest one, so a create that is still on its way cannot succeed there afterwards.
+//!
+//! Tokens and the epochs of locations come from one Lamport clock: each is the current time, but
+//! greater than all that its group has seen. So they are ordered whatever the groups' clocks say.
+
+use tercet_machine::{Destination, GroupId, Layout, OutboxStream, Rows, Tagged};
+
+use crate::commands::outbox_record::OutboxRecord;
+use crate::directory::command::{NameKind, QueueLocation};
+
+/// All these records use one stream, so they arrive in order. None is ever rejected.
+const STREAM: OutboxStream = OutboxStream(0);
+
+/// A record from a group to the directory.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum ToDirectory {
+    /// A queue has migrated. If it migrates twice, the later report may arrive first, so the
+    /// directory keeps the location with the greater epoch.
+    #[bilrost(tag(1), message)]
+    Migrated { name: String, location: QueueLocation },
+    /// A queue or topic was deleted.
+    #[bilrost(tag(2), message)]
+    Deleted { kind: NameKind, name: String },
+    /// The group has nothing with this name, and refuses a create with this token or a lower one.
+    #[bilrost(tag(3), message)]
+    Unused { kind: NameKind, name: String, token: u64 },
+    /// The group has a message for a queue that it does not have. The queue may have been created
+    /// again in another group.
+    #[bilrost(tag(4), message)]
+    Locate { name: String },
+}
+
+tercet_machine::tagged_enum!(ToDirectory::Locate { name });
+impl Tagged for ToDirectory {}
+
+/// A record from the directory to a group.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum FromDirectory {
+    /// Asks whether the name is unused. The group answers only if it is.
+    #[bilrost(tag(1), message)]
+    Check { kind: NameKind, name: String, token: u64 },
+    /// The name of a queue in another group is free. `token` and `epoch` were its last ones.
+    #[bilrost(tag(2), message)]
+    Freed { name: String, token: u64, epoch: u64 },
+    /// The answer to `Locate`, if the name belongs to another group.
+    #[bilrost(tag(3), message)]
+    Located { name: String, group: GroupId },
+}
+
+tercet_machine::tagged_enum!(FromDirectory::Located { name, group });
+
+impl ToDirectory {
+    /// Posts the record, unless it repeats the previous one.
+    pub(crate) fn post(&self, rows: &mut Rows) {
+        let to = Destination { group: GroupId::DIRECTORY, stream: STREAM };
+        let record = self.to_bytes();
+        if rows.last_post(to).is_none_or(|previous| *previous != record) {
+            rows.post(to, record);
+        }
+    }
+}
+
+impl FromDirectory {
+    pub(crate) fn post(self, group: GroupId, rows: &mut Rows) {
+        rows.post(Destination { group, stream: STREAM }, OutboxRecord::Directory(self).to_bytes());
+    }
+}

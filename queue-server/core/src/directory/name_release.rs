@@ -1,0 +1,101 @@
+//! A group's part in freeing names, see `name_records`: it fences tokens, and drops redirects.
+//!
+//! Dead-letter policies, subscriptions and dead letters store the group of a queue. If that queue
+//! is deleted and created again in another group, the old group learns the new one from the
+//! directory, and passes messages on until the name is freed.
+
+use tercet_machine::{GroupId, Layout, Rows};
+
+use crate::directory::command::NameKind;
+use crate::directory::name_records::{FromDirectory, ToDirectory};
+use crate::migration::state::OutgoingMigration;
+use crate::model::names::stored_name;
+use crate::model::refusal::Refusal;
+use crate::queue_machine::QueueMachine;
+use crate::storage::keys;
+use crate::storage::rows::MachineRow;
+
+impl QueueMachine {
+    /// Changes the row of the state machine itself.
+    pub(crate) fn change_row<R>(
+        &mut self,
+        rows: &mut Rows,
+        change: impl FnOnce(&mut MachineRow) -> R,
+    ) -> R {
+        let result = change(&mut self.row);
+        rows.put(keys::machine(), self.row.to_bytes());
+        result
+    }
+
+    /// Refuses: `TokenFenced`.
+    pub(crate) const fn check_token(&self, token: u64) -> Result<(), Refusal> {
+        Refusal::TokenFenced.unless(token >= self.row.min_token)
+    }
+
+    /// Advances the Lamport clock to a token or an epoch.
+    pub(crate) fn observe_epoch(&mut self, epoch: u64, rows: &mut Rows) {
+        self.change_row(rows, |row| row.last_epoch = row.last_epoch.max(epoch));
+    }
+
+    fn fence(&mut self, token: u64, rows: &mut Rows) {
+        self.change_row(rows, |row| row.min_token = row.min_token.max(token.saturating_add(1)));
+    }
+
+    /// The group to which messages for the queue `name` are passed on, if it is not here.
+    pub(crate) fn next_hop(&self, name: &str) -> Option<GroupId> {
+        self.migrated_to(name).or_else(|| self.located.get(stored_name(name)).copied())
+    }
+
+    pub(crate) fn forget_located(&mut self, name: &str, rows: &mut Rows) {
+        if self.located.remove(name).is_some() {
+            rows.delete(keys::located(name));
+        }
+    }
+
+    pub(crate) fn handle_directory_record(&mut self, record: FromDirectory, rows: &mut Rows) {
+        match record {
+            FromDirectory::Check { kind, name, token } => self.check_name(kind, name, token, rows),
+            FromDirectory::Freed { name, token, epoch } => {
+                // The redirect may be all that has refused a late create here.
+                self.fence(token, rows);
+                self.forget_located(&name, rows);
+                // A migration with a later epoch belongs to a new queue with this name.
+                if self.outgoing.get(&name).is_some_and(|migration| migration.epoch < epoch) {
+                    self.forget_outgoing(&name, rows);
+                }
+            }
+            FromDirectory::Located { name, group } => {
+                if self.queue_id(&name).is_none() && self.incoming_queue_id(&name).is_none() {
+                    rows.put(keys::located(&name), group.to_bytes());
+                    self.located.insert(name, group);
+                }
+            }
+        }
+    }
+
+    /// Answers the directory if the name is unused. A queue that has migrated counts as in use: its
+    /// new group reports to the directory, and is asked then.
+    fn check_name(&mut self, kind: NameKind, name: String, token: u64, rows: &mut Rows) {
+        let has_migrated = self.redirect(&name).is_some_and(|migration| !migration.is_name_freed);
+        let is_used = match kind {
+            NameKind::Queue => has_migrated || self.queue_id(&name).is_some(),
+            NameKind::Topic => self.topic_id(&name).is_some(),
+        };
+        if is_used {
+            return;
+        }
+        self.fence(token, rows);
+        if kind == NameKind::Queue {
+            self.forget_located(&name, rows);
+            self.forget_outgoing(&name, rows);
+        }
+        ToDirectory::Unused { kind, name, token }.post(rows);
+    }
+
+    /// Removes the record of a migration, or has it removed when the migration ends.
+    fn forget_outgoing(&mut self, name: &str, rows: &mut Rows) {
+        if let Some(migration) = self.outgoing.get(name).cloned() {
+            self.put_outgoing(OutgoingMigration { is_name_freed: true, ..migration }, rows);
+        }
+    }
+}

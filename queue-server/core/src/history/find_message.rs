@@ -1,0 +1,161 @@
+//! Finds a message by its id, for operators. It works whether or not the queue records events.
+//!
+//! There is no index by id, so this scans the ranges of ids that each queue has in memory (see
+//! `run_map`), starting with the queue that assigned the id. For a leased message it looks at every
+//! lease of its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are
+//! read, from the queue that assigned the id and then from those that may have been migrated here.
+
+use tercet_machine::{GroupId, RowSource, StoreFailure};
+
+use crate::history::peek::{MessageView, PeekState, read_delayed_from};
+use crate::history::search::MessageState;
+use crate::limits::MAX_SEARCH_ROWS;
+use crate::model::address::BlockedReason;
+use crate::model::event::QueueEvent;
+use crate::model::ids::is_pooled;
+use crate::model::ids::{MessageId, QueueId};
+use crate::model::partition::has_prefix;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::storage::keys;
+
+/// The result of a lookup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MessageLookup {
+    /// The message, or `None` if it was not found in this replication group. See also
+    /// `is_complete`.
+    pub found: Option<LocatedMessage>,
+    /// Whether everything was searched. If not, the message may be a delayed one beyond the read
+    /// limit.
+    pub is_complete: bool,
+}
+
+/// A message and its location.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocatedMessage {
+    /// The queue.
+    pub queue: QueueId,
+    /// Its state.
+    pub state: PeekState,
+    /// Its position in the queue. Messages that were sent with a delay or in a transaction have
+    /// none until they become visible.
+    pub position: Option<u64>,
+    /// The message. Its origin shows where it came from.
+    pub message: MessageView,
+    /// Set if the dead-letter queue of its queue is missing or full.
+    pub dead_letter_blocked: Option<BlockedReason>,
+}
+
+impl MessageLookup {
+    /// Whether the message `id` is related to `queue` of the group `home`: it was sent to the
+    /// queue, is in it, came from it, or has an event in it. `events` is the trace of the message.
+    ///
+    /// This is for permission checks: a lookup searches all queues of the group, but the caller may
+    /// have a permission on only one of them.
+    #[must_use]
+    pub fn involves(
+        &self,
+        machine: &QueueMachine,
+        (home, queue): (GroupId, QueueId),
+        id: MessageId,
+        events: &[QueueEvent],
+    ) -> bool {
+        let Some(live) = machine.live_queue(queue) else { return false };
+        let came_from = |found: &LocatedMessage| {
+            let origin = found.message.message.origin.as_ref();
+            // An earlier queue may have had the same id.
+            origin.is_some_and(|origin| {
+                (origin.group, origin.queue, &origin.name) == (home, queue, &live.definition.name)
+            })
+        };
+        self.found.as_ref().is_some_and(|found| found.queue == queue || came_from(found))
+            || live.count_of(home, id).is_some()
+            || events.iter().any(|event| event.queue == queue)
+    }
+}
+
+impl QueueMachine {
+    /// Finds the message `id`. Errors: the store failed, or a row is damaged.
+    pub fn find_message(
+        &self,
+        rows: &dyn RowSource,
+        id: MessageId,
+    ) -> Result<MessageLookup, StoreFailure> {
+        let origin = id.origin_queue();
+        let others = self.queues.keys().copied().filter(|queue| *queue != origin);
+        let queues =
+            std::iter::once(origin).chain(others).filter_map(|queue| self.live_queue(queue));
+        for queue in queues.clone() {
+            if let Some(found) = self.find_in_queue(rows, queue, id)? {
+                return Ok(MessageLookup { found: Some(found), is_complete: true });
+            }
+        }
+        // A delayed message leaves the queue that assigned its id only in a migration, which gives
+        // the delivery count a prefix.
+        let may_have_message = |queue: &&Queue| {
+            queue.delays.count() > 0
+                && (queue.id == origin
+                    || is_pooled(queue.counters.next_message)
+                    || has_prefix(queue.counters.next_delivery))
+        };
+        let mut remaining_rows = MAX_SEARCH_ROWS;
+        for queue in queues.filter(may_have_message) {
+            let from = keys::delayed_epoch(queue.id, queue.counters.delay_epoch);
+            let delayed = read_delayed_from(rows, queue, &from, remaining_rows)?;
+            remaining_rows = remaining_rows.saturating_sub(delayed.len());
+            if let Some(message) = delayed.into_iter().find(|delayed| delayed.message.id == id) {
+                let found = Some(locate(queue, PeekState::Delayed, None, message));
+                return Ok(MessageLookup { found, is_complete: true });
+            }
+            if remaining_rows == 0 {
+                break;
+            }
+        }
+        Ok(MessageLookup { found: None, is_complete: remaining_rows > 0 })
+    }
+
+    fn find_in_queue(
+        &self,
+        rows: &dyn RowSource,
+        queue: &Queue,
+        id: MessageId,
+    ) -> Result<Option<LocatedMessage>, StoreFailure> {
+        if let Some(half) = queue.half_messages.get(id) {
+            let half = std::iter::once((id, half.deadline));
+            let message = self.read_half_messages(rows, queue.id, half)?.pop();
+            return Ok(message.map(|message| locate(queue, PeekState::Half, None, message)));
+        }
+        for seq in queue.index.positions_of(id) {
+            let Some(current_state) = state_at(queue, seq) else { continue };
+            if let Some((state, Some(message))) =
+                self.read_views(rows, queue.id, vec![current_state])?.pop()
+            {
+                return Ok(Some(locate(queue, state, Some(seq), message)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn locate(
+    queue: &Queue,
+    state: PeekState,
+    position: Option<u64>,
+    message: MessageView,
+) -> LocatedMessage {
+    let dead_letter_blocked = queue.counters.dead_letter_blocked;
+    LocatedMessage { queue: queue.id, state, position, message, dead_letter_blocked }
+}
+
+/// The state of the message at the position `seq`, or `None` if it was removed.
+fn state_at(queue: &Queue, seq: u64) -> Option<(PeekState, MessageState)> {
+    if queue.is_visible(seq) {
+        return Some((PeekState::Visible, MessageState::without_lease(queue, seq)));
+    }
+    if queue.retained.contains(seq) {
+        return Some((PeekState::Rewindable, MessageState::without_lease(queue, seq)));
+    }
+    let lease = queue.leases.iter().map(|(_, lease)| lease).find(|lease| lease.seq == seq)?;
+    let state = if lease.is_parked { PeekState::Delayed } else { PeekState::Leased };
+    Some((state, MessageState::of_lease(lease)))
+}

@@ -1,0 +1,120 @@
+//! What the source and the target of a migration send each other. A migration moves a queue to
+//! another replication group (see `migration`). The records go through the outbox, which delivers
+//! each exactly once. All records of one queue use the same outbox stream, so they arrive in order.
+//! In the records, `target` is the id of the queue at the target, and `number` identifies the
+//! migration at its source.
+//!
+//! ```text
+//!  source ─ create ───────────────────────────────────────────> target
+//!         <─────────────────────────── created, or rejected ─
+//!         ─ dedup ids… messages (leased, half) open ──────────> ── location ──> directory
+//!         ─ messages (ready, delayed) … done ─────────────────>
+//!         ─ cancel ───────────────────────────────────────────>
+//! ```
+
+use bytes::Bytes;
+use tercet_machine::TimestampMs;
+
+use crate::delivery::dedup::{DedupEntry, DedupWindow};
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::attributes::Attributes;
+use crate::model::ids::{DeliveryNumber, QueueId};
+use crate::model::message::MessageRow;
+use crate::model::refusal::Refusal;
+use crate::model::totals::QueueTotals;
+use crate::storage::rows::DedupSummary;
+
+/// A record between the two replication groups. Tags 1 and 10 to 12 are used by
+/// [`crate::commands::outbox_record::OutboxRecord`].
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum MigrationMessage {
+    /// Requests that the target create the queue.
+    #[bilrost(2)]
+    Create(NewQueueRequest),
+    /// The target has created the queue.
+    #[bilrost(tag(3), message)]
+    Created { number: u64, name: String, target: QueueId },
+    /// The target cannot take the queue.
+    #[bilrost(tag(4), message)]
+    Rejected { number: u64, refusal: Refusal },
+    /// The migration was cancelled. The target deletes its copy, and the queue stays at the source.
+    #[bilrost(tag(5), message)]
+    Cancel { target: QueueId },
+    /// Deduplication ids and idempotency keys that the queue remembers.
+    #[bilrost(tag(6), message)]
+    DedupIds { target: QueueId, ids: Vec<MigratedDedupId> },
+    /// One message of the queue.
+    #[bilrost(7)]
+    Message(Box<MigratedMessage>),
+    /// From now on the target owns the queue.
+    #[bilrost(8)]
+    Open(OpenQueueRequest),
+    /// All messages were sent.
+    #[bilrost(tag(9), message)]
+    Done { target: QueueId },
+}
+
+tercet_machine::tagged_enum!(MigrationMessage::Cancel { target });
+
+/// The queue to create at the target.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct NewQueueRequest {
+    /// The number of the migration at its source.
+    pub(crate) number: u64,
+    pub(crate) name: String,
+    pub(crate) attributes: Attributes,
+    pub(crate) created: TimestampMs,
+    /// See [`crate::OutgoingMigration::epoch`].
+    pub(crate) epoch: u64,
+    /// The number of lanes (see `lanes`) that the target must have capacity for.
+    pub(crate) lanes: u64,
+    /// The number of unacked deliveries and half messages that the target must have capacity for.
+    pub(crate) unsettled: u64,
+}
+
+/// The counters with which the target continues.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct OpenQueueRequest {
+    pub(crate) target: QueueId,
+    pub(crate) next_delivery: u64,
+    /// The number of messages that the source has not sent yet.
+    pub(crate) left: u64,
+    pub(crate) totals: QueueTotals,
+    pub(crate) dedup_ids: DedupSummary,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct MigratedDedupId {
+    pub(crate) window: DedupWindow,
+    pub(crate) entry: DedupEntry,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct MigratedMessage {
+    pub(crate) target: QueueId,
+    pub(crate) state: MigratedState,
+    pub(crate) row: MessageRow,
+    pub(crate) body: Bytes,
+}
+
+/// The state of a message that is migrated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum MigratedState {
+    #[bilrost(tag(1), message)]
+    Ready { attempts: DeliveryAttempts },
+    #[bilrost(tag(2), message)]
+    Delayed,
+    #[bilrost(tag(3), message)]
+    Leased {
+        delivery: DeliveryNumber,
+        deadline: TimestampMs,
+        attempts: DeliveryAttempts,
+        length_ms: u32,
+        is_parked: bool,
+    },
+    /// An uncommitted transactional message. `next` is when it is checked next or rolled back.
+    #[bilrost(tag(4), message)]
+    Half { next: TimestampMs, checks: u32, has_exhausted_checks: bool },
+}
+
+tercet_machine::tagged_enum!(MigratedState::Delayed);

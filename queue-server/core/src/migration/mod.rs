@@ -1,0 +1,7 @@
+//! Queues that move to another replication group.
+
+pub(crate) mod batch;
+pub(crate) mod messages;
+pub(crate) mod source;
+pub(crate) mod state;
+pub(crate) mod target;

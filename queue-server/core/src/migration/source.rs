@@ -1,0 +1,379 @@
+//! The source side of a migration, which moves a queue to another replication group (see
+//! `migration` for the phases). The source sends the queue in bounded steps. At the *cutover* it
+//! stops serving the queue, and from then on it redirects clients to the target.
+//!
+//! Before the cutover, only deduplication ids are sent, and the source keeps its copy of them. Ids
+//! that are stored meanwhile are sent at once. From the cutover on, the source no longer owns the
+//! queue, so each message is removed in the log entry that puts it into the outbox.
+
+use bytes::Bytes;
+use tercet_machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
+
+use crate::commands::outbox_record::OutboxRecord;
+use crate::commands::reply::Reply;
+use crate::delivery::dedup::{DedupCopyTarget, DedupEntry, DedupWindow};
+use crate::limits::{MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS};
+use crate::migration::batch::{MigratingMessage, MigrationBatch};
+use crate::migration::messages::{
+    MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
+    OpenQueueRequest,
+};
+use crate::migration::state::{MigrationPhase, OutgoingMigration};
+use crate::model::address::check_group;
+use crate::model::ids::QueueId;
+use crate::model::message::{self, MessageRow};
+use crate::model::names::stored_name;
+use crate::model::partition::delivery_count_after_migration;
+use crate::model::redrive::RedriveState;
+use crate::model::refusal::Refusal;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::storage::keys;
+use crate::timers::due_work::WorkOutcome;
+use crate::transfer::local::outbox_stream;
+
+impl QueueMachine {
+    /// For the refusals, see [`crate::Command::MigrateQueue`].
+    pub(crate) fn start_migration(
+        &mut self,
+        context: &Context,
+        name: &str,
+        to: GroupId,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let id = self.find_queue(name)?;
+        let replaces_earlier_migration = self.outgoing.contains_key(stored_name(name));
+        Refusal::TooManyQueues
+            .unless(replaces_earlier_migration || self.outgoing.len() < MAX_MIGRATIONS)?;
+        check_group(Some(to))?;
+        let has_running_redrive =
+            self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
+        Refusal::RedriveRunning.unless(!has_running_redrive)?;
+        let is_migrating = self.is_migrating_away(id) || self.incoming.contains_key(&id);
+        Refusal::QueueMigrating.unless(!is_migrating)?;
+        Refusal::MigrationToSameGroup.unless(to != context.group)?;
+        let queue = self.live_queue(id).ok_or(Refusal::QueueMissing)?;
+        let mut attributes = queue.definition.attributes.clone();
+        // A policy without a group refers to this group. The target needs the explicit group.
+        if let Some(policy) = &mut attributes.dead_letter {
+            policy.group.get_or_insert(context.group);
+        }
+        let migration = OutgoingMigration {
+            queue: id,
+            name: queue.definition.name.clone(),
+            to,
+            phase: MigrationPhase::Requested,
+            started: context.now,
+            changed: context.now,
+            sent_messages: 0,
+            target: QueueId::default(),
+            number: self.next_migration_number(context),
+            step: 0,
+            cursor: (TimestampMs(0), 0),
+            epoch: self.row.last_epoch.max(context.now.0),
+            is_name_freed: false,
+        };
+        let request = NewQueueRequest {
+            number: migration.number,
+            name: migration.name.clone(),
+            attributes,
+            created: queue.definition.created,
+            epoch: migration.epoch,
+            lanes: queue.lanes.count(),
+            unsettled: queue.unsettled(),
+        };
+        send(&migration, MigrationMessage::Create(request), rows);
+        self.put_outgoing(migration, rows);
+        Ok(Reply::Done)
+    }
+
+    /// A number that identifies a new migration: the index of the log entry, or the next free
+    /// number after it, because one entry may start several migrations.
+    fn next_migration_number(&self, context: &Context) -> u64 {
+        let is_free =
+            |number: &u64| self.outgoing.values().all(|migration| migration.number != *number);
+        (context.index.0..).find(is_free).unwrap_or(context.index.0)
+    }
+
+    /// For the refusals, see [`crate::Command::CancelMigration`].
+    pub(crate) fn cancel_migration(
+        &mut self,
+        context: &Context,
+        name: &str,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let running =
+            self.outgoing.get(stored_name(name)).filter(|outgoing| outgoing.phase.is_running());
+        let migration = running.cloned().ok_or(Refusal::MigrationMissing)?;
+        Refusal::MigrationCutOver.unless(!migration.phase.is_cut_over())?;
+        self.cancel(context.now, migration, rows);
+        Ok(Reply::Done)
+    }
+
+    /// Cancels the migration of a queue that is deleted, unless the cutover was made.
+    pub(crate) fn cancel_migration_of(&mut self, now: TimestampMs, id: QueueId, rows: &mut Rows) {
+        let is_cancellable = |outgoing: &&OutgoingMigration| {
+            outgoing.queue == id && outgoing.phase.is_running() && !outgoing.phase.is_cut_over()
+        };
+        if let Some(migration) = self.outgoing.values().find(is_cancellable).cloned() {
+            self.cancel(now, migration, rows);
+        }
+    }
+
+    fn cancel(&mut self, now: TimestampMs, migration: OutgoingMigration, rows: &mut Rows) {
+        // In the phase `Requested`, the id of the target's queue is not known yet. Then
+        // `on_target_created` sends the cancellation.
+        if migration.phase == MigrationPhase::DedupIds {
+            send(&migration, MigrationMessage::Cancel { target: migration.target }, rows);
+        }
+        let phase = MigrationPhase::Cancelled;
+        self.put_outgoing(OutgoingMigration { phase, changed: now, ..migration }, rows);
+    }
+
+    pub(crate) fn is_migrating_away(&self, id: QueueId) -> bool {
+        self.outgoing
+            .values()
+            .any(|migration| migration.queue == id && migration.phase.is_running())
+    }
+
+    pub(crate) fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
+        if let Some(queue) = self.queues.get_mut(&migration.queue) {
+            queue.dedup_copy_target = migration.dedup_copy_target();
+        }
+        if migration.is_name_freed && !migration.phase.is_running() {
+            return self.remove_redirect(&migration.name, rows);
+        }
+        let key = migration.name.clone();
+        rows.put(keys::outgoing_migration(&key), migration.to_bytes());
+        self.outgoing.insert(key, migration);
+    }
+
+    /// Removes the record of the last migration of the queue `name`.
+    pub(crate) fn remove_redirect(&mut self, name: &str, rows: &mut Rows) {
+        if self.outgoing.remove(stored_name(name)).is_some() {
+            rows.delete(keys::outgoing_migration(stored_name(name)));
+        }
+    }
+
+    fn requested_migration(&self, number: u64) -> Option<OutgoingMigration> {
+        let is_requested = |migration: &&OutgoingMigration| {
+            migration.number == number && migration.phase == MigrationPhase::Requested
+        };
+        self.outgoing.values().find(is_requested).cloned()
+    }
+
+    /// Handles the reply that the target has created the queue. If the migration was cancelled
+    /// meanwhile, a cancellation is sent, so that the target deletes the queue again.
+    pub(crate) fn on_target_created(
+        &mut self,
+        now: TimestampMs,
+        from: GroupId,
+        number: u64,
+        name: &str,
+        target: QueueId,
+        rows: &mut Rows,
+    ) {
+        match self.requested_migration(number) {
+            Some(migration) => {
+                let phase = MigrationPhase::DedupIds;
+                let migration = OutgoingMigration { phase, target, changed: now, ..migration };
+                self.put_outgoing(migration, rows);
+            }
+            None => {
+                let cancel = OutboxRecord::Migration(MigrationMessage::Cancel { target });
+                let to = Destination { group: from, stream: outbox_stream(name) };
+                rows.post(to, cancel.to_bytes());
+            }
+        }
+    }
+
+    /// Handles the reply that the target cannot take the queue.
+    pub(crate) fn on_target_rejected(
+        &mut self,
+        now: TimestampMs,
+        number: u64,
+        refusal: Refusal,
+        rows: &mut Rows,
+    ) {
+        if let Some(migration) = self.requested_migration(number) {
+            let phase = MigrationPhase::Rejected(refusal);
+            self.put_outgoing(OutgoingMigration { phase, changed: now, ..migration }, rows);
+        }
+    }
+
+    /// Sends the next part of a queue. An obsolete batch does nothing.
+    pub(crate) fn send_migration_batch(
+        &mut self,
+        context: &Context,
+        id: QueueId,
+        batch: MigrationBatch,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let expects_batch = |outgoing: &&OutgoingMigration| {
+            outgoing.queue == id && outgoing.phase.is_sending() && outgoing.step == batch.step
+        };
+        let Some(mut migration) = self.outgoing.values().find(expects_batch).cloned() else {
+            return WorkOutcome::NotDue;
+        };
+        migration.step = migration.step.saturating_add(1);
+        migration.changed = context.now;
+        send_windows(&mut migration, &batch.windows, rows);
+        for message in batch.messages.into_iter().filter(|_| migration.phase.is_cut_over()) {
+            let target = migration.target;
+            let remove =
+                |queue: &mut Queue| queue.remove_for_migration(context.now, &message, rows);
+            if let Some((state, row, body)) = self.change_queue(id, remove).flatten() {
+                let message = MigratedMessage { target, state, row, body };
+                send(&migration, MigrationMessage::Message(Box::new(message)), rows);
+                migration.sent_messages = migration.sent_messages.saturating_add(1);
+            }
+        }
+        self.advance_phase(context, &mut migration, batch.is_last_window, rows);
+        self.put_outgoing(migration, rows);
+        WorkOutcome::Done
+    }
+
+    /// Moves the migration to its next phase if the current one has nothing left to send.
+    fn advance_phase(
+        &mut self,
+        context: &Context,
+        migration: &mut OutgoingMigration,
+        is_last_window: bool,
+        rows: &mut Rows,
+    ) {
+        let id = migration.queue;
+        // The cutover waits for messages in transit, since the replies to them arrive in this
+        // group.
+        let has_no_transfers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
+        if migration.phase == MigrationPhase::DedupIds && is_last_window && has_no_transfers {
+            migration.phase = MigrationPhase::Leases;
+            self.names.remove(stored_name(&migration.name));
+            self.forget_redrives(id, rows);
+            self.change_queue(id, |queue| queue.is_cut_over = true);
+            return;
+        }
+        let Some(queue) = self.queues.get(&id) else { return };
+        let has_sent_leases_and_half = queue.leases.len() == 0 && queue.half_messages.len() == 0;
+        let target = migration.target;
+        if migration.phase == MigrationPhase::Leases && has_sent_leases_and_half {
+            let (left, totals) = (queue.count(), queue.counters.totals);
+            let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
+            let dedup_ids = queue.counters.dedup_ids;
+            let open = OpenQueueRequest { target, next_delivery, left, totals, dedup_ids };
+            send(migration, MigrationMessage::Open(open), rows);
+            migration.phase = MigrationPhase::Backlog;
+        }
+        if migration.phase == MigrationPhase::Backlog && queue.count() == 0 {
+            send(migration, MigrationMessage::Done { target }, rows);
+            migration.phase = MigrationPhase::Done;
+            self.remove_queue(context.now, id, rows);
+        }
+    }
+}
+
+impl OutgoingMigration {
+    fn destination(&self) -> Destination {
+        Destination { group: self.to, stream: outbox_stream(&self.name) }
+    }
+
+    /// Where the queue sends new deduplication ids in the current phase.
+    pub(crate) fn dedup_copy_target(&self) -> Option<DedupCopyTarget> {
+        (self.phase == MigrationPhase::DedupIds)
+            .then(|| DedupCopyTarget { destination: self.destination(), queue: self.target })
+    }
+}
+
+/// Puts a message for the target into the outbox.
+fn send(migration: &OutgoingMigration, message: MigrationMessage, rows: &mut Rows) {
+    rows.post(migration.destination(), OutboxRecord::Migration(message).to_bytes());
+}
+
+fn send_windows(migration: &mut OutgoingMigration, windows: &[DedupWindow], rows: &mut Rows) {
+    for windows in windows.chunks(MAX_RECORD_DEDUP_IDS) {
+        let mut ids = Vec::with_capacity(windows.len());
+        for window in windows.iter().copied() {
+            let row = rows.get(&keys::dedup_window(migration.queue, window));
+            if let Some(Ok(entry)) = row.map(DedupEntry::from_bytes) {
+                ids.push(MigratedDedupId { window, entry });
+            }
+            migration.cursor = migration.cursor.max(window);
+        }
+        if !ids.is_empty() {
+            send(migration, MigrationMessage::DedupIds { target: migration.target, ids }, rows);
+        }
+    }
+}
+
+impl Queue {
+    /// Removes a message and returns it with its state. Returns `None` if the message no longer
+    /// exists, was purged or has expired.
+    fn remove_for_migration(
+        &mut self,
+        now: TimestampMs,
+        message: &MigratingMessage,
+        rows: &mut Rows,
+    ) -> Option<(MigratedState, MessageRow, Bytes)> {
+        let row = match message {
+            MigratingMessage::Ready { seq, .. } | MigratingMessage::Leased { seq, .. } => {
+                self.message(*seq, rows)
+            }
+            MigratingMessage::Delayed { epoch, due, id, .. } => {
+                message::read(&keys::delayed(self.id, *epoch, *due, *id), rows)
+            }
+            MigratingMessage::Half { id, .. } => message::read(&keys::half(self.id, *id), rows),
+        }?;
+        let body = message.body().clone();
+        if u32::try_from(body.len()) != Ok(row.body_bytes) {
+            return None;
+        }
+        let state = match *message {
+            MigratingMessage::Leased { delivery, seq, .. } => {
+                let lease = self.leases.get(delivery).copied().filter(|lease| lease.seq == seq)?;
+                self.end_lease(delivery);
+                if self.is_dropped(seq) {
+                    self.drop_message(seq, now, rows);
+                    return None;
+                }
+                self.erase(seq, rows);
+                MigratedState::Leased {
+                    delivery,
+                    deadline: lease.deadline,
+                    attempts: lease.attempts,
+                    length_ms: lease.length_ms,
+                    is_parked: lease.is_parked,
+                }
+            }
+            MigratingMessage::Half { id, .. } => {
+                let half = self.half_messages.get(id).copied()?;
+                self.remove_half(id, rows);
+                rows.drop_body(id.body());
+                MigratedState::Half {
+                    next: half.deadline,
+                    checks: half.checks,
+                    has_exhausted_checks: half.has_exhausted_checks,
+                }
+            }
+            MigratingMessage::Ready { seq, .. } => {
+                if !self.is_visible(seq) {
+                    return None;
+                }
+                let attempts = self.attempts(seq);
+                self.withdraw(seq, rows);
+                self.erase(seq, rows);
+                MigratedState::Ready { attempts }
+            }
+            MigratingMessage::Delayed { epoch, due, id, .. } => {
+                if epoch < self.counters.delay_epoch {
+                    return None;
+                }
+                rows.delete(keys::delayed(self.id, epoch, due, id));
+                rows.drop_body(id.body());
+                self.delays.remove(due);
+                let lane = self.get_or_create_lane_for(&row);
+                self.lanes.release_reservation(lane);
+                MigratedState::Delayed
+            }
+        };
+        Some((state, row, body))
+    }
+}

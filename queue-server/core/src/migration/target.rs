@@ -1,0 +1,310 @@
+//! The target side of a migration, which moves a queue to this replication group (see `migration`).
+//! The target creates the queue, stores what arrives from the source, and opens the queue.
+//!
+//! Clients can use the queue once it is *open*. It is opened after all leases, half messages and
+//! deduplication ids have arrived. New messages of a message group then wait in a deferred lane
+//! until all older messages have arrived (see `lanes` and `deferred_lanes`).
+
+use tercet_machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
+
+use crate::commands::outbox_record::OutboxRecord;
+use crate::delivery::half_messages::HalfMessage;
+use crate::delivery::leases::Lease;
+use crate::directory::command::QueueLocation;
+use crate::directory::name_records::ToDirectory;
+use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
+use crate::migration::messages::{
+    MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
+    OpenQueueRequest,
+};
+use crate::migration::state::IncomingMigration;
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::QueueId;
+use crate::model::message::MessageRow;
+use crate::model::names::stored_name;
+use crate::model::refusal::Refusal;
+use crate::queue::advance_ids::advance_deliveries;
+use crate::queue::id_pool::range_of;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::storage::keys;
+use crate::transfer::local::outbox_stream;
+
+impl QueueMachine {
+    /// Handles a record of a migration, at its source or its target.
+    ///
+    /// Errors: a message needs a new lane, and the limit on lanes is reached. The outbox then
+    /// delivers the record again.
+    pub(crate) fn handle_migration_message(
+        &mut self,
+        context: &Context,
+        from: GroupId,
+        message: MigrationMessage,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        match message {
+            MigrationMessage::Create(request) => {
+                let (number, name) = (request.number, request.name.clone());
+                let to = Destination { group: from, stream: outbox_stream(&name) };
+                let answer = match self.create_target(context, from, request, rows) {
+                    Ok(target) => MigrationMessage::Created { number, name, target },
+                    Err(refusal) => MigrationMessage::Rejected { number, refusal },
+                };
+                rows.post(to, OutboxRecord::Migration(answer).to_bytes());
+            }
+            MigrationMessage::Created { number, name, target } => {
+                self.on_target_created(context.now, from, number, &name, target, rows);
+            }
+            MigrationMessage::Rejected { number, refusal } => {
+                self.on_target_rejected(context.now, number, refusal, rows);
+            }
+            MigrationMessage::Cancel { target } => {
+                if self.incoming.get(&target).is_some_and(|migration| !migration.is_open) {
+                    self.remove_queue(context.now, target, rows);
+                }
+            }
+            MigrationMessage::DedupIds { target, ids } => self.add_dedup_ids(target, ids, rows),
+            MigrationMessage::Message(message) => {
+                return self.add_migrated(context, *message, rows);
+            }
+            MigrationMessage::Open(request) => self.open_target(context, &request, rows),
+            MigrationMessage::Done { target } => {
+                self.forget_incoming(target, rows);
+                self.change_queue(target, |queue| queue.lanes.end_arrival());
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses: `QueueExists`, `QueueMigrating`, `TooManyQueues`, `TooManyLeased`,
+    /// `TooManyLanes`.
+    fn create_target(
+        &mut self,
+        context: &Context,
+        from: GroupId,
+        request: NewQueueRequest,
+        rows: &mut Rows,
+    ) -> Result<QueueId, Refusal> {
+        Refusal::QueueExists.unless(self.queue_id(&request.name).is_none())?;
+        // An earlier queue with this name may still be migrating away from here. Opening the new
+        // queue would delete the record of that migration, which is stored by name.
+        let outgoing = self.outgoing.get(stored_name(&request.name));
+        Refusal::QueueMigrating
+            .unless(outgoing.is_none_or(|earlier| !earlier.phase.is_running()))?;
+        let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
+        Refusal::TooManyQueues.unless(has_capacity)?;
+        Refusal::TooManyLeased
+            .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
+        // As any queue, it has to leave as many lanes free as it takes.
+        Refusal::TooManyLanes.unless(request.lanes.saturating_mul(2) <= self.free_lanes())?;
+        let id = self.assign_id(rows);
+        let attributes = request.attributes.relative_to(context.group);
+        self.forget_located(&request.name, rows);
+        self.add_queue(context, id, request.name, attributes, rows);
+        self.change_queue(id, |queue| {
+            queue.definition.created = request.created;
+            rows.put(keys::definition(id), queue.definition.to_bytes());
+            queue.lanes.begin_arrival();
+        });
+        let epoch = request.epoch;
+        let migration =
+            IncomingMigration { from, is_open: false, left: 0, epoch, is_purged: false };
+        self.put_incoming(id, migration, rows);
+        Ok(id)
+    }
+
+    fn put_incoming(&mut self, id: QueueId, migration: IncomingMigration, rows: &mut Rows) {
+        rows.put(keys::incoming_migration(id), migration.to_bytes());
+        self.incoming.insert(id, migration);
+    }
+
+    pub(crate) fn forget_incoming(&mut self, id: QueueId, rows: &mut Rows) {
+        if self.incoming.remove(&id).is_some() {
+            rows.delete(keys::incoming_migration(id));
+        }
+    }
+
+    /// Records a purge during an incoming migration. Messages that are still on their way were sent
+    /// before the purge, so they are dropped when they arrive.
+    pub(crate) fn record_purge(&mut self, id: QueueId, rows: &mut Rows) {
+        if let Some(migration) = self.incoming.get(&id).copied() {
+            self.put_incoming(id, IncomingMigration { is_purged: true, ..migration }, rows);
+        }
+    }
+
+    fn add_dedup_ids(&mut self, target: QueueId, ids: Vec<MigratedDedupId>, rows: &mut Rows) {
+        if !self.incoming.contains_key(&target) {
+            return;
+        }
+        self.change_queue(target, |queue| {
+            for MigratedDedupId { window, entry } in ids {
+                queue.put_window(window, entry, rows);
+            }
+        });
+    }
+
+    /// Stores a message. It is dropped if the queue was deleted meanwhile.
+    fn add_migrated(
+        &mut self,
+        context: &Context,
+        message: MigratedMessage,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        let MigratedMessage { target, state, row, body } = message;
+        let free_lanes = self.free_lanes();
+        let (Some(migration), Some(queue)) =
+            (self.incoming.get(&target).copied(), self.live_queue(target))
+        else {
+            return Ok(());
+        };
+        let is_dropped = migration.is_purged && !matches!(state, MigratedState::Leased { .. });
+        if !is_dropped && !queue.has_lane_for_migrated(&row, free_lanes) {
+            return Err("too many lanes".to_owned());
+        }
+        if !is_dropped {
+            rows.keep_body(row.id.body(), body);
+        }
+        self.change_queue(target, |queue| {
+            if is_dropped {
+                queue.counters.totals.purged = queue.counters.totals.purged.saturating_add(1);
+            } else {
+                queue.add_migrated(context.now, state, row, rows);
+            }
+        });
+        if migration.is_open {
+            let left = migration.left.saturating_sub(1);
+            self.put_incoming(target, IncomingMigration { left, ..migration }, rows);
+        }
+        Ok(())
+    }
+
+    /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
+    /// from the group `from`.
+    ///
+    /// The lanes that a queue has to leave free are open to its migration. Transfers from the source
+    /// of the migration may use them, too. Transfers from other groups may not.
+    pub(crate) fn accepts_before_opening(
+        &self,
+        from: GroupId,
+        id: QueueId,
+        row: &MessageRow,
+    ) -> bool {
+        let Some(queue) = self.live_queue(id) else { return false };
+        let is_source = self.incoming.get(&id).is_some_and(|migration| migration.from == from);
+        queue.has_lane_within_hard_limit(row)
+            && (is_source || queue.has_lane_for(row, self.free_lanes()))
+    }
+
+    /// Whether a queue accepts a message from the source of its migration even if it is full.
+    ///
+    /// There are two reasons. A rejection would delay the migrated messages that follow in the same
+    /// outbox stream. Also, the queue may be full of messages in deferred lanes, which cannot be
+    /// consumed until the migrated messages have arrived.
+    pub(crate) fn accepts_from_migration_source(
+        &self,
+        from: GroupId,
+        id: QueueId,
+        row: &MessageRow,
+    ) -> bool {
+        let is_source = self.incoming.get(&id).is_some_and(|migration| migration.from == from);
+        is_source && self.live_queue(id).is_some_and(|queue| queue.has_lane_within_hard_limit(row))
+    }
+
+    /// Makes the queue usable under its name, and reports its new location to the directory.
+    fn open_target(&mut self, context: &Context, request: &OpenQueueRequest, rows: &mut Rows) {
+        let OpenQueueRequest { target, next_delivery, left, totals, dedup_ids } = *request;
+        let Some(migration) = self.incoming.get(&target).copied() else { return };
+        let name = self.change_queue(target, |queue| {
+            let counters = &mut queue.counters;
+            // Clients cannot send to a queue that is not open. If its message counter has advanced
+            // anyway, this copy was restored from a state before the queue was opened, and clients
+            // may hold receipts that were assigned since.
+            let is_restored = counters.next_message > range_of(counters.next_message).0;
+            let next_delivery =
+                if is_restored { advance_deliveries(next_delivery) } else { next_delivery };
+            counters.next_delivery = counters.next_delivery.max(next_delivery);
+            counters.totals = counters.totals.plus(&totals);
+            counters.dedup_ids.next_number = dedup_ids.next_number;
+            counters.dedup_ids.purged_below = dedup_ids.purged_below;
+            queue.definition.name.clone()
+        });
+        let Some(name) = name else { return };
+        self.names.insert(name.clone(), target);
+        self.remove_redirect(&name, rows);
+        self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
+        // The epoch is the version of the location. It must be later than the start of the
+        // migration, even if the clock of this group is behind that of the source.
+        let epoch = context.now.0.max(migration.epoch.saturating_add(1));
+        self.observe_epoch(epoch, rows);
+        let location = QueueLocation { group: context.group, epoch };
+        ToDirectory::Migrated { name, location }.post(rows);
+    }
+}
+
+impl Queue {
+    /// Whether there is a lane for a migrated message, or one can be created.
+    ///
+    /// The queue may take all free lanes here, because waiting for one could block the
+    /// migration for ever: no lane is removed before the queue is open, and no deferred lane is
+    /// removed before all messages have arrived.
+    fn has_lane_for_migrated(&self, row: &MessageRow, free_lanes: u64) -> bool {
+        let can_create_lane = free_lanes > 0 && self.lanes.count() < MAX_LANES;
+        can_create_lane
+            || (self.lanes.exists(&self.lanes.name_of(row))
+                && self.lanes.exists(&self.lanes.lane_for_new(self.lanes.name_of(row))))
+    }
+
+    /// Whether the lane for a new message exists, or the queue has fewer than `MAX_LANES` lanes.
+    /// How many lanes are free is ignored.
+    fn has_lane_within_hard_limit(&self, row: &MessageRow) -> bool {
+        self.lanes.count() < MAX_LANES
+            || self.lanes.exists(&self.lanes.lane_for_new(self.lanes.name_of(row)))
+    }
+
+    /// Stores a migrated message in its former state.
+    fn add_migrated(
+        &mut self,
+        now: TimestampMs,
+        state: MigratedState,
+        row: MessageRow,
+        rows: &mut Rows,
+    ) {
+        let id = row.id;
+        // Delayed and half messages have no position yet, and their event records 0.
+        let seq = match state {
+            MigratedState::Ready { attempts } => {
+                let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
+                self.put_attempts(seq, attempts, rows);
+                seq
+            }
+            MigratedState::Leased { delivery, deadline, attempts, length_ms, is_parked } => {
+                let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
+                self.index.take_ready((seq, seq.saturating_add(1)), 1);
+                self.lanes.lease_without_delivery(seq);
+                let lease =
+                    Lease { seq, deadline, attempts, length_ms, is_parked, is_in_transit: false };
+                self.start_lease(delivery, lease);
+                seq
+            }
+            MigratedState::Delayed => {
+                self.add_delayed(&row, rows);
+                0
+            }
+            MigratedState::Half { next, checks, has_exhausted_checks } => {
+                rows.put(keys::half(self.id, id), row.to_bytes());
+                let lane = self.get_or_create_lane_for(&row);
+                self.lanes.reserve(lane);
+                let half = HalfMessage {
+                    sent: row.sent,
+                    deadline: next,
+                    checks,
+                    has_exhausted_checks,
+                    lane,
+                };
+                self.put_half(id, half, rows);
+                0
+            }
+        };
+        self.record_event(NewEvent::new(now, id, EventKind::Arrived, seq), rows);
+    }
+}

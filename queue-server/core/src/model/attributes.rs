@@ -1,0 +1,238 @@
+//! The attributes of a queue: ranges, defaults and changes.
+//!
+//! Source: CMQ documentation 406/5832 (CreateQueue); dead-letter policy and transactions: API 3.0
+//! (`MaxReceiveCount`, `MaxTimeToLive`, `FirstQueryInterval`, `MaxQueryCount`).
+//!
+//! A *half message* is a transactional message that its producer has neither committed nor rolled
+//! back yet. A *check* is a request to the producer to decide.
+
+use std::collections::BTreeMap;
+
+use tercet_machine::{GroupId, TimestampMs};
+
+use crate::limits::{
+    MAX_DEAD_LETTER_AGE_S, MAX_DEAD_LETTER_LIMIT, MAX_DEDUP_WINDOW_S, MAX_DELAY_S,
+    MAX_FIRST_CHECK_S, MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_LOWER_BOUND,
+    MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_MESSAGES_DEFAULT, MAX_MESSAGES_LOWER_BOUND,
+    MAX_MESSAGES_UPPER_BOUND, MAX_POLLING_WAIT_S, MAX_RETENTION_S, MAX_TRANSACTION_CHECKS,
+    MAX_VISIBILITY_TIMEOUT_S, MIN_DEAD_LETTER_AGE_S, MIN_FIRST_CHECK_S, MIN_RETENTION_S,
+    RETENTION_S_DEFAULT, VISIBILITY_TIMEOUT_S_DEFAULT,
+};
+use crate::model::address::{QueueAddress, check_group};
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::metadata::Metadata;
+use crate::model::refusal::Refusal;
+
+/// Defines [`Attributes`] and [`AttributeChanges`] from a table of name, type and default. An
+/// optional attribute also names the encoding of its change.
+macro_rules! attributes {
+    ($($(#[$doc:meta])* $name:ident: $type:ty = $default:expr $(=> $encoding:ty)?;)+) => {
+        /// The attributes of a queue.
+        #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+        pub struct Attributes {
+            /// Key-value pairs that clients store with the queue.
+            pub metadata: Metadata,
+            $($(#[$doc])* pub $name: $type,)+
+        }
+
+        /// Changes to the attributes of a queue. `None` leaves an attribute unchanged, and
+        /// `Some(None)` removes a policy.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+        pub struct AttributeChanges {
+            /// Keys of [`Attributes::metadata`] to set; `None` removes a key.
+            #[bilrost(encoding(map<general, tercet_machine::Nested>))]
+            pub metadata: BTreeMap<String, Option<String>>,
+            /// The values that keys of the metadata must have before the change (compare-and-set).
+            /// An empty value matches a missing key.
+            pub expected_metadata: BTreeMap<String, String>,
+            $($(#[$doc])* $(#[bilrost(encoding($encoding))])? pub $name: Option<$type>,)+
+        }
+
+        impl Default for Attributes {
+            fn default() -> Self {
+                Self { metadata: Metadata::default(), $($name: $default,)+ }
+            }
+        }
+
+        impl Attributes {
+            /// These attributes with `changes` applied.
+            #[must_use]
+            pub fn changed(&self, changes: AttributeChanges) -> Self {
+                Self {
+                    metadata: self.metadata.changed(changes.metadata),
+                    $($name: changes.$name.unwrap_or_else(|| Clone::clone(&self.$name)),)+
+                }
+            }
+        }
+    };
+}
+
+// A new attribute is appended. In queues that exist already, it has the value zero.
+attributes! {
+    /// Maximum of visible, leased, delayed and half messages together (CMQ: maxMsgHeapNum).
+    max_messages: u64 = MAX_MESSAGES_DEFAULT;
+    /// How long a receive waits by default. Used by the API servers. Units: seconds.
+    polling_wait_s: u32 = 0;
+    /// How long a lease lasts by default. Units: seconds.
+    visibility_timeout_s: u32 = VISIBILITY_TIMEOUT_S_DEFAULT;
+    /// Largest message: its body and its attributes.
+    max_message_bytes: u32 = MAX_MESSAGE_BYTES_DEFAULT;
+    /// How long a message stays after it became visible in this queue. Units: seconds.
+    retention_s: u32 = RETENTION_S_DEFAULT;
+    /// How long an acked message is kept, so that a rewind can deliver it again. 0 disables
+    /// rewinds. Must not exceed the retention. Units: seconds.
+    rewind_s: u32 = 0;
+    /// How long a deduplication id is remembered, even if its message was consumed or rolled back
+    /// meanwhile. A purge forgets the id. A window of 0 disables deduplication. Units: seconds.
+    dedup_window_s: u32 = 0;
+    /// Where messages go that cannot be consumed. Without a policy, they stay in the queue.
+    dead_letter: Option<DeadLetterPolicy> = None => tercet_machine::Nested;
+    /// How undecided half messages are checked with their producers. Without a policy, the queue
+    /// refuses half messages; those that exist can still be committed, but are not checked any more.
+    transaction: Option<TransactionPolicy> = None => tercet_machine::Nested;
+    /// Whether every event of a message is recorded. Recorded events stay until they expire.
+    trace: bool = false;
+    /// Delay of a message that has none of its own. Units: seconds.
+    delay_s: u32 = 0;
+    /// Whether a receive takes several consecutive messages of a message group.
+    group_batches: bool = false;
+    /// Whether a deduplication id is compared only within its message group.
+    dedup_per_group: bool = false;
+}
+
+/// When undecided half messages are checked with their producers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct TransactionPolicy {
+    /// Time from the send to the first check; it doubles after each check, up to an hour. Units:
+    /// seconds.
+    pub first_check_s: u32,
+    /// Number of checks. The message is rolled back if the last one is not answered either.
+    pub max_checks: u32,
+}
+
+/// When a message becomes a dead letter, and where it goes.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct DeadLetterPolicy {
+    /// The replication group of the dead-letter queue. `None`: the same as the source queue.
+    pub group: Option<GroupId>,
+    /// Name of the dead-letter queue.
+    pub queue: String,
+    /// What is counted.
+    pub count: DeadLetterCount,
+    /// The number of receives or failures at which a message becomes a dead letter. The message
+    /// moves when that delivery ends. For `Age`, the limit is the age in seconds, and must be less
+    /// than the retention.
+    pub limit: u32,
+}
+
+/// What a dead-letter policy counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+pub enum DeadLetterCount {
+    /// Receives (CMQ's policy 0).
+    Received = 0,
+    /// Failed deliveries: the consumer released the message as failed, or its lease expired.
+    Failed = 1,
+    /// Seconds since the message became visible (CMQ's policy 1). A leased message moves when its
+    /// lease ends.
+    Age = 2,
+}
+
+impl DeadLetterPolicy {
+    pub(crate) fn address(&self) -> QueueAddress {
+        QueueAddress { group: self.group, queue: self.queue.clone() }
+    }
+}
+
+impl Attributes {
+    /// Checks the sizes, most durations and the dead-letter limit. `check_policies` checks the
+    /// other attributes.
+    ///
+    /// Refuses: `MaxMessagesOutOfRange` through `DeadLetterLimitOutOfRange`, in that order.
+    pub fn check(&self) -> Result<(), Refusal> {
+        let message_bytes_range = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
+        let age_range = MIN_DEAD_LETTER_AGE_S..=MAX_DEAD_LETTER_AGE_S;
+        let limit_fits = |policy: &DeadLetterPolicy| match policy.count {
+            DeadLetterCount::Age => {
+                age_range.contains(&policy.limit) && policy.limit < self.retention_s
+            }
+            DeadLetterCount::Received | DeadLetterCount::Failed => {
+                (1..=MAX_DEAD_LETTER_LIMIT).contains(&policy.limit)
+            }
+        };
+        Refusal::MaxMessagesOutOfRange.unless(
+            (MAX_MESSAGES_LOWER_BOUND..=MAX_MESSAGES_UPPER_BOUND).contains(&self.max_messages),
+        )?;
+        Refusal::PollingWaitOutOfRange.unless(self.polling_wait_s <= MAX_POLLING_WAIT_S)?;
+        Refusal::VisibilityTimeoutOutOfRange
+            .unless(self.visibility_timeout_s <= MAX_VISIBILITY_TIMEOUT_S)?;
+        Refusal::MaxMessageBytesOutOfRange
+            .unless(message_bytes_range.contains(&self.max_message_bytes))?;
+        Refusal::RetentionOutOfRange
+            .unless((MIN_RETENTION_S..=MAX_RETENTION_S).contains(&self.retention_s))?;
+        Refusal::RewindOutOfRange.unless(self.rewind_s <= self.retention_s)?;
+        Refusal::DeadLetterLimitOutOfRange.unless(self.dead_letter.as_ref().is_none_or(limit_fits))
+    }
+
+    /// Checks the remaining attributes. This is separate from [`Self::check`] because other
+    /// refusals take precedence over these.
+    ///
+    /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
+    /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
+    pub fn check_policies(&self) -> Result<(), Refusal> {
+        Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
+        let is_valid = |policy: &TransactionPolicy| {
+            let is_first_check_valid =
+                (MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&policy.first_check_s);
+            is_first_check_valid && (1..=MAX_TRANSACTION_CHECKS).contains(&policy.max_checks)
+        };
+        Refusal::TransactionOutOfRange.unless(self.transaction.as_ref().is_none_or(is_valid))?;
+        Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;
+        Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= MAX_DELAY_S)?;
+        Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
+        check_group(self.dead_letter.as_ref().and_then(|policy| policy.group))
+    }
+
+    /// The same attributes, without the group of the dead-letter queue if that group is `home`.
+    pub(crate) fn relative_to(mut self, home: GroupId) -> Self {
+        if let Some(policy) = &mut self.dead_letter {
+            policy.group = policy.group.filter(|group| *group != home);
+        }
+        self
+    }
+
+    pub(crate) fn visibility_timeout_ms(&self) -> u64 {
+        u64::from(self.visibility_timeout_s).saturating_mul(1_000)
+    }
+
+    pub(crate) fn retention_ms(&self) -> u64 {
+        u64::from(self.retention_s).saturating_mul(1_000)
+    }
+
+    /// Whether a message with these attempts is a dead letter once its delivery has ended.
+    pub(crate) fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
+        self.dead_letter.as_ref().is_some_and(|policy| match policy.count {
+            DeadLetterCount::Received => attempts.received >= policy.limit,
+            DeadLetterCount::Failed => attempts.failed >= policy.limit,
+            DeadLetterCount::Age => false,
+        })
+    }
+
+    /// Age at which a message becomes a dead letter. Returns `None` unless the policy counts the
+    /// age. Units: milliseconds.
+    pub(crate) fn dead_letter_age_ms(&self) -> Option<u64> {
+        let policy =
+            self.dead_letter.as_ref().filter(|policy| policy.count == DeadLetterCount::Age);
+        policy.map(|policy| u64::from(policy.limit).saturating_mul(1_000))
+    }
+
+    /// Whether a message that became visible at `enqueued` is a dead letter at `now` because of its
+    /// age.
+    pub(crate) fn is_too_old(&self, enqueued: TimestampMs, now: TimestampMs) -> bool {
+        self.dead_letter_age_ms().is_some_and(|age_ms| enqueued.plus(age_ms) <= now)
+    }
+
+    /// How long acked messages are kept; 0: not at all. Units: milliseconds.
+    pub(crate) fn rewind_ms(&self) -> u64 {
+        u64::from(self.rewind_s).saturating_mul(1_000)
+    }
+}

@@ -1,0 +1,138 @@
+//! Ids of queues, topics, messages and deliveries. The numbers in the figure are widths in bits.
+//!
+//! ```text
+//!  message id       group 8 | origin queue 20 | the queue's own count 36
+//!  delivery number  queue 20 | the queue's own count 44        of a partition: see `partition`
+//! ```
+//!
+//! Each queue has its own counter, so its messages get consecutive ids even if sends to other
+//! queues come in between. Memory can then hold the ids of a long backlog as a single range (see
+//! `run_map`). A queue that is deleted and created again gets another id, and so other
+//! delivery numbers. See `id_pool` for what happens at the end of a counter.
+//!
+//! Invariant: no message id is used twice.
+
+use tercet_machine::{BodyRef, GroupId};
+
+use crate::limits::{
+    DELIVERY_BITS, GROUP_BITS, LANE_NUMBER_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS,
+};
+
+/// The first value of a message counter that is in the pool, see `id_pool`.
+pub(crate) const POOL_START: u64 = 1 << (QUEUE_ID_BITS + MESSAGE_BITS - 1);
+
+/// Whether a message counter is in a block of the pool.
+pub(crate) const fn is_pooled(count: u64) -> bool {
+    count & !(POOL_START - 1) == POOL_START
+}
+
+/// Id of a queue, from 1 on. A queue that is created again under the same name gets another id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct QueueId(pub u32);
+
+tercet_machine::newtype!(QueueId(u32));
+
+/// Id of a topic. Topics and queues share one counter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TopicId(pub u32);
+
+tercet_machine::newtype!(TopicId(u32));
+
+/// Id of a message. It stays the same when the message moves to a dead-letter queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MessageId(pub u64);
+
+tercet_machine::newtype!(MessageId(u64));
+
+/// The number of one delivery of one message. The consumer gets it as its receipt. The numbers of a
+/// queue only grow, so a receipt can also serve as a fencing token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DeliveryNumber(pub u64);
+
+tercet_machine::newtype!(DeliveryNumber(u64));
+
+impl MessageId {
+    /// The id of the `count`-th message of `queue`. Returns `None` if a component does not fit its
+    /// bits.
+    pub(crate) fn new(group: GroupId, queue: QueueId, count: u64) -> Option<Self> {
+        let group_bits = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
+        if is_pooled(count) {
+            return (group.0 >> GROUP_BITS == 0).then_some(Self(group_bits | count));
+        }
+        let fits =
+            group.0 >> GROUP_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
+        fits.then_some(Self(group_bits | u64::from(queue.0) << MESSAGE_BITS | count))
+    }
+
+    /// The queue that assigned this id, unless the id is from the pool.
+    pub(crate) const fn origin_queue(self) -> QueueId {
+        // The mask leaves 20 bits.
+        QueueId((self.0 >> MESSAGE_BITS & MAX_QUEUE_ID as u64) as u32)
+    }
+
+    /// The key of the message's body.
+    #[must_use]
+    pub const fn body(self) -> BodyRef {
+        BodyRef(self.0)
+    }
+
+    /// The id `steps` after this one.
+    pub(crate) const fn plus(self, steps: u64) -> Self {
+        Self(self.0.saturating_add(steps))
+    }
+}
+
+impl DeliveryNumber {
+    /// The number of the `count`-th delivery of `queue`. Returns `None` if a component does not fit
+    /// its bits.
+    pub(crate) fn new(queue: QueueId, count: u64) -> Option<Self> {
+        let fits = queue.0 <= MAX_QUEUE_ID && count >> DELIVERY_BITS == 0;
+        fits.then_some(Self(u64::from(queue.0) << DELIVERY_BITS | count))
+    }
+}
+
+/// The lane of a position, and its number in the lane. As two columns of a packed map they take
+/// fewer bits than the position.
+pub(crate) const fn split_position(seq: u64) -> [u64; 2] {
+    [seq >> LANE_NUMBER_BITS, seq & ((1 << LANE_NUMBER_BITS) - 1)]
+}
+
+/// The reverse of [`split_position`].
+pub(crate) const fn join_position([lane, number]: [u64; 2]) -> u64 {
+    lane << LANE_NUMBER_BITS | number
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DeliveryNumber, MessageId, QueueId};
+    use crate::limits::MAX_QUEUE_ID;
+    use tercet_machine::GroupId;
+
+    #[test]
+    fn message_id_consists_of_group_queue_and_count() {
+        let rows = [
+            (0, 1, 1, Some(0x0000_0010_0000_0001)),
+            (0xab, 0x1_2345, 0x7, Some(0xab12_3450_0000_0007)),
+            (255, MAX_QUEUE_ID, (1 << 36) - 1, Some(u64::MAX)),
+            (256, 1, 1, None),
+            (0, MAX_QUEUE_ID + 1, 1, None),
+            (0, 1, 1 << 36, None),
+        ];
+        for (group, queue, count, id) in rows {
+            assert_eq!(MessageId::new(GroupId(group), QueueId(queue), count), id.map(MessageId));
+        }
+    }
+
+    #[test]
+    fn delivery_number_consists_of_queue_and_count() {
+        let rows = [
+            (1, 1, Some(0x0000_1000_0000_0001)),
+            (MAX_QUEUE_ID, (1 << 44) - 1, Some(u64::MAX)),
+            (MAX_QUEUE_ID + 1, 1, None),
+            (1, 1 << 44, None),
+        ];
+        for (queue, count, number) in rows {
+            assert_eq!(DeliveryNumber::new(QueueId(queue), count), number.map(DeliveryNumber));
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The row of a message: everything but its body, which is stored under the message's id. The
+//! commands to send, receive and ack do not read this row. Messages that have nothing but a body
+//! are called *plain*, and share rows (see `packed_messages`).
+
+use bytes::Bytes;
+use tercet_machine::{GroupId, Layout, Rows, Tagged, TimestampMs};
+
+use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, PRIORITY_DEFAULT};
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::attributes::DeadLetterCount;
+use crate::model::ids::{MessageId, QueueId, TopicId};
+use crate::model::names::stored_name;
+use crate::model::partition::split_partition_name;
+use crate::model::subscription::NotifyFormat;
+
+/// A message in its queue.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct MessageRow {
+    /// Its id, and the key of its body.
+    pub id: MessageId,
+    /// When its producer sent it.
+    pub sent: TimestampMs,
+    /// When it entered this queue: after its delay, or as a dead letter. The retention counts from
+    /// here.
+    pub enqueued: TimestampMs,
+    /// Size of its stored body, which ends with its attributes.
+    pub body_bytes: u32,
+    /// Size of its encoded attributes, or 0 if it has none.
+    pub attribute_bytes: u32,
+    /// Its headers.
+    pub headers: Vec<Header>,
+    /// Where it came from, if it is a dead letter or was redriven.
+    pub origin: Option<Origin>,
+    /// How it was published, if it came through a topic.
+    pub published: Option<TopicOrigin>,
+    /// 0 to 9; higher priorities are delivered first.
+    #[bilrost(encoding(varint))]
+    pub priority: u8,
+    /// Its tenant, or empty if it has none. Tenants with the same priority are served in turn.
+    pub tenant: String,
+    /// Its message group, or empty if it has none. A message is not delivered while an earlier one
+    /// of its message group is leased.
+    pub group: String,
+    /// Its deduplication id, if it has a message group.
+    pub dedup_id: String,
+    /// The FIFO sequence number that clients see, or 0 if the message has no message group. It
+    /// counts the messages sent to the queue that the producer sent it to, including this one.
+    pub sequence: u64,
+}
+
+impl Tagged for MessageRow {}
+
+/// A named value of a message.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct Header {
+    /// Its name.
+    pub name: String,
+    /// Its value.
+    pub value: String,
+}
+
+/// Where a message came from, and why. Only the last of several moves is remembered.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct Origin {
+    /// The replication group of the queue it left.
+    pub group: GroupId,
+    /// The queue it left.
+    pub queue: QueueId,
+    /// The name of that queue. For the queue of a subscription it is `topic/subscription`.
+    pub name: String,
+    /// When it had entered that queue.
+    pub enqueued: TimestampMs,
+    /// Its delivery attempts in that queue.
+    pub attempts: DeliveryAttempts,
+    /// Why it became a dead letter, or `None` if it never was one and a redrive moved it.
+    pub reason: Option<DeadLetterCount>,
+    /// How often it was redriven.
+    pub redriven: u32,
+    /// Whether its last move was a redrive.
+    pub is_redriven: bool,
+}
+
+/// How a message was published. Every subscription has a copy with an id of its own.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct TopicOrigin {
+    /// The topic's name. Consumers in another replication group cannot look it up by id.
+    pub topic: String,
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The id that was returned to the publisher.
+    pub id: MessageId,
+    /// Its tags.
+    pub tags: Vec<String>,
+    /// The notification format of its subscription.
+    pub format: NotifyFormat,
+}
+
+impl MessageRow {
+    /// Whether it belongs to the default lane (see `lanes`): it has the default priority, no tenant
+    /// and no message group.
+    pub(crate) fn is_in_default_lane(&self) -> bool {
+        self.priority == PRIORITY_DEFAULT && self.tenant.is_empty() && self.group.is_empty()
+    }
+
+    /// A message that has nothing but a body.
+    pub(crate) const fn plain(id: MessageId, sent: TimestampMs, body_bytes: u32) -> Self {
+        Self {
+            id,
+            sent,
+            enqueued: sent,
+            body_bytes,
+            attribute_bytes: 0,
+            headers: Vec::new(),
+            origin: None,
+            published: None,
+            priority: PRIORITY_DEFAULT,
+            tenant: String::new(),
+            group: String::new(),
+            dedup_id: String::new(),
+            sequence: 0,
+        }
+    }
+
+    /// Whether it equals what [`Self::plain`] returns.
+    pub(crate) fn is_plain(&self) -> bool {
+        let was_moved_or_delayed =
+            self.origin.is_some() || self.published.is_some() || self.enqueued != self.sent;
+        let has_only_body = self.headers.is_empty() && self.attribute_bytes == 0;
+        self.is_in_default_lane() && has_only_body && !was_moved_or_delayed
+    }
+}
+
+impl Origin {
+    /// Whether the message left the queue `name`, or a partition of it.
+    pub(crate) fn is_from_queue(&self, name: &str) -> bool {
+        let name = stored_name(name);
+        self.name == name || split_partition_name(&self.name).0 == name
+    }
+}
+
+/// Whether the headers of a message are within the limits.
+pub(crate) fn headers_fit(headers: &[Header]) -> bool {
+    let fits = |header: &Header| {
+        (1..=MAX_HEADER_NAME_BYTES).contains(&header.name.len())
+            && header.value.len() <= MAX_HEADER_VALUE_BYTES
+    };
+    headers.len() <= MAX_HEADERS && headers.iter().all(fits)
+}
+
+/// Size of a message: body and headers. Units: bytes.
+pub(crate) fn size(body: &Bytes, headers: &[Header]) -> usize {
+    let header_bytes = |header: &Header| header.name.len().saturating_add(header.value.len());
+    headers.iter().fold(body.len(), |bytes, header| bytes.saturating_add(header_bytes(header)))
+}
+
+/// Reads the prefetched row of a message. Returns `None` if it does not exist.
+pub(crate) fn read(key: &[u8], rows: &Rows) -> Option<MessageRow> {
+    let row = rows.get(key).map(MessageRow::from_bytes)?;
+    assert!(row.is_ok(), "the row of a message can be decoded");
+    row.ok()
+}

@@ -1,0 +1,98 @@
+//! Message attributes: typed values that may be binary and as large as a body.
+//!
+//! ```text
+//!  stored body:   the message's own body | encoded attributes
+//!                                        └─ `attribute_bytes` in the command and in the row
+//! ```
+//!
+//! They are stored after the body, so rows stay small, and they follow the body to other queues and
+//! replication groups. They are appended before the command is proposed, not when it is applied,
+//! because a stored body has to be one contiguous slice of its log entry.
+
+use bytes::Bytes;
+use tercet_machine::{Layout, Writer};
+
+use crate::limits::{MAX_ATTRIBUTE_NAME_BYTES, MAX_MESSAGE_ATTRIBUTES};
+use crate::model::message::MessageRow;
+use crate::model::refusal::Refusal;
+
+/// A typed value of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageAttribute {
+    /// Its name.
+    pub name: String,
+    /// Its type, which the state machine does not interpret.
+    pub data_type: String,
+    /// Its value.
+    pub value: Bytes,
+}
+
+tercet_machine::layout!(struct MessageAttribute { name, data_type, value });
+
+/// Appends attributes to a body. Returns the body for a command, and its `attribute_bytes`.
+#[must_use]
+pub fn append_attributes(
+    body: Bytes,
+    attributes: impl IntoIterator<Item = MessageAttribute>,
+) -> (Bytes, u32) {
+    let attributes: Vec<MessageAttribute> = attributes.into_iter().collect();
+    if attributes.is_empty() {
+        return (body, 0);
+    }
+    let encoded = attributes.to_bytes();
+    let mut out = Writer::with_capacity(body.len().saturating_add(encoded.len()));
+    out.raw(&body);
+    out.raw(&encoded);
+    (out.finish(), u32::try_from(encoded.len()).unwrap_or(u32::MAX))
+}
+
+/// Splits a stored body. Returns the size of the message's own body, and the attributes. The
+/// attributes are `None` if they cannot be decoded.
+fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAttribute>>) {
+    if attribute_bytes == 0 {
+        return (stored.len(), Some(Vec::new()));
+    }
+    let Some(body_bytes) =
+        stored.len().checked_sub(usize::try_from(attribute_bytes).unwrap_or(usize::MAX))
+    else {
+        return (0, None);
+    };
+    (body_bytes, Vec::from_bytes(&stored.slice(body_bytes..)).ok())
+}
+
+/// Checks a body with its attributes. Their names, types and values count towards `max_bytes`, as
+/// in SQS.
+///
+/// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
+pub(crate) fn check_body(
+    stored: &Bytes,
+    attribute_bytes: u32,
+    max_bytes: u32,
+) -> Result<(), Refusal> {
+    let (body_bytes, attributes) = decode(stored, attribute_bytes);
+    let sizes = attributes.iter().flatten();
+    let sizes = sizes.flat_map(|attribute| {
+        [attribute.name.len(), attribute.data_type.len(), attribute.value.len()]
+    });
+    let bytes = sizes.fold(body_bytes, usize::saturating_add);
+    Refusal::BodyEmpty.unless(body_bytes > 0)?;
+    Refusal::BodyTooLarge.unless(u32::try_from(bytes).is_ok_and(|bytes| bytes <= max_bytes))?;
+    let fits = |attribute: &MessageAttribute| {
+        (1..=MAX_ATTRIBUTE_NAME_BYTES).contains(&attribute.name.len())
+            && attribute.data_type.len() <= MAX_ATTRIBUTE_NAME_BYTES
+    };
+    Refusal::HeadersOutOfRange.unless(
+        attributes
+            .is_some_and(|list| list.len() <= MAX_MESSAGE_ATTRIBUTES && list.iter().all(fits)),
+    )
+}
+
+impl MessageRow {
+    /// Splits the stored body of this message into its own body and its attributes.
+    #[must_use]
+    pub fn split_body(&self, mut stored: Bytes) -> (Bytes, Vec<MessageAttribute>) {
+        let (body_bytes, attributes) = decode(&stored, self.attribute_bytes);
+        stored.truncate(body_bytes);
+        (stored, attributes.unwrap_or_default())
+    }
+}

@@ -1,0 +1,21 @@
+//! The data types. They know nothing of commands or of the state machine.
+
+pub(crate) mod address;
+pub(crate) mod attempts;
+pub(crate) mod attributes;
+pub(crate) mod event;
+pub(crate) mod filter;
+pub(crate) mod ids;
+pub(crate) mod key_pairs;
+pub(crate) mod message;
+pub(crate) mod message_attributes;
+pub(crate) mod metadata;
+pub(crate) mod names;
+pub(crate) mod partition;
+pub(crate) mod queue_kind;
+pub(crate) mod redrive;
+pub(crate) mod refusal;
+pub(crate) mod retry;
+pub(crate) mod subscription;
+pub(crate) mod topic;
+pub(crate) mod totals;

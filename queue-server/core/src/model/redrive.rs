@@ -1,0 +1,192 @@
+//! Redrives: jobs that move messages out of a queue, normally dead letters back to where they came
+//! from.
+//!
+//! ```text
+//!  start ──> Running ──ticks──> Done
+//!               │  cursor ──────────────>     the job is a row, so a new leader continues it
+//!               ├──stop──> Stopped
+//!               └──a target is missing──> Failed, if the options request it
+//! ```
+//!
+//! This module has the options and the state of a redrive, and `redrive_job` runs it. Only messages
+//! that were enqueued before the start are moved. Otherwise a message that fails again would be
+//! redriven forever.
+
+use tercet_machine::{GroupId, Tagged, TimestampMs};
+
+use crate::limits::MAX_REDRIVE_RATE;
+use crate::model::address::{BlockedReason, QueueAddress, check_group};
+use crate::model::attributes::DeadLetterCount;
+use crate::model::ids::DeliveryNumber;
+use crate::model::message::{Header, headers_fit};
+use crate::model::refusal::Refusal;
+
+/// What a redrive does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct RedriveOptions {
+    /// The target queue. If it is `None`, each message returns to the queue it came from, and a
+    /// message that was sent directly to this queue stays.
+    pub to: Option<QueueAddress>,
+    /// Which messages are moved.
+    pub filter: RedriveFilter,
+    /// Maximum number of messages to move. `None` moves all that match.
+    pub max_messages: Option<u64>,
+    /// Maximum number of messages per second, or `None` for no limit.
+    pub rate: Option<u32>,
+    /// Only count the messages that match.
+    pub is_dry_run: bool,
+    /// An optional id that the caller chooses, to make the start idempotent. Starting a redrive
+    /// with the id of a remembered one does nothing.
+    pub id: String,
+    /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
+    pub fail_if_target_missing: bool,
+}
+
+/// Which messages a redrive moves: those that match all conditions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct RedriveFilter {
+    /// The message has this header.
+    pub header: Option<Header>,
+    /// It was sent before this time.
+    pub sent_before: Option<TimestampMs>,
+    /// It was sent at this time or later.
+    pub sent_from: Option<TimestampMs>,
+    /// It became a dead letter for this reason.
+    pub reason: Option<DeadLetterCount>,
+    /// It came from the queue with this name.
+    pub origin: Option<String>,
+    /// Minimum number of failures in the queue it came from. For a message that was sent directly
+    /// to this queue, its failures here count.
+    pub min_failed: u32,
+    /// Minimum number of receives, counted in the same queue as `min_failed`.
+    pub min_received: u32,
+}
+
+/// The state of a redrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+pub enum RedriveState {
+    /// Ticks move messages.
+    Running = 1,
+    /// All messages that match were moved, or as many as requested.
+    Done = 2,
+    /// It was stopped.
+    Stopped = 3,
+    /// A target does not exist.
+    Failed = 4,
+}
+
+bilrost::empty_state_via_for_overwrite!(RedriveState);
+
+/// A redrive, and its row.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct RedriveJob {
+    /// What it does.
+    pub options: RedriveOptions,
+    /// Its state.
+    pub state: RedriveState,
+    /// When it was started.
+    pub started: TimestampMs,
+    /// When it made the last step, or ended.
+    pub changed: TimestampMs,
+    /// Visible messages of the queue at the start.
+    pub visible_at_start: u64,
+    /// Messages that were scanned.
+    pub scanned: u64,
+    /// Scanned messages that matched.
+    pub matched: u64,
+    /// Matching messages that were moved.
+    pub moved: u64,
+    /// Matching messages that their target queue does not accept. They are tried again after all
+    /// others.
+    pub blocked_messages: u64,
+    /// Why the last of them could not move.
+    pub blocked: Option<BlockedReason>,
+    /// The position in the queue at which the next step continues. All lower positions were
+    /// scanned.
+    pub(crate) cursor: u64,
+    /// When the next step is due.
+    pub(crate) next_step_at: TimestampMs,
+    /// The replication group of the queue.
+    pub(crate) home: GroupId,
+    /// The queue's next delivery number at the start. Messages in transit with a lower number were
+    /// sent by an earlier redrive.
+    pub(crate) first_delivery: DeliveryNumber,
+}
+
+impl Tagged for RedriveJob {}
+
+/// The row with the redrives before the last one, newest first.
+#[derive(Debug, bilrost::Message)]
+pub(crate) struct EarlierRedrives(pub(crate) Vec<RedriveJob>);
+
+impl Tagged for EarlierRedrives {}
+
+impl RedriveOptions {
+    /// Refuses, in this order: `HeadersOutOfRange`, `GroupOutOfRange`.
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
+        let fits = |header: &Header| headers_fit(core::slice::from_ref(header));
+        Refusal::HeadersOutOfRange.unless(self.filter.header.as_ref().is_none_or(fits))?;
+        check_group(self.to.as_ref().and_then(|address| address.group))
+    }
+
+    /// Refuses: `RateOutOfRange`.
+    pub(crate) fn check_rate(&self) -> Result<(), Refusal> {
+        let fits = self.rate.is_none_or(|rate| (1..=MAX_REDRIVE_RATE).contains(&rate));
+        Refusal::RateOutOfRange.unless(fits && self.max_messages != Some(0))
+    }
+}
+
+impl RedriveJob {
+    pub(crate) const fn new(
+        options: RedriveOptions,
+        home: GroupId,
+        first_delivery: DeliveryNumber,
+        visible_at_start: u64,
+        now: TimestampMs,
+    ) -> Self {
+        Self {
+            options,
+            state: RedriveState::Running,
+            started: now,
+            changed: now,
+            visible_at_start,
+            scanned: 0,
+            matched: 0,
+            moved: 0,
+            blocked_messages: 0,
+            blocked: None,
+            cursor: 0,
+            next_step_at: now,
+            home,
+            first_delivery,
+        }
+    }
+
+    /// When the next step is due. Returns `None` if the job has ended.
+    pub(crate) fn due(&self) -> Option<TimestampMs> {
+        (self.state == RedriveState::Running).then_some(self.next_step_at)
+    }
+
+    /// Fails the job if a target is missing and the options forbid waiting for it.
+    pub(crate) fn fail_if_target_missing(&mut self) {
+        if self.options.fail_if_target_missing && self.blocked == Some(BlockedReason::QueueMissing)
+        {
+            self.state = RedriveState::Failed;
+        }
+    }
+
+    /// Starts the scan again. It counts the remaining messages anew, so the counters go back to the
+    /// number of moved messages.
+    pub(crate) const fn restart_scan(&mut self) {
+        self.cursor = 0;
+        self.scanned = self.moved;
+        self.matched = self.moved;
+    }
+
+    /// How many messages may still be moved.
+    pub(crate) fn remaining_moves(&self) -> u64 {
+        let max =
+            self.options.max_messages.filter(|_| !self.options.is_dry_run).unwrap_or(u64::MAX);
+        max.saturating_sub(self.moved)
+    }
+}

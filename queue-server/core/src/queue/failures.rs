@@ -1,0 +1,68 @@
+//! Failed deliveries from the queue of a subscription, and when they are retried.
+
+use tercet_machine::TimestampMs;
+
+use crate::model::address::BlockedReason;
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::attributes::DeadLetterCount;
+use crate::model::queue_kind::QueueKind;
+use crate::model::subscription::DeliveryFailure;
+use crate::queue::state::Queue;
+
+impl Queue {
+    /// When the next message can be forwarded. After a failure, this is the time of the retry.
+    /// Otherwise it is the enqueue time of the oldest message, which is in the past: forwarding is
+    /// due at once, and ticks serve the queue that has waited longest first.
+    pub(crate) fn next_forward(&self) -> Option<TimestampMs> {
+        let failure = self.counters.failing;
+        let can_forward =
+            self.kind == QueueKind::Forwarded && self.has_transit_capacity(failure.is_some());
+        let oldest = self.lanes.oldest().filter(|_| can_forward)?;
+        Some(failure.map_or(oldest, |failure| failure.retry))
+    }
+
+    /// Whether a message with these attempts cannot be delivered any more.
+    pub(crate) fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
+        match self.kind {
+            QueueKind::Named => self.definition.attributes.has_exhausted_attempts(attempts),
+            QueueKind::Pushed { max_attempts } => attempts.failed >= max_attempts,
+            QueueKind::Forwarded => false,
+        }
+    }
+
+    /// Why a message with these attempts is a dead letter. Normally this is `count`, the criterion
+    /// of the dead-letter policy. A push that has used up its attempts is `Failed`, even if the
+    /// policy counts something else.
+    pub(crate) fn dead_letter_reason(
+        &self,
+        attempts: &DeliveryAttempts,
+        count: DeadLetterCount,
+    ) -> DeadLetterCount {
+        let is_pushed = matches!(self.kind, QueueKind::Pushed { .. });
+        if is_pushed && self.has_exhausted_attempts(attempts) {
+            DeadLetterCount::Failed
+        } else {
+            count
+        }
+    }
+
+    /// Records that a subscription could not deliver a message.
+    pub(crate) fn record_failure(
+        &mut self,
+        now: TimestampMs,
+        blocked: Option<BlockedReason>,
+        retry: TimestampMs,
+    ) {
+        let previous = self.counters.failing;
+        let since = previous.map_or(now, |failure| failure.since);
+        let times = previous.map_or(0, |failure| failure.times).saturating_add(1);
+        self.counters.failing = Some(DeliveryFailure { since, times, retry, blocked });
+    }
+
+    /// Records a failed push. Does nothing unless the queue belongs to a push subscription.
+    pub(crate) fn record_push_failure(&mut self, now: TimestampMs) {
+        if matches!(self.kind, QueueKind::Pushed { .. }) {
+            self.record_failure(now, None, now);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Purges a queue in two phases. The command *drops* the messages: it only marks them as deleted,
+//! by raising the floor of each lane (see `lanes` and `lane_table`). Later ticks *erase* the rows and
+//! bodies of these *stale* messages in small steps. So the command does not visit each message or
+//! lane, only the leases and half messages.
+
+use tercet_machine::{Rows, TimestampMs};
+
+use crate::delivery::leases::Lease;
+use crate::limits::{MAX_ERASED_MESSAGES, MAX_LANES_PER_STEP};
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::DeliveryNumber;
+use crate::order::lanes::lane_start;
+use crate::queue::state::Queue;
+use crate::timers::due_work::WorkOutcome;
+
+impl Queue {
+    /// Drops all visible, delayed and half messages, and the acked messages that are retained for a
+    /// rewind. A leased message is dropped when its lease ends. Returns the number of messages.
+    pub(crate) fn purge(&mut self, now: TimestampMs, rows: &mut Rows) -> u64 {
+        let visible = self.lanes.visible();
+        self.lanes.purge();
+        self.retained.drop_all();
+        self.counters.dead_letter_blocked = None;
+        self.counters.dedup_ids.purged_below = self.counters.dedup_ids.next_number;
+        let delayed = self.delays.clear();
+        if delayed > 0 {
+            self.counters.stale_delays = self.counters.stale_delays.saturating_add(delayed);
+            self.counters.delay_epoch = self.counters.delay_epoch.saturating_add(1);
+        }
+        let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
+        self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
+        // Parked leases, which no consumer holds, end now. A message in transit to another
+        // replication group is skipped here. It is dropped later if that group rejects it.
+        let parked = self.list_leases(usize::MAX, |lease| lease.is_parked && !lease.is_in_transit);
+        let dropped = dropped.saturating_add(u64::try_from(parked.len()).unwrap_or(u64::MAX));
+        for (delivery, seq) in parked {
+            self.end_lease(delivery);
+            self.drop_message(seq, now, rows);
+        }
+        self.record_event(NewEvent::of_queue(now, EventKind::Purged, 0), rows);
+        dropped
+    }
+
+    /// Erases a limited number of dropped messages. If the queue is deleted, it also erases leased
+    /// messages.
+    pub(crate) fn erase_batch(&mut self, rows: &mut Rows) -> WorkOutcome {
+        let has_stale_lanes = self.lanes.first_stale().is_some();
+        let mut stale = self.take_stale(MAX_ERASED_MESSAGES);
+        stale
+            .append(&mut self.retained.take_stale(MAX_ERASED_MESSAGES.saturating_sub(stale.len())));
+        let remaining = MAX_ERASED_MESSAGES.saturating_sub(stale.len());
+        let leased = if self.definition.is_deleted {
+            self.list_leases(remaining, |_| true)
+        } else {
+            Vec::new()
+        };
+        if !has_stale_lanes && stale.is_empty() && leased.is_empty() {
+            return WorkOutcome::NotDue;
+        }
+        for seq in stale {
+            self.take_attempts(seq, rows);
+            self.erase(seq, rows);
+        }
+        for (delivery, seq) in leased {
+            self.end_lease(delivery);
+            self.erase(seq, rows);
+        }
+        WorkOutcome::Done
+    }
+
+    /// The delivery number and position of up to `count` leases that match.
+    fn list_leases(
+        &self,
+        count: usize,
+        matches: impl Fn(&Lease) -> bool,
+    ) -> Vec<(DeliveryNumber, u64)> {
+        let leases = self.leases.iter().filter(|(_, lease)| matches(lease));
+        leases.map(|(delivery, lease)| (delivery, lease.seq)).take(count).collect()
+    }
+
+    /// Takes up to `count` messages below the floors out of the ready set, from a limited number
+    /// of lanes.
+    fn take_stale(&mut self, count: usize) -> Vec<u64> {
+        let mut seqs = Vec::new();
+        for _ in 0..MAX_LANES_PER_STEP {
+            let Some(lane) = self.lanes.first_stale().filter(|_| seqs.len() < count) else { break };
+            let span = (lane_start(lane), self.lanes.floor(lane));
+            let stale = self.index.take_ready(span, count.saturating_sub(seqs.len()));
+            self.lanes.take_stale(lane, u64::try_from(stale.len()).unwrap_or(u64::MAX));
+            seqs.extend(stale);
+        }
+        seqs
+    }
+}

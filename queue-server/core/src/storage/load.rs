@@ -1,0 +1,293 @@
+//! Rebuilds the state machine from its rows, for example when a replica starts.
+//!
+//! Loading reads no bodies and almost no rows of messages, so it is fast even with a long backlog.
+//! It reads summaries instead: two rows for each page of 4096 messages, one with the positions that
+//! are ready and one with the message ids (see `message_index`). `keys` lists all kinds of rows.
+
+use bytes::Bytes;
+use tercet_machine::{
+    DecodeError, GroupId, Key, Layout, LoadError, Reader, RowSource, StoreFailure, prefix_end,
+};
+
+use crate::delivery::half_messages::{HalfMessage, TransactionOutcome};
+use crate::delivery::leases::LeasePack;
+use crate::history::event_log::EventLog;
+use crate::history::retained::RetainedLane;
+use crate::migration::state::{IncomingMigration, OutgoingMigration};
+use crate::model::attempts::AttemptsRow;
+use crate::model::ids::{MessageId, QueueId, TopicId};
+use crate::model::queue_kind::QueueKind;
+use crate::model::redrive::{EarlierRedrives, RedriveJob};
+use crate::model::subscription::Subscription;
+use crate::model::topic::{Topic, TopicCounters, TopicDefinition};
+use crate::order::lane::QueueLane;
+use crate::order::lanes::DEFAULT_LANE;
+use crate::order::message_index::{IdsRow, RangesRow};
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::storage::keys::{self, pack_of};
+use crate::storage::packed_messages::{MessagePack, OpenPack};
+use crate::storage::rows::{CountersRow, MachineRow, QueueDefinition};
+use crate::timers::delays::DelaySpanRow;
+
+/// Errors: the store failed, or a row is damaged or was written by a newer release.
+pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
+    let mut machine = QueueMachine { row: machine_row(rows)?, ..QueueMachine::default() };
+    load_topics_and_redrives(&mut machine, rows)?;
+    load_migrations(&mut machine, rows)?;
+    load_queues(&mut machine, rows)?;
+    for_each_row(rows, keys::READY, &mut machine, |queue, page, value| {
+        let ranges = queue.index.load_ready(page, &RangesRow::from_bytes(value)?)?;
+        ranges.into_iter().try_for_each(|range| queue.lanes.load_ready(range))
+    })?;
+    for_each_row(rows, keys::IDS, &mut machine, |queue, page, value| {
+        queue.index.load_ids(page, IdsRow::from_bytes(value)?)
+    })?;
+    for_each_row(rows, keys::LEASES, &mut machine, load_leases)?;
+    for_each_row(rows, keys::ATTEMPTS, &mut machine, |queue, seq, value| {
+        queue.redeliveries.extend(queue.index.find_id(seq).map(|id| (id, seq)));
+        queue.attempts.insert(seq, AttemptsRow::from_bytes(value)?.0);
+        Ok(())
+    })?;
+    for_each_row(rows, keys::DELAYS, &mut machine, |queue, span, value| {
+        let row = DelaySpanRow::from_bytes(value)?;
+        if row.epoch == queue.counters.delay_epoch {
+            queue.delays.load(span, row.count);
+        }
+        Ok(())
+    })?;
+    load_retained(&mut machine, rows)?;
+    load_transactions_and_events(&mut machine, rows)?;
+    load_open_packs(&mut machine, rows)?;
+    for id in machine.incoming.keys() {
+        if !machine.queues.contains_key(id) {
+            return Err(LoadError::row(&keys::incoming_migration(*id), UNKNOWN_QUEUE));
+        }
+    }
+    for queue in machine.queues.values_mut() {
+        queue.lanes.finish_loading(machine.incoming.contains_key(&queue.id));
+        queue.retained.finish_loading();
+        queue.apply_group_batches();
+        queue.update_due_index(&mut machine.due_queues);
+        machine.lanes = machine.lanes.saturating_add(queue.lanes.count());
+        machine.unsettled = machine.unsettled.saturating_add(queue.unsettled());
+    }
+    Ok(machine)
+}
+
+const UNKNOWN_QUEUE: DecodeError = DecodeError::Invalid("queue of a row");
+
+fn load_leases(queue: &mut Queue, pack: u64, value: &Bytes) -> Result<(), DecodeError> {
+    for (delivery, lease) in LeasePack::from_bytes(value)?.leases(pack) {
+        if lease.is_in_transit {
+            queue.in_transit.insert(lease.seq);
+        }
+        queue.lanes.load_leased(lease.seq)?;
+        if !queue.index.load_leased(lease.seq) {
+            return Err(DecodeError::Invalid("position of a lease"));
+        }
+        queue.start_lease(delivery, lease);
+    }
+    queue.leases.load_pack(pack);
+    Ok(())
+}
+
+/// Loads, for each queue, the shared row to which its next messages are appended (see
+/// `packed_messages`).
+fn load_open_packs(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
+    let open_pack_number = |queue: &Queue| pack_of(queue.next_position(DEFAULT_LANE));
+    let keys: Vec<Key> = machine
+        .queues
+        .values()
+        .map(|queue| keys::pack(queue.id, open_pack_number(queue)))
+        .collect();
+    let values = rows.get_many(&keys)?;
+    for ((queue, key), value) in machine.queues.values_mut().zip(&keys).zip(values) {
+        if let Some(value) = value {
+            let pack =
+                MessagePack::from_bytes(&value).map_err(|error| LoadError::row(key, error))?;
+            queue.open_pack = OpenPack::load(open_pack_number(queue), pack);
+        }
+    }
+    Ok(())
+}
+
+/// The row of the state machine itself. It does not exist before the first queue.
+pub(crate) fn machine_row(rows: &dyn RowSource) -> Result<MachineRow, LoadError> {
+    let Some(value) = rows.get(&keys::machine())? else { return Ok(MachineRow::default()) };
+    MachineRow::from_bytes(&value).map_err(|error| LoadError::row(&keys::machine(), error))
+}
+
+fn load_retained(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
+    for_each_row(rows, keys::RETAINED_LANE, machine, |queue, lane, value| {
+        queue.retained.load_lane(lane, RetainedLane::from_bytes(value)?)
+    })?;
+    for_each_row(rows, keys::RETAINED, machine, |queue, page, value| {
+        for (start, end) in RangesRow::from_bytes(value)?.positions(page)? {
+            queue.retained.load((start, end))?;
+            queue.lanes.load_retained((start, end))?;
+            queue.index.count_loaded_messages(page, end.saturating_sub(start));
+        }
+        Ok(())
+    })
+}
+
+fn load_transactions_and_events(
+    machine: &mut QueueMachine,
+    rows: &dyn RowSource,
+) -> Result<(), LoadError> {
+    for_each_row(rows, keys::TRANSACTION_CHECK, machine, |queue, id, value| {
+        queue.half_messages.put(MessageId(id), HalfMessage::from_bytes(value)?);
+        Ok(())
+    })?;
+    for_each_row(rows, keys::TRANSACTION_OUTCOME, machine, |queue, number, value| {
+        queue.half_messages.load_outcome(number, TransactionOutcome::from_bytes(value)?);
+        Ok(())
+    })?;
+    scan(rows, keys::EVENT_LOG, &mut |mut key, value| {
+        queue_of(machine, &mut key)?.events = EventLog::from_bytes(value)?;
+        key.end()
+    })
+}
+
+fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
+    scan(rows, keys::DEFINITION, &mut |mut key, value| {
+        let id = QueueId::decode(&mut key)?;
+        let definition = QueueDefinition::from_bytes(value)?;
+        let is_cut_over = machine.redirect_by_id(id).is_some();
+        let is_not_open_yet = machine.incoming.get(&id).is_some_and(|migration| !migration.is_open);
+        let subscription = machine.topics.subscriptions.get(&id);
+        let kind = subscription
+            .map_or(QueueKind::Named, |subscription| subscription.attributes.queue_kind());
+        let has_name = !definition.is_deleted && !is_cut_over && !is_not_open_yet;
+        if has_name && subscription.is_none() {
+            machine.names.insert(definition.name.clone(), id);
+        }
+        let migration =
+            machine.outgoing.get(&definition.name).filter(|migration| migration.queue == id);
+        let dedup_copy_target = migration.and_then(OutgoingMigration::dedup_copy_target);
+        let queue = Queue { is_cut_over, dedup_copy_target, kind, ..Queue::new(id, definition) };
+        machine.queues.insert(id, queue);
+        key.end()
+    })?;
+    scan(rows, keys::COUNTERS, &mut |mut key, value| {
+        let queue = queue_of(machine, &mut key)?;
+        let row = CountersRow::from_bytes(value)?;
+        queue.lanes.load_counters(&row);
+        queue.retained.epoch = row.retained_epoch;
+        queue.counters = row.counters;
+        key.end()
+    })?;
+    for_each_row(rows, keys::LANE, machine, |queue, lane, value| {
+        queue.lanes.load(lane, &QueueLane::from_bytes(value)?)
+    })
+}
+
+/// Loads the migrations. Call it before `load_queues`, since a migration decides whether a name
+/// resolves to a queue.
+fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
+    scan(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
+        let migration = OutgoingMigration::from_bytes(value)?;
+        machine.outgoing.insert(migration.name.clone(), migration);
+        Ok(())
+    })?;
+    scan(rows, keys::LOCATED, &mut |key, value| {
+        machine.located.insert(read_name(key)?, GroupId::from_bytes(value)?);
+        Ok(())
+    })?;
+    scan(rows, keys::INCOMING_MIGRATION, &mut |mut key, value| {
+        let migration = IncomingMigration::from_bytes(value)?;
+        machine.incoming.insert(QueueId::decode(&mut key)?, migration);
+        key.end()
+    })
+}
+
+/// Loads topics, subscriptions and redrives. Call it before `load_queues`, which must not register
+/// the queue of a subscription under its name.
+fn load_topics_and_redrives(
+    machine: &mut QueueMachine,
+    rows: &dyn RowSource,
+) -> Result<(), LoadError> {
+    const UNKNOWN_TOPIC: DecodeError = DecodeError::Invalid("topic of a row");
+    let topics = &mut machine.topics;
+    scan(rows, keys::TOPIC, &mut |mut key, value| {
+        let id = TopicId::decode(&mut key)?;
+        let topic = Topic::new(TopicDefinition::from_bytes(value)?);
+        topics.names.insert(topic.definition.name.clone(), id);
+        topics.by_id.insert(id, topic);
+        key.end()
+    })?;
+    scan(rows, keys::TOPIC_COUNTERS, &mut |mut key, value| {
+        let topic = topics.by_id.get_mut(&TopicId::decode(&mut key)?);
+        topic.ok_or(UNKNOWN_TOPIC)?.counters = TopicCounters::from_bytes(value)?;
+        key.end()
+    })?;
+    scan(rows, keys::SUBSCRIPTION, &mut |mut key, value| {
+        let queue = QueueId::decode(&mut key)?;
+        let subscription = Subscription::from_bytes(value)?;
+        let topic = topics.by_id.get_mut(&subscription.topic).ok_or(UNKNOWN_TOPIC)?;
+        topic.subscriptions.insert(subscription.name.clone(), queue);
+        topics.subscriptions.insert(queue, subscription);
+        key.end()
+    })?;
+    let earlier = &mut machine.earlier_redrives;
+    scan(rows, keys::EARLIER_REDRIVES, &mut |mut key, value| {
+        earlier.insert(QueueId::decode(&mut key)?, EarlierRedrives::from_bytes(value)?.0);
+        key.end()
+    })?;
+    let redrives = &mut machine.redrives;
+    scan(rows, keys::REDRIVE, &mut |mut key, value| {
+        redrives.insert(QueueId::decode(&mut key)?, RedriveJob::from_bytes(value)?);
+        key.end()
+    })
+}
+
+/// Calls `load` with each row of a kind: its queue, the number in its key, and its value.
+fn for_each_row(
+    rows: &dyn RowSource,
+    kind: u8,
+    machine: &mut QueueMachine,
+    mut load: impl FnMut(&mut Queue, u64, &Bytes) -> Result<(), DecodeError>,
+) -> Result<(), LoadError> {
+    scan(rows, kind, &mut |mut key, value| {
+        let queue = queue_of(machine, &mut key)?;
+        let number = key.u64()?;
+        key.end()?;
+        load(queue, number, value)
+    })
+}
+
+fn queue_of<'a>(
+    machine: &'a mut QueueMachine,
+    key: &mut Reader,
+) -> Result<&'a mut Queue, DecodeError> {
+    machine.queues.get_mut(&QueueId::decode(key)?).ok_or(UNKNOWN_QUEUE)
+}
+
+/// Calls `load` for each row of a kind, with the rest of its key (after the first byte) and its
+/// value.
+pub(crate) fn scan(
+    rows: &dyn RowSource,
+    kind: u8,
+    load: &mut dyn FnMut(Reader, &Bytes) -> Result<(), DecodeError>,
+) -> Result<(), LoadError> {
+    let mut failure = None;
+    rows.scan(&[kind], &prefix_end(&[kind]), &mut |key, value| {
+        let mut rest = Reader::new(Bytes::copy_from_slice(key));
+        let loaded = rest.u8().and_then(|_| load(rest, &Bytes::copy_from_slice(value)));
+        failure = loaded.err().map(|error| LoadError::row(key, error));
+        failure.is_none()
+    })?;
+    failure.map_or(Ok(()), Err)
+}
+
+/// Reads the rest of a key as text.
+pub(crate) fn read_name(mut key: Reader) -> Result<String, DecodeError> {
+    let name = key.raw(key.left())?;
+    String::from_utf8(name.to_vec()).map_err(|_| DecodeError::Invalid("UTF-8"))
+}
+
+/// The failure of a read that finds a row which cannot be decoded.
+pub(crate) fn row_error(key: &[u8], error: DecodeError) -> StoreFailure {
+    StoreFailure(LoadError::row(key, error).to_string())
+}

@@ -1,0 +1,99 @@
+//! Delayed messages in memory: how many there are, and when the next of them may be due.
+//!
+//! A delay can last 400 days, and a queue can hold millions of delayed messages. So they stay
+//! on disk, and memory holds only a count for each span: a time bucket of about a second.
+//!
+//! The key of a delayed message contains an *epoch*. A purge drops all delayed messages at once by
+//! starting a new epoch and forgetting the spans. The row of a span from an old epoch is deleted
+//! when the first of its messages is erased.
+
+use std::collections::BTreeSet;
+
+use tercet_machine::{Layout, Rows, Tagged, TimestampMs};
+
+use crate::collections::packed_map::{PackedMap, narrow};
+use crate::limits::DELAY_SPAN_BITS;
+use crate::model::ids::QueueId;
+use crate::storage::keys;
+
+/// The delayed messages of one queue, counted by spans of time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DelayedCounts {
+    /// The number of messages that are due in each span.
+    spans: PackedMap<1, 1>,
+    count: u64,
+    /// The spans for which the row has to be written or deleted.
+    dirty: BTreeSet<u64>,
+}
+
+impl DelayedCounts {
+    /// Number of delayed messages.
+    pub(crate) const fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// The number of spans in memory.
+    pub(crate) const fn spans(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Lower bound of when the next message is due. It is early by less than a span.
+    pub(crate) fn next_due(&self) -> Option<TimestampMs> {
+        self.spans.first().map(|([span], _)| TimestampMs(span << DELAY_SPAN_BITS))
+    }
+
+    pub(crate) fn add(&mut self, due: TimestampMs) {
+        let span = due.0 >> DELAY_SPAN_BITS;
+        self.load(span, 1);
+        self.dirty.insert(span);
+    }
+
+    pub(crate) fn remove(&mut self, due: TimestampMs) {
+        let span = due.0 >> DELAY_SPAN_BITS;
+        self.dirty.insert(span);
+        self.count = self.count.saturating_sub(1);
+        match self.spans.get([span]) {
+            Some([count]) if count > 1 => self.spans.insert([span], [count.saturating_sub(1)]),
+            _ => self.spans.remove([span]),
+        }
+    }
+
+    /// Forgets all spans: a new epoch begins. Returns the number of messages.
+    pub(crate) fn clear(&mut self) -> u64 {
+        self.spans = PackedMap::default();
+        std::mem::take(&mut self.count)
+    }
+
+    /// Marks the span of `due` as changed after a purged message was erased, so that the outdated
+    /// row of that span is deleted or replaced.
+    pub(crate) fn mark_span_changed(&mut self, due: TimestampMs) {
+        self.dirty.insert(due.0 >> DELAY_SPAN_BITS);
+    }
+
+    /// Adds messages to the count of a span, without marking its row as changed.
+    pub(crate) fn load(&mut self, span: u64, added: u32) {
+        let count = self.spans.get([span]).map_or(0, |[count]| narrow::<u32>(count));
+        self.spans.insert([span], [count.saturating_add(added).into()]);
+        self.count = self.count.saturating_add(u64::from(added));
+    }
+
+    /// Writes the changed spans.
+    pub(crate) fn write(&mut self, queue: QueueId, epoch: u32, rows: &mut Rows) {
+        for span in std::mem::take(&mut self.dirty) {
+            let key = keys::delays(queue, span);
+            match self.spans.get([span]).map(|[count]| narrow(count)) {
+                Some(count) => rows.put(key, DelaySpanRow { epoch, count }.to_bytes()),
+                None => rows.delete(key),
+            }
+        }
+    }
+}
+
+/// How many delays end within a span. A row from an old epoch is ignored when loading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct DelaySpanRow {
+    pub(crate) epoch: u32,
+    pub(crate) count: u32,
+}
+
+impl Tagged for DelaySpanRow {}

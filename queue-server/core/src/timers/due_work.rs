@@ -1,0 +1,243 @@
+//! The items of a tick. A *tick* is the command that does all work that depends on time. The leader
+//! finds the work that is due (see `work_finder`). Each replica then checks every item again,
+//! against its state and the timestamp of the log entry.
+//!
+//! An item identifies the rows that `apply` may read, since a replica reads the rows of a batch in
+//! advance. An item does nothing if its message was acked, extended or purged meanwhile.
+//!
+//! A *position* (`seq`) locates a message in its queue, and a *lane* is an ordered list of messages
+//! within a queue (see `lanes`).
+
+use bytes::Bytes;
+use tercet_machine::{Key, TimestampMs};
+
+use crate::limits::{
+    MAX_ERASED_EVENTS, MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_REDRIVE_CANDIDATES,
+    MAX_TICK_DEDUP_WINDOWS,
+};
+use crate::migration::batch::MigrationBatch;
+use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::storage::keys;
+
+/// One item of a tick.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum DueWork {
+    /// A lease has expired, or the delay of a released message has ended.
+    #[bilrost(tag(1), message)]
+    Lease {
+        /// The queue.
+        queue: QueueId,
+        /// The delivery.
+        delivery: DeliveryNumber,
+        /// The message's position.
+        seq: u64,
+        /// Its body, if it is a dead letter for a queue in another replication group.
+        body: Option<Bytes>,
+    },
+    /// The delay of a sent message has ended, or the queue was purged.
+    #[bilrost(tag(2), message)]
+    Delay {
+        /// The queue.
+        queue: QueueId,
+        /// The queue's delay epoch when the message was sent. A purge starts a new epoch, so a
+        /// message of an older epoch was purged.
+        epoch: u32,
+        /// When the delay ends.
+        due: TimestampMs,
+        /// The message.
+        id: MessageId,
+    },
+    /// The message at `seq` and all before it in its lane have outlived the retention. The leader
+    /// also lists the first message that has not expired. That item drops nothing, and only sets
+    /// when a tick visits the lane next.
+    #[bilrost(tag(3), message)]
+    Expire {
+        /// The queue.
+        queue: QueueId,
+        /// The message's position.
+        seq: u64,
+    },
+    /// The rows and bodies of purged or expired messages can be deleted.
+    #[bilrost(tag(4), message)]
+    Erase {
+        /// The queue.
+        queue: QueueId,
+    },
+    /// The windows of deduplication ids and idempotency keys, the times for which they are
+    /// remembered, have ended. The leader also lists the first window that has not ended. That one
+    /// is not deleted, and only sets when a tick looks at the windows next.
+    #[bilrost(tag(5), message)]
+    DedupWindows {
+        /// The queue.
+        queue: QueueId,
+        /// The end and the number of each window, in order.
+        windows: Vec<(TimestampMs, u64)>,
+    },
+    /// A half message has outlived the retention, or its last transaction check was not answered.
+    #[bilrost(tag(6), message)]
+    HalfMessage {
+        /// The queue.
+        queue: QueueId,
+        /// The message.
+        id: MessageId,
+    },
+    /// As `Expire`, for acked messages that are retained for a rewind.
+    #[bilrost(tag(7), message)]
+    ExpireRetained {
+        /// The queue.
+        queue: QueueId,
+        /// The message's position.
+        seq: u64,
+    },
+    /// Erases the oldest events of a queue, which exceed the age or count limit. The range may
+    /// include the first event that is kept; its timestamp sets the next due time.
+    #[bilrost(tag(8), message)]
+    Events {
+        /// The queue.
+        queue: QueueId,
+        /// The first event that is not erased yet.
+        from: u64,
+        /// The end of the range, exclusive.
+        to: u64,
+    },
+    /// The visible message at `seq` is a dead letter because of its age.
+    #[bilrost(tag(9), message)]
+    DeadLetterByAge {
+        /// The queue.
+        queue: QueueId,
+        /// The message's position.
+        seq: u64,
+        /// Its body, if the dead-letter queue is in another replication group.
+        body: Option<Bytes>,
+    },
+    /// A message of a subscription is ready to be forwarded to the endpoint queue.
+    #[bilrost(tag(10), message)]
+    Forward {
+        /// The queue.
+        queue: QueueId,
+        /// The message's position.
+        seq: u64,
+        /// Its body, if the endpoint is in another replication group.
+        body: Option<Bytes>,
+    },
+    /// The next step of a redrive.
+    #[bilrost(tag(11), message)]
+    Redrive {
+        /// The queue that is redriven.
+        queue: QueueId,
+        /// The messages.
+        batch: RedriveBatch,
+    },
+    /// The next step of a migration to another replication group.
+    #[bilrost(tag(12), message)]
+    Migrate {
+        /// The queue that is migrated.
+        queue: QueueId,
+        /// The messages.
+        batch: MigrationBatch,
+    },
+    /// A migration to this replication group has ended, and further message groups can deliver the
+    /// messages that were sent meanwhile.
+    #[bilrost(tag(13), message)]
+    ResumeLanes {
+        /// The queue.
+        queue: QueueId,
+    },
+}
+
+tercet_machine::tagged_enum!(DueWork::Erase { queue });
+
+/// The part of a queue that one step of a redrive has scanned.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct RedriveBatch {
+    /// The position at which the scan started. It must equal the cursor of the job, or the step is
+    /// ignored.
+    pub from: u64,
+    /// The position at which the scan ended, exclusive. It is `u64::MAX` if the scan reached the
+    /// end of the queue.
+    pub to: u64,
+    /// The messages that match, in the order of positions.
+    pub candidates: Vec<RedriveCandidate>,
+}
+
+/// A message that matches the filter of a redrive.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct RedriveCandidate {
+    /// Its position.
+    pub seq: u64,
+    /// Its body, if it moves to another replication group.
+    pub body: Option<Bytes>,
+}
+
+/// The result of an item.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WorkOutcome {
+    /// Nothing changed: the item is not due, or not any more.
+    NotDue,
+    /// The item changed the state, but no message became ready.
+    Done,
+    /// A message became ready in this queue.
+    Readied(QueueId),
+}
+
+impl DueWork {
+    /// Whether a list is longer than any that a leader proposes.
+    pub(crate) const fn is_too_large(&self) -> bool {
+        match self {
+            Self::DedupWindows { windows, .. } => windows.len() > MAX_TICK_DEDUP_WINDOWS,
+            Self::Redrive { batch, .. } => batch.candidates.len() > MAX_REDRIVE_CANDIDATES,
+            Self::Migrate { batch, .. } => {
+                batch.windows.len() > MAX_MIGRATION_DEDUP_IDS
+                    || batch.messages.len() > MAX_MIGRATION_MESSAGES
+            }
+            _ => false,
+        }
+    }
+
+    /// The position of the message, if the item is about one that has a position.
+    pub(crate) const fn position(&self) -> Option<(QueueId, u64)> {
+        match self {
+            Self::Lease { queue, seq, .. }
+            | Self::Expire { queue, seq }
+            | Self::ExpireRetained { queue, seq }
+            | Self::DeadLetterByAge { queue, seq, .. }
+            | Self::Forward { queue, seq, .. } => Some((*queue, *seq)),
+            Self::Delay { .. }
+            | Self::DedupWindows { .. }
+            | Self::Erase { .. }
+            | Self::HalfMessage { .. }
+            | Self::Events { .. }
+            | Self::Redrive { .. }
+            | Self::ResumeLanes { .. }
+            | Self::Migrate { .. } => None,
+        }
+    }
+
+    /// Adds the keys to prefetch: the rows that `apply` may read for this item.
+    pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
+        match self {
+            Self::Redrive { queue, batch } => {
+                batch
+                    .candidates
+                    .iter()
+                    .for_each(|candidate| keys::prefetch_message(*queue, candidate.seq, prefetch));
+            }
+            Self::Delay { queue, epoch, due, id } => {
+                prefetch.push(keys::delayed(*queue, *epoch, *due, *id));
+            }
+            Self::DedupWindows { queue, windows } => {
+                prefetch.extend(windows.iter().map(|window| keys::dedup_window(*queue, *window)));
+            }
+            Self::Migrate { queue, batch } => batch.keys(*queue, prefetch),
+            Self::Events { queue, from, to } => {
+                let to = (*to).min(from.saturating_add(MAX_ERASED_EVENTS));
+                prefetch.extend((*from..to).map(|number| keys::event(*queue, number)));
+            }
+            _ => {
+                if let Some((queue, seq)) = self.position() {
+                    keys::prefetch_message(queue, seq, prefetch);
+                }
+            }
+        }
+    }
+}

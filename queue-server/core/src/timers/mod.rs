@@ -1,0 +1,6 @@
+//! Work that depends on time. The leader finds it, and proposes it as a tick.
+
+pub(crate) mod delays;
+pub(crate) mod due_work;
+pub(crate) mod tick;
+pub(crate) mod work_finder;

@@ -1,0 +1,119 @@
+//! Creates, changes and deletes topics, and dispatches the commands for subscriptions, publishes
+//! and redrives to their modules.
+
+use tercet_machine::{Context, Layout, Rows};
+
+use crate::commands::reply::Reply;
+use crate::commands::topic_command::TopicCommand;
+use crate::directory::command::NameKind;
+use crate::directory::name_records::ToDirectory;
+use crate::limits::MAX_TOPICS;
+use crate::model::ids::TopicId;
+use crate::model::names::is_queue_name;
+use crate::model::refusal::Refusal;
+use crate::model::topic::{Topic, TopicAttributes, TopicChanges, TopicDefinition};
+use crate::queue_machine::QueueMachine;
+use crate::storage::keys;
+
+impl QueueMachine {
+    /// Applies a command for topics or redrives.
+    pub(crate) fn apply_topic_command(
+        &mut self,
+        context: &Context,
+        command: TopicCommand,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        match command {
+            TopicCommand::Create { name, attributes, token } => {
+                self.create_topic(context, name, attributes, token, rows)
+            }
+            TopicCommand::Set { name, changes } => self.set_topic(context, &name, changes, rows),
+            TopicCommand::Delete { name } => self.delete_topic(&name, rows),
+            TopicCommand::Subscribe { topic, name, attributes } => {
+                self.subscribe(context, &topic, name, attributes, rows)
+            }
+            TopicCommand::SetSubscription { topic, name, changes } => {
+                self.set_subscription(context, &topic, &name, changes, rows)
+            }
+            TopicCommand::Unsubscribe { topic, name } => {
+                self.unsubscribe(context, &topic, &name, rows)
+            }
+            TopicCommand::Publish { topic, messages } => {
+                self.publish(context, topic, &messages, rows)
+            }
+            TopicCommand::PublishWithKey { topic, key, messages } => {
+                self.publish_with_key(context, topic, key, &messages, rows)
+            }
+            TopicCommand::Redrive { queue, options } => {
+                self.start_redrive(context, queue, options, rows)
+            }
+            TopicCommand::StopRedrive { queue, id } => self.stop_redrive(context, queue, &id, rows),
+        }
+    }
+
+    fn create_topic(
+        &mut self,
+        context: &Context,
+        name: String,
+        attributes: TopicAttributes,
+        token: u64,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        Refusal::NameInvalid.unless(is_queue_name(&name))?;
+        attributes.check()?;
+        Refusal::TopicExists.unless(self.topic_id(&name).is_none())?;
+        Refusal::TooManyTopics.unless(self.topics.by_id.len() < MAX_TOPICS)?;
+        self.check_token(token)?;
+        let id = TopicId(self.assign_id(rows).0);
+        self.topics.names.insert(name.clone(), id);
+        let definition =
+            TopicDefinition { name, attributes, created: context.now, modified: context.now };
+        let mut topic = Topic::new(definition);
+        topic.counters.skip_to(self.first_message_count(rows));
+        rows.put(keys::topic(id), topic.definition.to_bytes());
+        rows.put(keys::topic_counters(id), topic.counters.to_bytes());
+        self.topics.by_id.insert(id, topic);
+        Ok(Reply::TopicCreated { topic: id })
+    }
+
+    fn set_topic(
+        &mut self,
+        context: &Context,
+        name: &str,
+        changes: TopicChanges,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        Refusal::NameInvalid.unless(is_queue_name(name))?;
+        let id = self.topic_id(name);
+        let entry = id.and_then(|id| self.topics.by_id.get_mut(&id).map(|topic| (id, topic)));
+        // An attribute out of range takes precedence over a missing topic, so the changes are
+        // checked first, against the defaults if there is no topic.
+        let current = entry.as_ref().map(|(_, topic)| topic.definition.attributes);
+        let attributes = current.unwrap_or_default().changed(changes);
+        attributes.check()?;
+        let (id, topic) = entry.ok_or(Refusal::TopicMissing)?;
+        topic.definition.attributes = attributes;
+        topic.definition.modified = context.now;
+        rows.put(keys::topic(id), topic.definition.to_bytes());
+        let queues: Vec<_> = topic.subscriptions.values().copied().collect();
+        for queue in queues {
+            self.update_subscription_queue(context, queue, rows);
+        }
+        Ok(Reply::Done)
+    }
+
+    fn delete_topic(&mut self, name: &str, rows: &mut Rows) -> Result<Reply, Refusal> {
+        Refusal::NameInvalid.unless(is_queue_name(name))?;
+        let id = self.topic_id(name).ok_or(Refusal::TopicMissing)?;
+        let is_unused =
+            self.topics.by_id.get(&id).is_none_or(|topic| topic.subscriptions.is_empty());
+        Refusal::TopicHasSubscriptions.unless(is_unused)?;
+        self.topics.names.remove(name);
+        self.topics.by_id.remove(&id);
+        self.release_id(id.0, rows);
+        rows.delete(keys::topic(id));
+        rows.delete(keys::topic_counters(id));
+        ToDirectory::Deleted { kind: NameKind::Topic, name: name.to_owned() }.post(rows);
+        Ok(Reply::Done)
+    }
+}

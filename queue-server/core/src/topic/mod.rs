@@ -1,0 +1,6 @@
+//! The commands and queries of topics and subscriptions.
+
+pub(crate) mod admin;
+pub(crate) mod publish;
+pub(crate) mod read;
+pub(crate) mod subscribe;

@@ -1,0 +1,83 @@
+//! Forwards published messages to the queue that a subscription has as its endpoint. Each
+//! subscription buffers its messages in a queue of its own, and ticks move them from there.
+//!
+//! While the endpoint queue is missing or full, one message is retried after 1 s, 2 s, 4 s and so
+//! on. The number of retries is not limited, but messages expire with the topic's retention.
+
+use bytes::Bytes;
+use tercet_machine::{Context, Rows, TimestampMs};
+
+use crate::limits::MAX_FORWARD_RETRY_MS;
+use crate::model::address::{BlockedReason, QueueAddress};
+use crate::model::ids::QueueId;
+use crate::model::message::MessageRow;
+use crate::model::subscription::SubscriptionEndpoint;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::timers::due_work::WorkOutcome;
+use crate::transfer::local::LeavingMessage;
+use crate::transfer::remote::TransferCause;
+
+/// A visible message that may have to move to another queue.
+#[derive(Debug)]
+pub(crate) struct WaitingMessage {
+    pub(crate) seq: u64,
+    pub(crate) row: MessageRow,
+    /// The body, if the message goes to another replication group.
+    pub(crate) body: Option<Bytes>,
+}
+
+impl QueueMachine {
+    /// The queue to which messages of `queue` are forwarded. Returns `None` if they are pushed over
+    /// HTTP, or if `queue` does not belong to a subscription.
+    pub(crate) fn endpoint_queue(&self, queue: QueueId) -> Option<&QueueAddress> {
+        match &self.topics.subscriptions.get(&queue)?.attributes.endpoint {
+            SubscriptionEndpoint::Queue(address) => Some(address),
+            SubscriptionEndpoint::Http { .. } => None,
+        }
+    }
+
+    /// Moves a message from the subscription's queue `id` to the endpoint queue, if that is due.
+    pub(crate) fn forward(
+        &mut self,
+        context: &Context,
+        id: QueueId,
+        message: WaitingMessage,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let WaitingMessage { seq, row, body } = message;
+        let (Some(address), Some(queue)) = (self.endpoint_queue(id), self.live_queue(id)) else {
+            return WorkOutcome::NotDue;
+        };
+        let is_due = queue.next_forward().is_some_and(|due| due <= context.now);
+        let is_expired =
+            row.enqueued.plus(queue.definition.attributes.retention_ms()) <= context.now;
+        if !is_due || is_expired || !queue.is_visible(seq) {
+            return WorkOutcome::NotDue;
+        }
+        match self.route(&address.target(), &row, body.as_ref(), rows) {
+            Ok(None) => WorkOutcome::NotDue,
+            Ok(Some(route)) => {
+                let cause = TransferCause::Forward;
+                let message = LeavingMessage { queue: id, seq, lease: None, row, cause };
+                self.transfer(context, message, route, rows)
+            }
+            Err(blocked) => {
+                self.change_queue(id, |queue| queue.record_forward_failure(context.now, blocked));
+                WorkOutcome::Done
+            }
+        }
+    }
+}
+
+impl Queue {
+    /// Records that the endpoint did not accept a message, and doubles the time until the next
+    /// attempt.
+    pub(crate) fn record_forward_failure(&mut self, now: TimestampMs, blocked: BlockedReason) {
+        let earlier_failures = self.counters.failing.map_or(0, |failure| failure.times);
+        let wait_ms = 1_000_u64
+            .saturating_mul(2_u64.saturating_pow(earlier_failures))
+            .min(MAX_FORWARD_RETRY_MS);
+        self.record_failure(now, Some(blocked), now.plus(wait_ms));
+    }
+}

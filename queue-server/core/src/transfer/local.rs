@@ -1,0 +1,224 @@
+//! Transfers a message from one queue to another. Dead letters, forwarding and redrives all use
+//! this.
+//!
+//! ```text
+//!  route(target) ──> Local      the row moves within this log entry; id and body stay the same
+//!               ├──> Remote     row and body go through the outbox, see `transfer::remote`
+//!               ├──> Err        the target is missing or full: the message stays
+//!               └──> None       a remote transfer, but the command does not contain the body
+//! ```
+//!
+//! `apply` reads no bodies, so the leader reads the body for a remote transfer and puts it into the
+//! tick.
+
+use bytes::Bytes;
+use tercet_machine::{Context, Destination, GroupId, Layout, OutboxStream, Rows, TimestampMs};
+
+use crate::commands::outbox_record::{OutboxRecord, TransferRecord};
+use crate::directory::name_records::ToDirectory;
+use crate::model::address::{BlockedReason, TransferTarget};
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::{DeliveryNumber, QueueId};
+use crate::model::message::MessageRow;
+use crate::model::names::stored_name;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::timers::due_work::WorkOutcome;
+use crate::transfer::remote::{TransferCause, TransferSource};
+
+/// How a message reaches its target.
+#[derive(Debug)]
+pub(crate) enum TransferRoute {
+    Local(QueueId),
+    Remote {
+        to: Destination,
+        /// The id of the queue in its group, or 0 to look it up by name.
+        id: QueueId,
+        name: String,
+        body: Bytes,
+    },
+}
+
+/// A message that leaves its queue.
+#[derive(Debug)]
+pub(crate) struct LeavingMessage {
+    pub(crate) queue: QueueId,
+    pub(crate) seq: u64,
+    /// The lease that ends with the transfer, and the attempts so far. It is `None` if the message
+    /// is visible.
+    pub(crate) lease: Option<(DeliveryNumber, DeliveryAttempts)>,
+    /// The row for the target.
+    pub(crate) row: MessageRow,
+    pub(crate) cause: TransferCause,
+}
+
+/// The outbox stream for records about the queue `name`. Records of one stream are delivered in
+/// order, and streams do not delay each other. The number of streams is limited, so queues share
+/// one if their names have the same hash.
+///
+/// Source: FNV-1a (Fowler, Noll, Vo), 32 bits, folded to 16.
+pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
+    const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const FNV_PRIME: u32 = 0x0100_0193;
+    let hash = stored_name(name)
+        .bytes()
+        .fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
+    let [a, b, c, d] = hash.to_be_bytes();
+    OutboxStream(u16::from_be_bytes([a ^ c, b ^ d]))
+}
+
+impl QueueMachine {
+    /// The queue of this group that a target refers to.
+    fn local_queue(&self, target: &TransferTarget) -> Option<QueueId> {
+        // A later queue may have the same id.
+        let by_id = self.live_queue(target.id).filter(|queue| queue.definition.name == target.name);
+        by_id.map(|queue| queue.id).or_else(|| self.queue_id(target.name))
+    }
+
+    /// The local queue that a target refers to, if it accepts a message now. If there is none, the
+    /// directory is asked for it, so that a later attempt can find it in another group.
+    fn accepting_queue(
+        &self,
+        target: &TransferTarget,
+        row: &MessageRow,
+        rows: &mut Rows,
+    ) -> Result<QueueId, BlockedReason> {
+        let Some(id) = self.local_queue(target) else {
+            ToDirectory::Locate { name: stored_name(target.name).to_owned() }.post(rows);
+            return Err(BlockedReason::QueueMissing);
+        };
+        let queue = self.live_queue(id).ok_or(BlockedReason::QueueMissing)?;
+        let has_capacity = queue.count() < queue.definition.attributes.max_messages
+            && queue.has_lane_for(row, self.free_lanes());
+        if has_capacity { Ok(id) } else { Err(BlockedReason::QueueFull) }
+    }
+
+    /// The target, or the group in which its queue is now.
+    fn follow_redirect<'a>(&self, target: TransferTarget<'a>) -> TransferTarget<'a> {
+        if target.group.is_some() || self.local_queue(&target).is_some() {
+            return target;
+        }
+        self.next_hop(target.name).map_or(target, |group| TransferTarget {
+            group: Some(group),
+            id: QueueId::default(),
+            ..target
+        })
+    }
+
+    pub(crate) fn is_remote(&self, target: TransferTarget) -> bool {
+        self.follow_redirect(target).group.is_some()
+    }
+
+    /// How a message reaches its target now. Returns `Ok(None)` if the target is in another
+    /// replication group and `body` is missing or has the wrong size.
+    pub(crate) fn route(
+        &self,
+        target: &TransferTarget,
+        row: &MessageRow,
+        body: Option<&Bytes>,
+        rows: &mut Rows,
+    ) -> Result<Option<TransferRoute>, BlockedReason> {
+        let target = &self.follow_redirect(*target);
+        let Some(group) = target.group else {
+            return self.accepting_queue(target, row, rows).map(TransferRoute::Local).map(Some);
+        };
+        let has_expected_size = |body: &&Bytes| u32::try_from(body.len()) == Ok(row.body_bytes);
+        let to = Destination { group, stream: outbox_stream(target.name) };
+        Ok(body.filter(has_expected_size).map(|body| TransferRoute::Remote {
+            to,
+            id: target.id,
+            name: target.name.to_owned(),
+            body: body.clone(),
+        }))
+    }
+
+    /// Moves a message along the route that [`Self::route`] returned.
+    pub(crate) fn transfer(
+        &mut self,
+        context: &Context,
+        message: LeavingMessage,
+        route: TransferRoute,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let LeavingMessage { queue, seq, lease, row, cause } = message;
+        match route {
+            TransferRoute::Local(target) => {
+                self.change_queue(queue, |queue| {
+                    match lease {
+                        Some((delivery, _)) => queue.end_lease(delivery),
+                        None => queue.withdraw(seq, rows),
+                    }
+                    queue.count_transfer(context.now, row.id, cause, target, rows);
+                    queue.remove_without_body(seq, rows);
+                });
+                self.add_transferred(context.now, queue, target, row, rows);
+                WorkOutcome::Readied(target)
+            }
+            TransferRoute::Remote { to, id, name, body } => {
+                let begin =
+                    |queue: &mut Queue| queue.begin_transfer(seq, lease, row.enqueued, rows);
+                let Some(delivery) = self.change_queue(queue, begin).flatten() else {
+                    return WorkOutcome::NotDue;
+                };
+                let source = TransferSource { group: context.group, queue, delivery, cause };
+                let record = TransferRecord { source, id, name, row, body };
+                rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
+                WorkOutcome::Done
+            }
+        }
+    }
+
+    /// Appends a transferred message to `target`. `source` is the queue that it left, or 0 if it
+    /// came from another replication group.
+    fn add_transferred(
+        &mut self,
+        now: TimestampMs,
+        source: QueueId,
+        target: QueueId,
+        row: MessageRow,
+        rows: &mut Rows,
+    ) {
+        self.change_queue(target, |queue| {
+            let id = row.id;
+            let seq = queue.append(&MessageRow { enqueued: now, ..row }, rows);
+            queue.counters.totals.arrived = queue.counters.totals.arrived.saturating_add(1);
+            let event = NewEvent::new(now, id, EventKind::Arrived, seq).with_other(source);
+            queue.record_event(event, rows);
+        });
+    }
+
+    /// Accepts or rejects a message from another replication group, and answers the sender.
+    pub(crate) fn handle_transfer(
+        &mut self,
+        context: &Context,
+        from: GroupId,
+        record: TransferRecord,
+        rows: &mut Rows,
+    ) {
+        let target = TransferTarget { group: None, id: record.id, name: &record.name };
+        let local = self.local_queue(&target);
+        if let Some(group) = self.next_hop(&record.name).filter(|_| local.is_none()) {
+            let to = Destination { group, stream: outbox_stream(&record.name) };
+            // The id is not valid in the other replication group.
+            let record = TransferRecord { id: QueueId::default(), ..record };
+            rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
+            return;
+        }
+        let admission = match (local, self.incoming_queue_id(&record.name)) {
+            (Some(id), _) if self.accepts_from_migration_source(from, id, &record.row) => Ok(id),
+            (None, Some(id)) if self.accepts_before_opening(from, id, &record.row) => Ok(id),
+            (None, Some(_)) => Err(BlockedReason::QueueFull),
+            _ => self.accepting_queue(&target, &record.row, rows),
+        };
+        let TransferRecord { source, name, row, body, .. } = record;
+        match admission {
+            Ok(id) => {
+                rows.keep_body(row.id.body(), body);
+                self.add_transferred(context.now, QueueId::default(), id, row, rows);
+                self.accept_transfer(context, &name, source, rows);
+            }
+            Err(blocked) => self.reject_transfer(context, &name, source, blocked, body, rows),
+        }
+    }
+}

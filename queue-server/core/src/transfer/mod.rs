@@ -1,0 +1,7 @@
+//! Messages that move to another queue: dead letters, copies of a subscription, and redrives.
+
+pub(crate) mod dead_letter;
+pub(crate) mod forward;
+pub(crate) mod local;
+pub(crate) mod redrive_job;
+pub(crate) mod remote;

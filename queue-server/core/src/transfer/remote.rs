@@ -1,0 +1,263 @@
+//! Transfers to queues of other replication groups. A *transfer* moves one message to another queue
+//! (see `transfer`). To another group it goes as an outbox record, and it is *in transit* until
+//! that group has accepted or rejected it. Meanwhile a lease without a consumer keeps it invisible.
+//!
+//! ```text
+//!  visible or leased ──sent──> in transit ──accepted──> removed from the source queue
+//!                                  └────────rejected──> stays in the source queue, is retried
+//! ```
+//!
+//! The message keeps its position until the other replication group has answered. So its queue
+//! still counts it, can record why it was rejected, and can retry it under the policy that is
+//! current then. The body is stored in one group at a time; it travels with the record and comes
+//! back with a rejection.
+//!
+//! While the target rejects dead letters or forwarded messages, only one is sent at a time. A
+//! redrive pauses after a rejection instead.
+
+use bytes::Bytes;
+use tercet_machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
+
+use crate::commands::outbox_record::OutboxRecord;
+use crate::delivery::leases::Lease;
+use crate::limits::{MAX_ACCEPTED_PER_RECORD, MAX_IN_TRANSIT};
+use crate::model::address::BlockedReason;
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::attributes::DeadLetterCount;
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+use crate::transfer::local::outbox_stream;
+
+/// Why a message moves to another queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum TransferCause {
+    #[bilrost(1)]
+    DeadLetter(DeadLetterCount),
+    #[bilrost(tag(2), message)]
+    Forward,
+    #[bilrost(tag(3), message)]
+    Redrive,
+}
+
+tercet_machine::tagged_enum!(TransferCause::Forward);
+
+/// The source queue and lease of a message in transit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct TransferSource {
+    pub(crate) group: GroupId,
+    pub(crate) queue: QueueId,
+    /// The lease that holds the message in the source queue.
+    pub(crate) delivery: DeliveryNumber,
+    pub(crate) cause: TransferCause,
+}
+
+impl QueueMachine {
+    /// Answers that a message for the queue `name` was accepted.
+    pub(crate) fn accept_transfer(
+        &mut self,
+        context: &Context,
+        name: &str,
+        source: TransferSource,
+        rows: &mut Rows,
+    ) {
+        if source.group == context.group {
+            return self.finish_transfer(context, source, rows);
+        }
+        let to = Destination { group: source.group, stream: outbox_stream(name) };
+        // Consecutive acceptances are batched into one outbox record.
+        if let Some(last_record) = rows.last_post(to)
+            && let Ok(OutboxRecord::Accepted(mut sources)) = OutboxRecord::from_bytes(last_record)
+            && sources.len() < MAX_ACCEPTED_PER_RECORD
+        {
+            sources.push(source);
+            *last_record = OutboxRecord::Accepted(sources).to_bytes();
+            return;
+        }
+        rows.post(to, OutboxRecord::Accepted(vec![source]).to_bytes());
+    }
+
+    /// Answers that a message for the queue `name` was rejected, and sends its body back.
+    pub(crate) fn reject_transfer(
+        &mut self,
+        context: &Context,
+        name: &str,
+        source: TransferSource,
+        reason: BlockedReason,
+        body: Bytes,
+        rows: &mut Rows,
+    ) {
+        if source.group == context.group {
+            return self.undo_transfer(context, source, reason, body, rows);
+        }
+        let to = Destination { group: source.group, stream: outbox_stream(name) };
+        rows.post(to, OutboxRecord::Rejected { source, reason, body }.to_bytes());
+    }
+
+    /// Removes a message that another replication group has accepted. Does nothing if the message
+    /// is no longer in transit, because it has expired or was erased with its queue.
+    pub(crate) fn finish_transfer(
+        &mut self,
+        context: &Context,
+        source: TransferSource,
+        rows: &mut Rows,
+    ) {
+        self.change_queue(source.queue, |queue| queue.finish_transfer(context, source, rows));
+        self.forget_if_erased(source.queue, rows);
+    }
+
+    /// Takes back a message that another replication group has rejected.
+    pub(crate) fn undo_transfer(
+        &mut self,
+        context: &Context,
+        source: TransferSource,
+        reason: BlockedReason,
+        body: Bytes,
+        rows: &mut Rows,
+    ) {
+        let returned = self.change_queue(source.queue, |queue| {
+            queue.undo_transfer(context.now, source, reason, body, rows)
+        });
+        if let Some(seq) = returned.flatten()
+            && source.cause == TransferCause::Redrive
+        {
+            self.resume_redrive(context.now, source, seq, reason, rows);
+        }
+    }
+
+    /// Whether a dead letter of `queue` may be sent to another replication group now. A queue that
+    /// is being migrated sends none, since the migration waits for the messages in transit.
+    pub(crate) fn can_transfer_from(&self, queue: &Queue) -> bool {
+        queue.has_transit_capacity(queue.counters.dead_letter_blocked.is_some())
+            && !self.is_migrating_away(queue.id)
+    }
+}
+
+impl Queue {
+    /// Whether the limit on messages in transit is reached.
+    pub(crate) fn is_transit_full(&self) -> bool {
+        self.in_transit.len() >= MAX_IN_TRANSIT
+    }
+
+    /// Whether one more message may be sent to another replication group. While the target rejects
+    /// messages (`is_rejecting`), only one may be in transit.
+    pub(crate) fn has_transit_capacity(&self, is_rejecting: bool) -> bool {
+        if is_rejecting { self.in_transit.is_empty() } else { !self.is_transit_full() }
+    }
+
+    /// Puts the message at `seq` in transit. `lease` is its current delivery with its attempts, or
+    /// `None` if the message is visible. Returns the delivery number of the lease that holds it in
+    /// transit, or `None` if all delivery numbers are used up.
+    pub(crate) fn begin_transfer(
+        &mut self,
+        seq: u64,
+        lease: Option<(DeliveryNumber, DeliveryAttempts)>,
+        enqueued: TimestampMs,
+        rows: &mut Rows,
+    ) -> Option<DeliveryNumber> {
+        let (delivery, attempts) = match lease {
+            Some(lease) => lease,
+            None => {
+                let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
+                self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
+                let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
+                assert!(seqs == [seq], "only a visible message is sent to another group");
+                self.lanes.lease_without_delivery(seq);
+                (delivery, self.take_attempts(seq, rows))
+            }
+        };
+        let deadline = enqueued.plus(self.definition.attributes.retention_ms());
+        let lease =
+            Lease { seq, deadline, attempts, length_ms: 0, is_parked: true, is_in_transit: true };
+        self.start_lease(delivery, lease);
+        rows.drop_body(self.index.id(seq).body());
+        self.in_transit.insert(seq);
+        Some(delivery)
+    }
+
+    fn transit_lease(&self, source: TransferSource) -> Option<Lease> {
+        self.leases.get(source.delivery).copied().filter(|lease| lease.is_in_transit)
+    }
+
+    fn finish_transfer(&mut self, context: &Context, source: TransferSource, rows: &mut Rows) {
+        let Some(lease) = self.transit_lease(source) else { return };
+        let id = self.index.id(lease.seq);
+        self.end_lease(source.delivery);
+        self.count_transfer(context.now, id, source.cause, QueueId::default(), rows);
+        self.erase(lease.seq, rows);
+    }
+
+    /// Takes back a rejected message. Returns its position, if it is still in the queue.
+    fn undo_transfer(
+        &mut self,
+        now: TimestampMs,
+        source: TransferSource,
+        reason: BlockedReason,
+        body: Bytes,
+        rows: &mut Rows,
+    ) -> Option<u64> {
+        let lease = self.transit_lease(source).filter(|_| !self.definition.is_deleted)?;
+        let seq = lease.seq;
+        let id = self.index.id(seq);
+        self.in_transit.remove(&seq);
+        rows.keep_body(id.body(), body);
+        let retry_at = self.dead_letter_retry_at(now);
+        match source.cause {
+            TransferCause::DeadLetter(_) => {
+                self.record_dead_letter_blocked(now, reason);
+                self.record_event(
+                    NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0),
+                    rows,
+                );
+                if self.has_exhausted_attempts(&lease.attempts) {
+                    let lease = Lease { deadline: retry_at, is_in_transit: false, ..lease };
+                    self.leases.put(source.delivery, lease);
+                    return Some(seq);
+                }
+                self.counters.age_retry_at = retry_at;
+            }
+            // All messages that were in transit at the first rejection come back, too. Together
+            // they count as one failure.
+            TransferCause::Forward
+                if self.counters.failing.is_none_or(|failure| failure.retry <= now) =>
+            {
+                self.record_forward_failure(now, reason);
+            }
+            TransferCause::Forward | TransferCause::Redrive => {}
+        }
+        self.end_lease(source.delivery);
+        self.make_visible(seq, lease.attempts, None, now, rows);
+        Some(seq)
+    }
+
+    /// Counts a message that was transferred. `target` is the queue that it moved to, or 0 if that
+    /// is in another replication group.
+    pub(crate) fn count_transfer(
+        &mut self,
+        now: TimestampMs,
+        id: MessageId,
+        cause: TransferCause,
+        target: QueueId,
+        rows: &mut Rows,
+    ) {
+        let totals = &mut self.counters.totals;
+        match cause {
+            TransferCause::DeadLetter(reason) => {
+                totals.dead_lettered = totals.dead_lettered.saturating_add(1);
+                self.counters.dead_letter_blocked = None;
+                let event = NewEvent::new(now, id, EventKind::DeadLettered, reason as u64);
+                self.record_event(event.with_other(target), rows);
+            }
+            TransferCause::Forward => {
+                totals.forwarded = totals.forwarded.saturating_add(1);
+                self.counters.failing = None;
+            }
+            TransferCause::Redrive => {
+                totals.redriven = totals.redriven.saturating_add(1);
+                let event = NewEvent::new(now, id, EventKind::Redriven, 0);
+                self.record_event(event.with_other(target), rows);
+            }
+        }
+    }
+}

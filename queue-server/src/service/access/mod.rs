@@ -1,0 +1,8 @@
+//! Who calls, what the caller may do, and the record of it.
+
+pub(super) mod api_keys;
+pub(super) mod audit_log;
+pub(super) mod caller;
+pub(super) mod key_ring;
+pub(super) mod permissions;
+pub(super) mod rate_limits;

@@ -1,0 +1,662 @@
+//! Runs each call at the leader of the Raft group that holds its queue or topic. Any other node
+//! forwards the request to that leader.
+//!
+//! ```text
+//!  at_leader(request) ──> route ──> is this node the leader? ─┬─ yes ─> run_at_leader
+//!                           ^                                 └─ no ──> forward
+//!                           └── retry if the leader has changed or the queue has migrated
+//! ```
+//!
+//! Nodes authenticate each other by their certificates. The forwarding node has already authorized
+//! the caller, and the request id identifies the caller to the group.
+//!
+//! A forwarded call is given up as soon as another leader is known. Its answer is then *lost*: the
+//! old leader may have applied it.
+//!
+//! Invariant: after a lost answer only a repeatable call is sent again, only to the same group, and
+//! any failure of it has an unknown outcome.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tercet_machine::{GroupId, RequestId};
+use tercet_proto::Message;
+use tercet_proto::admin::v1::*;
+use tercet_proto::outcome::{Outcome, failure_of, outcome_of, status_of};
+use tercet_proto::queue::v1::{self as wire, *};
+use tercet_proto::traces;
+use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
+use tercet_replica::{Applied, ForwardedCallHandler, Group, Leader, TransportError};
+use tokio::time::{Instant, sleep};
+use tracing::Instrument as _;
+
+use crate::service::calls::table::run_forwarded;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::{QueueService, ServiceState};
+
+/// How long a call waits for a leader.
+pub(in crate::service) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The first and the longest pause between attempts.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// The timeout of a forwarded call, in addition to its own wait.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
+const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(100);
+/// A rewind takes several commands if the queue has very many lanes (its sub-queues by priority,
+/// tenant and message group).
+pub(in crate::service) const REWIND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A membership change takes two log entries, and the leader must first contact the new member.
+pub(in crate::service) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// A request that runs at the leader of a group.
+pub(crate) trait LeaderCall: Message + Default + Clone {
+    type Reply: Message + Default;
+
+    const NAME: &'static str;
+
+    fn request_id(&self) -> Option<wire::RequestId> {
+        None
+    }
+
+    /// How long the request may block at the leader, as in a long poll.
+    fn wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Takes the time that an attempt has `waited` off the wait of the next one.
+    fn shorten_wait(&mut self, _waited: Duration) {}
+
+    /// Whether a call without a request id may be sent again although it may have been applied.
+    fn is_idempotent(&self) -> bool {
+        false
+    }
+
+    fn run_at_leader(
+        self,
+        service: &QueueService,
+        group: &Group<QueueMachine>,
+    ) -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
+}
+
+/// A request about one queue or topic.
+pub(crate) trait NamedCall: LeaderCall {
+    fn target(&self) -> (NameKind, &str);
+}
+
+impl QueueService {
+    /// Runs a call at the leader of the group that its queue or topic is in.
+    pub(in crate::service) async fn at_leader<C: NamedCall>(
+        &self,
+        mut call: C,
+    ) -> ServiceResult<C::Reply> {
+        let mut retries = Retries::new();
+        let mut group = self.group_of(&call).await?;
+        loop {
+            let began = Instant::now();
+            let mut failure = match self.attempt(&group, &call).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
+            };
+            if failure.error.is_missing() {
+                failure.error = self.confirm_missing(group.id(), &call, failure.error).await;
+            }
+            let migrated_to =
+                if let ServiceError::Migrated { group } = failure.error { group } else { None };
+            let is_misrouted = is_misrouted(&failure.error, call.request_id());
+            let pause = retries.next_pause(failure, is_misrouted, &mut call, began)?;
+            back_off(&group, pause).await;
+            if !retries.is_in_doubt {
+                group = match migrated_to {
+                    Some(group) => self.router().group(GroupId(group))?,
+                    None => self.group_of(&call).await?,
+                };
+            }
+        }
+    }
+
+    /// Runs a call at the leader of this group.
+    pub(in crate::service) async fn in_group<C: LeaderCall>(
+        &self,
+        group: GroupId,
+        call: &C,
+    ) -> ServiceResult<C::Reply> {
+        let (group, mut call) = (self.router().group(group)?, call.clone());
+        let mut retries = Retries::new();
+        loop {
+            let began = Instant::now();
+            let failure = match self.attempt(&group, &call).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
+            };
+            let pause = retries.next_pause(failure, false, &mut call, began)?;
+            back_off(&group, pause).await;
+        }
+    }
+
+    /// Runs a call once, at the last known leader of a group. Unlike [`Self::in_group`], it does
+    /// not retry.
+    pub(in crate::service) async fn at_leader_of<C: LeaderCall>(
+        &self,
+        group: &Group<QueueMachine>,
+        call: &C,
+    ) -> ServiceResult<C::Reply> {
+        self.attempt(group, call).await.map_err(|failure| failure.error)
+    }
+
+    async fn attempt<C: LeaderCall>(
+        &self,
+        group: &Group<QueueMachine>,
+        call: &C,
+    ) -> Result<C::Reply, FailedAttempt> {
+        if group.is_leader() {
+            let answer = call.clone().run_at_leader(self, group).boxed().await;
+            return answer.map_err(|error| FailedAttempt::answered(error, !group.is_leader()));
+        }
+        let no_leader = || FailedAttempt::answered(ServiceError::NotLeader { leader: None }, false);
+        let leader = group.leader().ok_or_else(no_leader)?;
+        let forwarded = ForwardedCall {
+            name: C::NAME.to_owned(),
+            group: group.id().0,
+            request: call.encode_to_vec().into(),
+            traceparent: traces::traceparent().unwrap_or_default(),
+        };
+        let answer = self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).boxed();
+        match group.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).boxed().await {
+            Some(Ok(answer)) => answer.map_err(|error| {
+                let is_deposed = group.leader().is_none_or(|now| now.node != leader.node);
+                FailedAttempt::answered(error, is_deposed)
+            }),
+            Some(Err(broken)) => Err(FailedAttempt::lost(broken)),
+            None => Err(FailedAttempt::lost("the leader changed before it replied")),
+        }
+    }
+
+    /// The group for a call. If the queue has migrated, a retry still goes to the group of its
+    /// request id, because only that group has the result of the earlier attempt.
+    async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
+        let (kind, name) = call.target();
+        let request_group = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
+            let group = self.node().group(GroupId(id.group))?;
+            // A node without a replica cannot check for a migration. The group's leader does.
+            let has_migrated =
+                group.with_machine(|machine| machine.migrated_queue_id(name).is_some());
+            has_migrated.unwrap_or(true).then_some(group)
+        });
+        match request_group {
+            Some(group) => Ok(group),
+            None => Ok(self.router().resolve(kind, name).await?.group),
+        }
+    }
+
+    /// The fast path for clients that connect to leaders directly. Returns the call's group if this
+    /// node leads it, and fails with `NotLeader` otherwise. Returns `None` if the call needs the
+    /// usual routing, for example because its queue is partitioned.
+    pub(in crate::service) fn locally_led_group<C: NamedCall>(
+        &self,
+        call: &C,
+    ) -> ServiceResult<Option<Group<QueueMachine>>> {
+        let (kind, name) = call.target();
+        let Some(route) = self.router().resolve_locally(kind, name)? else { return Ok(None) };
+        if route.partitions > 1 {
+            return Ok(None);
+        }
+        let is_group_of_request = call.request_id().is_none_or(|id| id.group == route.group.id().0);
+        if !is_group_of_request {
+            // The call is routed to the group of its request id.
+            return Ok(None);
+        }
+        if route.group.is_leader() {
+            Ok(Some(route.group))
+        } else {
+            Err(route.group.leader().into())
+        }
+    }
+
+    /// Sends a call to a node and waits for its answer. Fails if the answer is lost.
+    async fn forward<R: Message + Default>(
+        &self,
+        to: &Leader,
+        call: &ForwardedCall,
+        time_limit: Duration,
+    ) -> Result<ServiceResult<R>, TransportError> {
+        let call = call.encode_to_vec().into();
+        let decode = |answer: Bytes| {
+            let reply = ForwardedReply::decode(answer).map_err(ServiceError::unknown)?;
+            if let Some(error) = reply.error() {
+                return Err(error);
+            }
+            R::decode(reply.reply).map_err(ServiceError::unknown)
+        };
+        match self.node().replica().forward_call(to, call, time_limit).await {
+            Err(TransportError::Unreachable { .. }) => {
+                Ok(Err(ServiceError::NotLeader { leader: None }))
+            }
+            answer => answer.map(decode),
+        }
+    }
+
+    /// Fetches the status of another node. Fails if that node does not respond in time.
+    pub(crate) async fn status_of(
+        &self,
+        node: &Leader,
+        time_limit: Duration,
+    ) -> ServiceResult<StatusReply> {
+        let call = ForwardedCall { name: NODE_STATUS.to_owned(), ..ForwardedCall::default() };
+        self.forward(node, &call, time_limit).await.map_err(ServiceError::unknown)?
+    }
+}
+
+/// Whether a call was not applied and should be retried elsewhere. The state machine's refusal
+/// `QueueMigrated` is retried only for a call without a request id. A caller with a request id gets
+/// the refusal, because it needs a session in the new group.
+fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
+    match error {
+        ServiceError::NotLeader { .. } | ServiceError::Migrated { .. } => true,
+        ServiceError::Refused { number, .. } => {
+            *number == Refusal::QueueMigrated.number() && request.is_none()
+        }
+        _ => false,
+    }
+}
+
+/// An attempt that has no reply.
+struct FailedAttempt {
+    error: ServiceError,
+    /// The outcome is unknown because the leader or the connection to it was lost.
+    is_lost: bool,
+}
+
+impl FailedAttempt {
+    const fn answered(error: ServiceError, is_deposed: bool) -> Self {
+        let is_lost = is_deposed && matches!(error, ServiceError::Unknown { .. });
+        Self { error, is_lost }
+    }
+
+    fn lost(reason: impl std::fmt::Display) -> Self {
+        Self { error: ServiceError::unknown(reason), is_lost: true }
+    }
+}
+
+/// Decides whether and when a call is sent again.
+struct Retries {
+    until: Instant,
+    pause: Duration,
+    /// Whether an earlier attempt may have been applied.
+    is_in_doubt: bool,
+}
+
+impl Retries {
+    fn new() -> Self {
+        Self { until: Instant::now() + LEADER_TIMEOUT, pause: MIN_PAUSE, is_in_doubt: false }
+    }
+
+    /// Returns the pause before the next attempt, or the error with which the call ends. The failed
+    /// attempt `began` at that time. If it `is_misrouted`, the next may go to another group.
+    fn next_pause(
+        &mut self,
+        FailedAttempt { error, is_lost }: FailedAttempt,
+        is_misrouted: bool,
+        call: &mut impl LeaderCall,
+        began: Instant,
+    ) -> ServiceResult<Duration> {
+        let may_retry = if is_lost {
+            call.request_id().is_some() || call.is_idempotent()
+        } else {
+            matches!(error, ServiceError::NotLeader { .. }) || (is_misrouted && !self.is_in_doubt)
+        };
+        self.is_in_doubt |= is_lost;
+        // The wait of a long poll is no wait for a leader.
+        let waited = began.elapsed().min(call.wait());
+        self.until += waited;
+        call.shorten_wait(waited);
+        let pause = self.pause;
+        self.pause = MAX_PAUSE.min(pause * 2);
+        if may_retry && Instant::now() + pause < self.until {
+            return Ok(pause);
+        }
+        Err(match error {
+            ServiceError::Refused { text, .. } if self.is_in_doubt => {
+                ServiceError::unknown(format!("an answer was lost, and then: {text}"))
+            }
+            error if self.is_in_doubt => error.after_change(),
+            error => error,
+        })
+    }
+}
+
+/// Starts a new lookup of the group's leader and sleeps for `pause`.
+async fn back_off(group: &Group<QueueMachine>, pause: Duration) {
+    group.refresh_leader();
+    sleep(pause).await;
+}
+
+/// Converts a request id to the state machine's form. Fails if the id belongs to another group.
+pub(in crate::service) fn request_id(
+    request: Option<wire::RequestId>,
+    group: GroupId,
+) -> ServiceResult<RequestId> {
+    match request.filter(|id| id.session != 0) {
+        None => Ok(RequestId::NONE),
+        Some(id) if id.group != group.0 => Err(ServiceError::other_group(group.0)),
+        Some(wire::RequestId { session, sequence, owner, digest, .. }) => {
+            Ok(RequestId { session, sequence, owner, digest })
+        }
+    }
+}
+
+/// Proposes a command to a group that this node leads. A refusal of the state machine becomes an
+/// error.
+pub(in crate::service) async fn propose(
+    group: &Group<QueueMachine>,
+    request: RequestId,
+    command: &Command,
+) -> ServiceResult<Applied<Reply>> {
+    check_refusal(group.propose(request, command).await?)
+}
+
+/// Turns a refusal by the state machine into an error.
+pub(in crate::service) fn check_refusal(applied: Applied<Reply>) -> ServiceResult<Applied<Reply>> {
+    match applied.reply {
+        Reply::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(applied),
+    }
+}
+
+/// As [`propose`], for commands with an empty reply.
+pub(in crate::service) async fn propose_change(
+    group: &Group<QueueMachine>,
+    request: RequestId,
+    command: &Command,
+) -> ServiceResult<()> {
+    match propose(group, request, command).await?.reply {
+        Reply::Done => Ok(()),
+        other => Err(other.into()),
+    }
+}
+
+impl QueueService {
+    /// Looks up a queue's id in a group that this node leads, and converts the call's request id to
+    /// the state machine's form.
+    ///
+    /// Refuses: `QueueNotFound`, after a linearizable read.
+    pub(in crate::service) async fn resolve_ids(
+        &self,
+        group: &Group<QueueMachine>,
+        name: &str,
+        request: Option<wire::RequestId>,
+    ) -> ServiceResult<(QueueId, RequestId)> {
+        let request = request_id(request, group.id())?;
+        let find = |machine: &QueueMachine| {
+            let migrated_id =
+                || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
+            machine.queue_id(name).or_else(migrated_id)
+        };
+        if let Some(queue) = group.with_machine(find)? {
+            return Ok((queue, request));
+        }
+        // A new leader may not have applied the creation of the queue yet.
+        match group.read(|view| find(view.machine)).await? {
+            Some(queue) => Ok((queue, request)),
+            None => Err(self.missing_queue_error(group, name, request).await),
+        }
+    }
+
+    /// The error for a queue that is not in this group: it has moved or does not exist.
+    pub(in crate::service) async fn missing_queue_error(
+        &self,
+        group: &Group<QueueMachine>,
+        name: &str,
+        request: RequestId,
+    ) -> ServiceError {
+        let migration = group.with_machine(|machine| {
+            (machine.migrated_to(name), machine.incoming_queue_id(name).is_some())
+        });
+        match migration {
+            Err(error) => return error.into(),
+            Ok((Some(to), _)) => return ServiceError::Migrated { group: Some(to.0) },
+            Ok((None, true)) => return ServiceError::Migrated { group: None },
+            Ok((None, false)) => {}
+        }
+        match self.router().resolve_fresh(NameKind::Queue, name).await {
+            Ok(route) if route.group.id() == group.id() => ServiceRefusal::QueueNotFound.into(),
+            Ok(route) => moved_to(route.group.id(), request != RequestId::NONE),
+            Err(error) => error,
+        }
+    }
+
+    /// Returns `missing`, the refusal of a call by `group`, unless the route was stale: the name
+    /// was freed, and belongs to another group now.
+    pub(in crate::service) async fn confirm_missing(
+        &self,
+        group: GroupId,
+        call: &impl NamedCall,
+        missing: ServiceError,
+    ) -> ServiceError {
+        let (kind, name) = call.target();
+        match self.router().resolve_fresh(kind, name).await {
+            Ok(route) if route.group.id() != group => {
+                moved_to(route.group.id(), call.request_id().is_some())
+            }
+            Err(error) if !error.is_missing() => error,
+            Ok(_) | Err(_) => missing,
+        }
+    }
+}
+
+/// The error for a call that belongs in `group`. A call with a request id needs a new id there.
+fn moved_to(group: GroupId, has_request_id: bool) -> ServiceError {
+    if has_request_id {
+        ServiceError::other_group(group.0)
+    } else {
+        ServiceError::Migrated { group: Some(group.0) }
+    }
+}
+
+/// The only forwarded call that is for a node and not for a group.
+pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
+
+/// A request that is forwarded to the leader.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct ForwardedCall {
+    /// Name of the request's type.
+    #[prost(string, tag = "1")]
+    pub(in crate::service) name: String,
+    #[prost(uint32, tag = "2")]
+    group: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    request: Bytes,
+    /// The W3C trace context. It is empty if the call is not traced.
+    #[prost(string, tag = "4")]
+    traceparent: String,
+}
+
+/// The reply to a forwarded request, or its error.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ForwardedReply {
+    #[prost(bytes = "bytes", tag = "1")]
+    reply: Bytes,
+    #[prost(message, optional, tag = "2")]
+    failure: Option<Failure>,
+    #[prost(bool, tag = "3")]
+    is_not_leader: bool,
+    #[prost(bool, tag = "4")]
+    has_migrated: bool,
+    #[prost(uint32, optional, tag = "5")]
+    migrated_to: Option<u32>,
+}
+
+impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
+    fn from(result: ServiceResult<Vec<u8>>) -> Self {
+        let error = match result {
+            Ok(reply) => return Self { reply: reply.into(), ..Self::default() },
+            Err(error) => error,
+        };
+        let migrated_to = if let ServiceError::Migrated { group } = error { group } else { None };
+        Self {
+            is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
+            has_migrated: matches!(error, ServiceError::Migrated { .. }),
+            migrated_to,
+            failure: Some(failure_of(&error.into())),
+            ..Self::default()
+        }
+    }
+}
+
+impl ForwardedReply {
+    fn error(&self) -> Option<ServiceError> {
+        let status = status_of(self.failure.as_ref()?);
+        let text = status.message().to_owned();
+        Some(match outcome_of(&status) {
+            Outcome::NotApplied(hint) if self.is_not_leader => {
+                ServiceError::NotLeader { leader: hint.leader }
+            }
+            Outcome::NotApplied(_) if self.has_migrated => {
+                ServiceError::Migrated { group: self.migrated_to }
+            }
+            Outcome::Refused { number } => ServiceError::Refused { number, text },
+            Outcome::NotApplied(hint) => ServiceError::NotApplied { text, hint },
+            Outcome::Unknown(hint) => ServiceError::Unknown { text, hint },
+        })
+    }
+}
+
+pub(in crate::service) async fn decode_and_run<C: LeaderCall>(
+    service: &QueueService,
+    call: &ForwardedCall,
+) -> ServiceResult<Vec<u8>> {
+    let request = C::decode(call.request.clone()).map_err(ServiceError::not_applied)?;
+    let group = service.router().group(GroupId(call.group))?;
+    if !group.is_leader() {
+        return Err(group.leader().into());
+    }
+    Ok(request.run_at_leader(service, &group).boxed().await?.encode_to_vec())
+}
+
+/// Runs the calls that other nodes forward to this one. A call is cancelled when its caller is
+/// gone.
+pub(crate) struct ForwardedCalls(Weak<ServiceState>);
+
+impl ForwardedCalls {
+    pub(crate) fn new(service: &QueueService) -> Self {
+        Self(std::sync::Arc::downgrade(&service.0))
+    }
+
+    async fn reply(&self, call: Bytes) -> ServiceResult<Vec<u8>> {
+        let stopping = || ServiceError::not_applied("the node is stopping");
+        let service = QueueService(self.0.upgrade().ok_or_else(stopping)?);
+        let _in_flight = service.node().shutdown().track();
+        let call = ForwardedCall::decode(call).map_err(ServiceError::not_applied)?;
+        let traceparent = Some(call.traceparent.as_str());
+        let span = tercet_proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
+        run_forwarded(&service, &call).instrument(span).await
+    }
+}
+
+impl ForwardedCallHandler for ForwardedCalls {
+    fn run(&self, call: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(
+            async move { Ok(ForwardedReply::from(self.reply(call).await).encode_to_vec().into()) },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::outcome::Hint;
+
+    use super::*;
+
+    #[test]
+    fn the_answer_of_a_leader_reaches_the_caller_unchanged() {
+        let hint = Hint { group: Some(3), ..Hint::default() };
+        let leader = Some("b:1".to_owned());
+        for error in [
+            ServiceError::from(Refusal::QueueFull),
+            ServiceRefusal::QueueNotFound.into(),
+            ServiceError::NotLeader { leader },
+            ServiceError::NotLeader { leader: None },
+            ServiceError::Migrated { group: None },
+            ServiceError::Migrated { group: Some(2) },
+            ServiceError::NotApplied { text: "busy".to_owned(), hint },
+            ServiceError::unknown("no answer"),
+        ] {
+            let bytes = ForwardedReply::from(Err(error.clone())).encode_to_vec();
+            let reply = ForwardedReply::decode(&bytes[..]).expect("the reply decodes");
+            assert_eq!(reply.error(), Some(error));
+        }
+    }
+
+    /// Whether the call is sent again after a lost answer.
+    fn is_repeated(mut call: impl LeaderCall) -> bool {
+        let lost = FailedAttempt::lost("no answer");
+        let next = Retries::new().next_pause(lost, false, &mut call, Instant::now());
+        next.inspect_err(|error| assert!(matches!(error.outcome(), Outcome::Unknown(_)))).is_ok()
+    }
+
+    #[test]
+    fn only_a_call_that_cannot_be_applied_twice_is_repeated_after_a_lost_answer() {
+        let request = Some(wire::RequestId { session: 1, ..wire::RequestId::default() });
+        let idempotency_key = "key".to_owned();
+        assert!(is_repeated(SendRequest { request, ..SendRequest::default() }));
+        assert!(is_repeated(SendRequest { idempotency_key, ..SendRequest::default() }));
+        assert!(is_repeated(GetQueueRequest::default()));
+        assert!(!is_repeated(SendRequest::default()));
+        assert!(!is_repeated(PublishRequest::default()));
+        assert!(!is_repeated(PurgeQueueRequest::default()));
+        assert!(!is_repeated(AckRequest::default()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_lost_answer_each_failure_has_an_unknown_outcome() {
+        for error in [
+            ServiceError::from(Refusal::QueueFull),
+            ServiceError::from(Refusal::QueueMigrated),
+            ServiceError::Migrated { group: Some(2) },
+            ServiceError::not_applied("busy"),
+            ServiceError::NotLeader { leader: None },
+        ] {
+            let mut call = SendRequest { idempotency_key: "key".to_owned(), ..Default::default() };
+            let (mut retries, mut failure) = (Retries::new(), FailedAttempt::lost("no answer"));
+            let last = loop {
+                let is_misrouted = is_misrouted(&failure.error, None);
+                match retries.next_pause(failure, is_misrouted, &mut call, Instant::now()) {
+                    Ok(pause) => sleep(pause).await,
+                    Err(last) => break last,
+                }
+                failure = FailedAttempt::answered(error.clone(), false);
+            };
+            assert!(matches!(last.outcome(), Outcome::Unknown(_)), "{error}: {last:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_poll_continues_at_a_new_leader_for_the_rest_of_its_wait() {
+        let mut call = ReceiveRequest { wait_ms: Some(20_000), ..ReceiveRequest::default() };
+        let mut retries = Retries::new();
+        for left_ms in [12_000, 4_000] {
+            let began = Instant::now();
+            sleep(Duration::from_secs(8)).await;
+            let next = retries.next_pause(FailedAttempt::lost("deposed"), false, &mut call, began);
+            assert_eq!((next.is_ok(), call.wait_ms), (true, Some(left_ms)));
+        }
+    }
+
+    #[test]
+    fn a_request_that_may_have_been_applied_is_not_sent_again() {
+        let request = Some(wire::RequestId { session: 1, ..wire::RequestId::default() });
+        // The error, and whether a call is sent again without and with a request id.
+        for (error, expected) in [
+            (ServiceError::unknown("no answer"), [false, false]),
+            (ServiceError::from(Refusal::QueueFull), [false, false]),
+            (ServiceError::from(Refusal::QueueMigrated), [true, false]),
+            (ServiceError::NotLeader { leader: None }, [true, true]),
+            (ServiceError::Migrated { group: None }, [true, true]),
+        ] {
+            assert_eq!([None, request].map(|id| is_misrouted(&error, id)), expected, "{error}");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The operations of the service. Most are implemented by the table of calls.
+
+use std::time::Instant;
+
+use futures::FutureExt as _;
+use futures::stream::BoxStream;
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::*;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, Permission};
+
+use crate::service::access::permissions::{RequiredPermission, ServiceRequest};
+use crate::service::calls::forwarding::NamedCall;
+use crate::service::error::ServiceResult;
+use crate::service::{Caller, QueueService};
+
+/// A request that any protocol may make with [`QueueService::call`].
+pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
+    type Reply: Send;
+
+    fn run(self, service: &QueueService)
+    -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
+
+    /// The subject of the audit entry, for calls where only the reply names it.
+    fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
+        let _ = reply;
+        None
+    }
+
+    /// Removes the parts of a reply that need more permissions than the request.
+    fn redact(reply: Self::Reply, caller: &Caller) -> Self::Reply {
+        let _ = caller;
+        reply
+    }
+}
+
+impl ServiceOperation for BackupRequest {
+    type Reply = BoxStream<'static, ServiceResult<BackupPart>>;
+
+    async fn run(self, service: &QueueService) -> ServiceResult<Self::Reply> {
+        service.backup(self).await
+    }
+}
+
+/// The server generates the id, so the audit entry takes it from the reply.
+impl ServiceOperation for CreateKeyRequest {
+    type Reply = CreateKeyReply;
+
+    async fn run(self, service: &QueueService) -> ServiceResult<CreateKeyReply> {
+        service.create_key(self).await
+    }
+
+    fn audit_subject_from_reply(reply: &CreateKeyReply) -> Option<String> {
+        Some(format!("key {}", reply.id))
+    }
+}
+
+/// Any key pair may read the status, but the blocked messages name queues and topics.
+impl ServiceOperation for StatusRequest {
+    type Reply = StatusReply;
+
+    async fn run(self, service: &QueueService) -> ServiceResult<StatusReply> {
+        Ok(service.status())
+    }
+
+    fn redact(mut reply: StatusReply, caller: &Caller) -> StatusReply {
+        if caller.authorize(&RequiredPermission::one(Permission::Manage, "")).is_err() {
+            reply.blocked.clear();
+        }
+        reply
+    }
+}
+
+impl QueueService {
+    /// As [`Self::call`], for clients that connect to the leaders of queues directly: a call to
+    /// another node fails with `NotLeader` and the address of the leader. Calls about partitioned
+    /// queues are forwarded.
+    pub(crate) async fn call_leader<O>(
+        &self,
+        caller: &Caller,
+        mut operation: O,
+    ) -> ServiceResult<<O as ServiceOperation>::Reply>
+    where
+        O: ServiceOperation + NamedCall<Reply = <O as ServiceOperation>::Reply>,
+    {
+        let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
+        let admitted = Self::admit(caller, &mut operation);
+        let result = match admitted.and_then(|()| self.locally_led_group(&operation)) {
+            Ok(Some(group)) => operation.run_at_leader(self, &group).boxed().await,
+            Ok(None) => operation.run(self).boxed().await,
+            Err(error) => Err(error),
+        };
+        self.request_durations().record(caller, <O as ServiceRequest>::NAME, started, &result);
+        result
+    }
+
+    /// Fails with `QueueNotFound` unless the queue exists. Checks no permission.
+    pub(crate) async fn check_queue_exists(&self, queue: &str) -> ServiceResult<()> {
+        self.queue_attributes(queue).await.map(drop)
+    }
+
+    /// Like [`Self::check_queue_exists`], for a topic.
+    pub(crate) async fn check_topic_exists(&self, topic: &str) -> ServiceResult<()> {
+        self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
+    }
+
+    /// Fails with `NotLeader` unless this node leads the queue's group. A partitioned queue always
+    /// passes, because calls about it are forwarded.
+    pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
+        let route = self.router().resolve(NameKind::Queue, queue).await?;
+        let is_served_here = route.partitions > 1 || route.group.is_leader();
+        if is_served_here { Ok(()) } else { Err(route.group.leader().into()) }
+    }
+
+    /// Opens a session for the caller in a Raft group. The group uses the session to recognise
+    /// retried requests. Any key suffices, because a session gives no access to a queue.
+    ///
+    /// Errors: `NotLeader`.
+    pub(crate) async fn open_session(
+        &self,
+        caller: &Caller,
+        OpenSessionRequest { group }: OpenSessionRequest,
+    ) -> ServiceResult<OpenSessionReply> {
+        let (id, owner) = (GroupId(group), caller.session_owner());
+        let session = if id == GroupId::DIRECTORY {
+            self.router().directory()?.open_session(owner).await
+        } else {
+            self.router().group(id)?.open_session(owner).await
+        };
+        Ok(OpenSessionReply { session: session?, group })
+    }
+}

@@ -1,0 +1,221 @@
+//! The router: which group a queue or topic is in, and into how many partitions a queue is divided.
+//!
+//! The directory is the Raft group that maps names to groups. Every node has a copy of it, so
+//! routing is a local lookup. The directory is updated last when a queue migrates; until then the
+//! old group redirects to the new one. A name that was freed may be assigned to another group, so
+//! only a fresh lookup can show that a queue does not exist.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_machine::{GroupId, RequestId};
+use tercet_queue_core::{
+    AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind,
+    QueueLocation, QueueMachine, SetPartitions, partition_name,
+};
+use tercet_replica::Group;
+
+use crate::node::Node;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+
+/// Timeout of a linearizable read of the directory, or of a write to it.
+pub(in crate::service) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most redirects that one lookup follows.
+const MAX_REDIRECTS: usize = 8;
+
+/// Where the calls about a queue or topic go.
+#[derive(Clone)]
+pub(in crate::service) struct Route {
+    pub(in crate::service) group: Group<QueueMachine>,
+    /// Grows with each migration of the queue.
+    pub(in crate::service) epoch: u64,
+    /// The number of partitions. It is 1 for an ordinary queue, a single partition or a topic.
+    pub(in crate::service) partitions: u32,
+}
+
+pub(in crate::service) struct Router(Arc<Node>);
+
+impl Router {
+    pub(in crate::service) const fn new(node: Arc<Node>) -> Self {
+        Self(node)
+    }
+
+    pub(in crate::service) const fn node(&self) -> &Arc<Node> {
+        &self.0
+    }
+
+    /// Looks up a name in the local directory. A name that is missing there is looked up again with
+    /// a linearizable read. Refuses: `QueueNotFound`.
+    pub(in crate::service) async fn resolve(
+        &self,
+        kind: NameKind,
+        name: &str,
+    ) -> ServiceResult<Route> {
+        match self.resolve_locally(kind, name)? {
+            Some(route) => Ok(route),
+            None => self.resolve_fresh(kind, name).await,
+        }
+    }
+
+    /// Looks up a name in this node's replica of the directory, which may be stale.
+    pub(in crate::service) fn resolve_locally(
+        &self,
+        kind: NameKind,
+        name: &str,
+    ) -> ServiceResult<Option<Route>> {
+        let entry = self.directory()?.with_machine(|directory| find(directory, kind, name));
+        let entry = entry.map_err(ServiceError::not_applied)?;
+        entry.map(|entry| self.route(kind, name, entry)).transpose()
+    }
+
+    /// As [`Self::resolve`], with a linearizable read.
+    pub(in crate::service) async fn resolve_fresh(
+        &self,
+        kind: NameKind,
+        name: &str,
+    ) -> ServiceResult<Route> {
+        let directory = self.directory()?;
+        let entry = directory
+            .read_via_leader(DIRECTORY_TIMEOUT, |view| find(view.machine, kind, name))
+            .await;
+        match entry.map_err(ServiceError::not_applied)? {
+            Some(entry) => self.route(kind, name, entry),
+            None if kind == NameKind::Topic => Err(ServiceError::topic_not_found()),
+            None => Err(ServiceRefusal::QueueNotFound.into()),
+        }
+    }
+
+    /// Turns a directory entry into a route, following the redirects of migrated queues.
+    fn route(
+        &self,
+        kind: NameKind,
+        name: &str,
+        (mut location, partitions): (QueueLocation, u32),
+    ) -> ServiceResult<Route> {
+        for _ in 0..MAX_REDIRECTS {
+            let group = self.group(location.group)?;
+            // A migration with an earlier epoch is that of an earlier queue with this name.
+            let redirect = group.with_machine(|machine| {
+                let epoch = machine.outgoing_migration(name)?.epoch;
+                let next = QueueLocation {
+                    group: machine.migrated_to(name)?,
+                    epoch: epoch.saturating_add(1),
+                };
+                (kind == NameKind::Queue && epoch >= location.epoch).then_some(next)
+            });
+            match redirect.ok().flatten() {
+                Some(next) => location = next,
+                None => return Ok(Route { group, epoch: location.epoch, partitions }),
+            }
+        }
+        Err(ServiceError::Migrated { group: None })
+    }
+
+    /// Refuses: `GroupNotFound`. Fails with `NotLeader` if the group exists but this node is
+    /// starting and has not opened it yet.
+    pub(in crate::service) fn group(&self, group: GroupId) -> ServiceResult<Group<QueueMachine>> {
+        self.0.group(group).ok_or_else(|| {
+            if self.0.group_ids().contains(&group) {
+                ServiceError::NotLeader { leader: None }
+            } else {
+                ServiceRefusal::GroupNotFound.into()
+            }
+        })
+    }
+
+    pub(in crate::service) fn directory(&self) -> ServiceResult<&Group<DirectoryMachine>> {
+        self.0.directory().ok_or_else(|| ServiceError::not_applied("the node is starting"))
+    }
+
+    /// Assigns a group to a new queue or topic, or returns the group that the name already has.
+    /// If `colocate_with` names a queue, the group of that queue is preferred.
+    pub(in crate::service) async fn place(
+        &self,
+        kind: NameKind,
+        name: &str,
+        colocate_with: &str,
+    ) -> ServiceResult<Assignment> {
+        let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
+        self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), colocate_with }).await
+    }
+
+    /// Assigns a partition to a group with the fewest other partitions. `others` has the group of
+    /// each other partition.
+    pub(in crate::service) async fn place_partition(
+        &self,
+        queue: &str,
+        partition: u32,
+        others: &[GroupId],
+    ) -> ServiceResult<Assignment> {
+        let partitions_in = |group: &GroupId| others.iter().filter(|other| *other == group).count();
+        let mut groups = self.0.group_ids();
+        let fewest = groups.iter().map(partitions_in).min().unwrap_or(0);
+        groups.retain(|group| partitions_in(group) == fewest);
+        let name = partition_name(queue, partition);
+        let colocate_with = String::new();
+        self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
+    }
+
+    async fn assign(&self, command: AssignLocation) -> ServiceResult<Assignment> {
+        match self.propose(DirectoryCommand::AssignLocation(command)).await? {
+            DirectoryReply::Location(assignment) => Ok(assignment?),
+            other => Err(unexpected_reply(&other)),
+        }
+    }
+
+    /// The number of partitions that a queue may have, including those of an interrupted call. Call
+    /// it after [`Self::resolve_fresh`].
+    pub(in crate::service) fn assigned_partitions(&self, queue: &str) -> ServiceResult<u32> {
+        Ok(self.directory()?.with_machine(|directory| directory.assigned_partitions(queue))?)
+    }
+
+    /// Sets the number of partitions of a queue. Pass 0 when the queue was deleted.
+    pub(in crate::service) async fn set_partitions(
+        &self,
+        queue: &str,
+        partitions: u32,
+    ) -> ServiceResult<()> {
+        let change = SetPartitions { name: queue.to_owned(), partitions };
+        match self.propose(DirectoryCommand::SetPartitions(change)).await? {
+            DirectoryReply::Partitions(_) => Ok(()),
+            DirectoryReply::Location(Err(refusal)) => Err(refusal.into()),
+            other => Err(unexpected_reply(&other)),
+        }
+    }
+
+    /// Proposes a change to the directory. It needs no request id: a repeat does nothing, or is
+    /// refused.
+    pub(in crate::service) async fn propose(
+        &self,
+        command: DirectoryCommand,
+    ) -> ServiceResult<DirectoryReply> {
+        let directory = self.directory()?;
+        Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?.reply)
+    }
+}
+
+/// The location of a name, and its number of partitions.
+fn find(directory: &DirectoryMachine, kind: NameKind, name: &str) -> Option<(QueueLocation, u32)> {
+    let partitions = if kind == NameKind::Queue { directory.partitions(name) } else { 1 };
+    directory.location_of(kind, name).map(|location| (location, partitions))
+}
+
+/// The error for a directory reply that does not match its command, which is a bug.
+pub(in crate::service) fn unexpected_reply(reply: &DirectoryReply) -> ServiceError {
+    tracing::error!(?reply, "the directory returned an unexpected reply");
+    ServiceError::unknown("the directory returned an unexpected reply")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_starting_node_refuses_only_groups_that_do_not_exist() {
+        let (node, _) = TestNode::starting();
+        let error = |group| node.service.router().group(GroupId(group)).err();
+        assert_eq!(error(1), Some(ServiceError::NotLeader { leader: None }));
+        assert_eq!(error(2), Some(ServiceRefusal::GroupNotFound.into()));
+    }
+}

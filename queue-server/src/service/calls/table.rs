@@ -1,0 +1,360 @@
+//! Every call of the queue server, in one table.
+//!
+//! ```text
+//!  rpc(Request) -> Reply [in Stream] [by entry] {   the method in the .proto file
+//!      needs(..)     the permission, the audit entry and the request id; see `requests!`
+//!      run(method)   the method that runs on the node that was called; see `operations!`
+//!      leader(..)    the method that runs on the leader; see `leader_calls!`
+//!  }
+//! ```
+//! `entry` is the method of `GrpcServices` that passes the rpc on, by default `call`. With
+//! `call_leader` a follower redirects the client, which saves a hop for each message. A call without
+//! `needs` or `run` implements that trait by hand, in `permissions` or `operations`.
+
+use std::time::Duration;
+
+use tercet_proto::Message as _;
+use tercet_proto::admin::v1::*;
+use tercet_proto::queue::v1::{self as wire, *};
+use tercet_proto::traces::TRACEPARENT;
+use tercet_queue_core::Permission::{Manage, Receive, Send};
+use tercet_queue_core::{NameKind, QueueMachine};
+use tercet_replica::Group;
+
+use super::forwarding::{
+    ForwardedCall, LEADER_TIMEOUT, LeaderCall, MEMBER_CHANGE_TIMEOUT, NODE_STATUS, NamedCall,
+    REWIND_TIMEOUT, decode_and_run,
+};
+use super::macros::{implement_calls, leader_calls, operations, permission, requests, subject};
+use super::operations::ServiceOperation;
+use super::request_ids::{contents, set_owner};
+use crate::service::access::permissions::{
+    ALL, RequiredPermission, ServiceRequest, dead_letter_queue,
+};
+use crate::service::convert::target_queues;
+use crate::service::messages::receive::{FindReceiveRequest, ReturnMessagesRequest};
+use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
+use crate::service::queues::partitions::IsRepeatRequest;
+use crate::service::topics::FencedCreateTopic;
+use crate::service::{QueueService, ServiceError, ServiceResult};
+
+/// Passes the table to the macro `$consumer`.
+#[rustfmt::skip]
+macro_rules! calls { ($consumer:ident) => { $consumer! {
+    Queue {
+        locate(LocateRequest) -> LocateReply {
+            run(locate)
+        }
+        create_queue(CreateQueueRequest) -> CreateQueueReply {
+            needs(Manage on queue and Send to dead_letter_queue of attributes, audit, id all)
+            run(create_queue)
+        }
+        list_queues(ListQueuesRequest) -> ListQueuesReply {
+            needs(Manage on)
+            run(list_queues)
+            leader(list_queues_in, idempotent |_| true)
+        }
+        get_queue(GetQueueRequest) -> GetQueueReply {
+            needs(Manage on queue)
+            run(get_queue)
+            leader(get_queue_in on Queue queue, idempotent |_| true)
+        }
+        set_queue_attributes(SetQueueAttributesRequest) -> SetQueueAttributesReply {
+            needs(Manage on queue and Send to dead_letter_queue of attributes, audit, id all)
+            run(set_queue_attributes)
+            leader(set_queue_in on Queue queue, id request)
+        }
+        delete_queue(DeleteQueueRequest) -> DeleteQueueReply {
+            needs(Manage on queue, audit, id all)
+            run(delete_queue)
+            leader(delete_queue_in on Queue queue, id request)
+        }
+        purge_queue(PurgeQueueRequest) -> PurgeQueueReply {
+            needs(Manage on queue, audit, id all)
+            run(purge_queue)
+            leader(purge_queue_in on Queue queue, id request)
+        }
+        peek(PeekRequest) -> PeekReply {
+            needs(Manage on queue)
+            run(peek)
+        }
+        confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply {
+            needs(Send on queue, id all)
+            run(confirm_half)
+            leader(confirm_half_in on Queue queue, id request)
+        }
+        take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply {
+            needs(Send on queue, id all_but_wait)
+            run(take_transaction_checks)
+            leader(take_transaction_checks_in on Queue queue, id request, wait |call| {
+                Duration::from_millis(call.wait_ms.into())
+            }, shorten |call, waited_ms| call.wait_ms = call.wait_ms.saturating_sub(waited_ms))
+        }
+        send(SendRequest) -> SendReply by call_leader {
+            needs(Send on queue, id messages)
+            run(send)
+            leader(send_in on Queue queue, id request, idempotent |call| !call.idempotency_key.is_empty())
+        }
+        ack(AckRequest) -> AckReply by call_leader {
+            needs(Receive on queue, id all)
+            run(ack)
+            leader(ack_in on Queue queue, id request)
+        }
+        extend(ExtendRequest) -> ExtendReply by call_leader {
+            needs(Receive on queue, id all)
+            run(extend)
+            leader(extend_in on Queue queue, id request)
+        }
+        release(ReleaseRequest) -> ReleaseReply by call_leader {
+            needs(Receive on queue, id all)
+            run(release)
+            leader(release_in on Queue queue, id request)
+        }
+        settle(SettleRequest) -> SettleReply by call_leader {
+            needs(Receive on queue, id all)
+            run(settle)
+            leader(settle_in on Queue queue, id request)
+        }
+        open_session(OpenSessionRequest) -> OpenSessionReply by session_call {}
+        receive(ReceiveRequest) -> ReceiveReply by long_call {
+            needs(Receive on queue, id all_but_wait)
+            run(receive)
+            leader(receive_in on Queue queue, id request, wait |call| {
+                // The queue's default wait has the same upper limit.
+                Duration::from_millis(call.wait_ms.unwrap_or(tercet_proto::limits::MAX_WAIT_MS).into())
+            }, shorten |call, waited_ms| {
+                // Only the leader knows the default wait. A poll that has used much of it waits no more.
+                let has_waited = Duration::from_millis(waited_ms.into()) > LEADER_TIMEOUT;
+                let left_ms = call.wait_ms.map(|wait_ms| wait_ms.saturating_sub(waited_ms));
+                call.wait_ms = left_ms.or(has_waited.then_some(0));
+            }, idempotent |_| {
+                // A receive without a key is a new one. Nobody gets the messages of the lost answer; they
+                // become visible when their leases end, as they do if the client polls again.
+                true
+            })
+        }
+        consume(Streaming<ConsumeRequest>) -> ConsumeReply in ConsumeStream by consume_stream {}
+        exchange(Streaming<ExchangeRequest>) -> ExchangeReply in ExchangeStream by exchange_stream {}
+    }
+
+    Topics {
+        create_topic(CreateTopicRequest) -> CreateTopicReply {
+            needs(Manage on topic, audit, id all)
+            run(create_topic)
+        }
+        list_topics(ListTopicsRequest) -> ListTopicsReply {
+            needs(Manage on)
+            run(list_topics)
+            leader(list_topics_in, idempotent |_| true)
+        }
+        get_topic(GetTopicRequest) -> GetTopicReply {
+            needs(Manage on topic)
+            run(at_leader)
+            leader(get_topic_in on Topic topic, idempotent |_| true)
+        }
+        set_topic_attributes(SetTopicAttributesRequest) -> SetTopicAttributesReply {
+            needs(Manage on topic, audit, id all)
+            run(at_leader)
+            leader(set_topic_in on Topic topic, id request)
+        }
+        delete_topic(DeleteTopicRequest) -> DeleteTopicReply {
+            needs(Manage on topic, audit, id all)
+            run(at_leader)
+            leader(delete_topic_in on Topic topic, id request)
+        }
+        subscribe(SubscribeRequest) -> SubscribeReply {
+            needs(Manage on topic and Send to target_queues of subscription, audit "{} of {}" name topic,
+                id all)
+            run(at_leader)
+            leader(subscribe_in on Topic topic, id request)
+        }
+        list_subscriptions(ListSubscriptionsRequest) -> ListSubscriptionsReply {
+            needs(Manage on topic)
+            run(at_leader)
+            leader(list_subscriptions_in on Topic topic, idempotent |_| true)
+        }
+        get_subscription(GetSubscriptionRequest) -> GetSubscriptionReply {
+            needs(Manage on topic)
+            run(at_leader)
+            leader(get_subscription_in on Topic topic, idempotent |_| true)
+        }
+        set_subscription(SetSubscriptionRequest) -> SetSubscriptionReply {
+            needs(Manage on topic and Send to target_queues of subscription, audit "{} of {}" name topic,
+                id all)
+            run(at_leader)
+            leader(set_subscription_in on Topic topic, id request)
+        }
+        unsubscribe(UnsubscribeRequest) -> UnsubscribeReply {
+            needs(Manage on topic, audit "{} of {}" name topic, id all)
+            run(at_leader)
+            leader(unsubscribe_in on Topic topic, id request)
+        }
+        publish(PublishRequest) -> PublishReply by call_leader {
+            needs(Send on topic, id messages)
+            run(at_leader)
+            leader(publish_in on Topic topic, id request, idempotent |call| !call.idempotency_key.is_empty())
+        }
+    }
+
+    History {
+        search(SearchRequest) -> SearchReply {
+            needs(Manage on queue)
+            run(search)
+            leader(search_in on Queue queue, idempotent |_| true)
+        }
+        explain(ExplainRequest) -> ExplainReply {
+            needs(Manage on queue)
+            run(explain)
+            leader(explain_in on Queue queue, idempotent |_| true)
+        }
+        list_events(ListEventsRequest) -> ListEventsReply {
+            needs(Manage on queue)
+            run(list_events)
+            leader(list_events_in on Queue queue, idempotent |_| true)
+        }
+        rewind(RewindRequest) -> RewindReply {
+            needs(Manage on queue, audit, id all)
+            run(rewind)
+            leader(rewind_in on Queue queue, id request, wait |_| REWIND_TIMEOUT)
+        }
+        list_dead_letter_sources(ListDeadLetterSourcesRequest) -> ListDeadLetterSourcesReply {
+            needs(Manage on queue)
+            run(list_dead_letter_sources)
+            leader(list_sources_in, idempotent |_| true)
+        }
+        start_redrive(StartRedriveRequest) -> StartRedriveReply {
+            run(start_redrive)
+            leader(start_redrive_in on Queue queue, id request)
+        }
+        stop_redrive(StopRedriveRequest) -> StopRedriveReply {
+            needs(Manage on queue, audit, id all)
+            run(stop_redrive)
+            leader(stop_redrive_in on Queue queue, id request)
+        }
+        get_redrive(GetRedriveRequest) -> GetRedriveReply {
+            needs(Manage on queue)
+            run(get_redrive)
+            leader(get_redrive_in on Queue queue, idempotent |_| true)
+        }
+    }
+
+    Migrations {
+        migrate_queue(MigrateQueueRequest) -> MigrateQueueReply {
+            needs(Manage on queue, audit "{} to group {}" queue group, id all)
+            run(migrate_queue)
+            leader(migrate_queue_in on Queue queue, id request)
+        }
+        cancel_migration(CancelMigrationRequest) -> CancelMigrationReply {
+            needs(Manage on queue, audit, id all)
+            run(at_leader)
+            leader(cancel_migration_in on Queue queue, id request)
+        }
+        get_migration(GetMigrationRequest) -> GetMigrationReply {
+            needs(Manage on queue)
+            run(get_migration)
+            leader(get_migration_in, idempotent |_| true)
+        }
+    }
+
+    Partitions {
+        scale_queue(ScaleQueueRequest) -> ScaleQueueReply {
+            needs(Manage on queue, audit "{} in {} partitions" queue partitions)
+            run(scale_queue)
+        }
+        find_ready(FindReadyRequest) -> FindReadyReply {
+            needs(Receive on queue)
+            run(find_ready)
+        }
+    }
+
+    Keys {
+        create_key(CreateKeyRequest) -> CreateKeyReply {
+            needs(Manage on, audit "a new key")
+        }
+        list_keys(ListKeysRequest) -> ListKeysReply {
+            needs(Manage on)
+            run(list_keys)
+        }
+        rotate_key(RotateKeyRequest) -> RotateKeyReply {
+            needs(Manage on, audit "key {}" id)
+            run(rotate_key)
+        }
+        grant_key(GrantKeyRequest) -> GrantKeyReply {
+            needs(Manage on, audit "key {}" id)
+            run(grant_key)
+        }
+        revoke_key(RevokeKeyRequest) -> RevokeKeyReply {
+            needs(Manage on, audit "key {}" id)
+            run(revoke_key)
+        }
+    }
+
+    Admin {
+        status(StatusRequest) -> StatusReply {}
+        transfer_leader(TransferLeaderRequest) -> TransferLeaderReply {
+            needs(Manage on, audit "group {} to {}" group to)
+            run(transfer_leader)
+        }
+        state_hash(StateHashRequest) -> StateHashReply {
+            needs(Manage on)
+            run(state_hash)
+        }
+        outbox_status(OutboxStatusRequest) -> OutboxStatusReply {
+            needs(Manage on)
+            run(outbox_status)
+            leader(outbox_status_in)
+        }
+        queues(QueuesRequest) -> QueuesReply {
+            needs(Manage on)
+            run(queue_overview)
+            leader(queue_overview_in)
+        }
+    }
+
+    Members {
+        add_member(AddMemberRequest) -> AddMemberReply {
+            needs(Manage on, audit "group {} node {} at {}" group node grpc)
+            run(add_member)
+            leader(add_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
+        }
+        promote_member(PromoteMemberRequest) -> PromoteMemberReply {
+            needs(Manage on, audit "group {} node {}" group node)
+            run(promote_member)
+            leader(promote_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
+        }
+        remove_member(RemoveMemberRequest) -> RemoveMemberReply {
+            needs(Manage on, audit "group {} node {}" group node)
+            run(remove_member)
+            leader(remove_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
+        }
+        drain(DrainRequest) -> DrainReply {
+            needs(Manage on, audit "drained {}" drained)
+            run(drain)
+        }
+    }
+
+    Backups {
+        pause_writes(PauseWritesRequest) -> PauseWritesReply {
+            needs(Manage on, audit "group {}" group)
+            run(pause_writes)
+        }
+        resume_writes(ResumeWritesRequest) -> ResumeWritesReply {
+            needs(Manage on, audit "group {}" group)
+            run(resume_writes)
+        }
+        backup(BackupRequest) -> BackupPart in BackupStream by backup_stream {}
+    }
+
+    // Calls that only nodes make.
+    ;
+    FencedCreateQueue -> CreateQueueReply: create_queue_in;
+    GetAttributesRequest -> QueueAttributes: get_attributes_in on Queue queue, idempotent |_| true;
+    IsRepeatRequest -> bool: is_repeat_in on Queue queue, id request;
+    FindReceiveRequest -> bool: find_receive_in on Queue queue, idempotent |_| true;
+    ReturnMessagesRequest -> (): return_messages_in on Queue queue;
+    FencedCreateTopic -> CreateTopicReply: create_topic_in;
+}}}
+
+pub(crate) use calls;
+
+calls!(implement_calls);

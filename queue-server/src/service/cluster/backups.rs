@@ -1,0 +1,57 @@
+//! The calls that a backup tool makes. `Backup` streams the files of one Raft group. `PauseWrites`
+//! and `ResumeWrites` stop writes briefly, so that all groups can be copied at the same point in
+//! time.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tercet_machine::GroupId;
+use tercet_proto::admin::v1::*;
+use tercet_replica::ExportPart;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::service::QueueService;
+use crate::service::error::{ServiceError, ServiceResult};
+
+impl QueueService {
+    pub(in crate::service) async fn backup(
+        &self,
+        call: BackupRequest,
+    ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
+        let BackupRequest { group, index, known: known_chunks, hash_only } = call;
+        let (id, replica) = (GroupId(group), self.node().replica());
+        // On the wire, index 0 means that any log index will do.
+        let at_index = (index > 0).then_some(index);
+        let parts = if hash_only {
+            replica.export_hash(id, at_index)
+        } else {
+            replica.export(id, at_index, known_chunks)
+        };
+        let parts = ReceiverStream::new(parts.map_err(ServiceError::not_applied)?);
+        Ok(parts.map(|part| part.map(to_wire_part).map_err(ServiceError::not_applied)).boxed())
+    }
+
+    pub(in crate::service) async fn pause_writes(
+        &self,
+        call: PauseWritesRequest,
+    ) -> ServiceResult<PauseWritesReply> {
+        let max_pause = Duration::from_millis(call.timeout_ms);
+        let last_index = self.node().replica().pause_writes(GroupId(call.group), max_pause).await;
+        Ok(PauseWritesReply { index: last_index.map_err(ServiceError::not_applied)? })
+    }
+
+    pub(in crate::service) async fn resume_writes(
+        &self,
+        call: ResumeWritesRequest,
+    ) -> ServiceResult<ResumeWritesReply> {
+        let resumed = self.node().replica().resume_writes(GroupId(call.group)).await;
+        Ok(ResumeWritesReply { index: resumed.map_err(ServiceError::not_applied)? })
+    }
+}
+
+fn to_wire_part(part: ExportPart) -> BackupPart {
+    let ExportPart { index, hash, file, offset, data, chunk } = part;
+    let (chunk_bytes, chunk) = chunk.unwrap_or_default();
+    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
+}

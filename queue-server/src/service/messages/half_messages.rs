@@ -1,0 +1,171 @@
+//! Half messages, which are sent in a transaction and stay invisible until their producer commits
+//! them or rolls them back. For a message that stays undecided, the producer gets a transaction
+//! check: a request for its decision.
+
+use std::time::Duration;
+
+use tercet_machine::{RequestId, StoreFailure};
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
+    Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck, partition_address,
+};
+use tercet_replica::{Group, View};
+use tokio::time::{Instant, sleep_until};
+
+use crate::service::QueueService;
+use crate::service::calls::forwarding::propose;
+use crate::service::convert::peeked_message;
+use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
+use crate::service::queues::partitions::merge_half_results;
+
+/// Checks become due by time alone, so a wait polls for them at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The poll interval for a partitioned queue, where a poll calls the leader of each partition.
+const PARTITIONED_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl QueueService {
+    pub(in crate::service) async fn confirm_half(
+        &self,
+        call: ConfirmHalfRequest,
+    ) -> ServiceResult<ConfirmHalfReply> {
+        Ok(merge_half_results(self.call_each_partition(&call).await?))
+    }
+
+    pub(in crate::service) async fn confirm_half_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ConfirmHalfRequest,
+    ) -> ServiceResult<ConfirmHalfReply> {
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let ids = call.ids.iter().copied().map(MessageId).collect();
+        let command = Command::Confirm { queue, ids, is_commit: call.commit };
+        let results = match propose(group, request, &command).await?.reply {
+            Reply::Settled { results } => results,
+            other => return Err(other.into()),
+        };
+        let result = |(id, refusal): (&u64, Option<Refusal>)| HalfResult {
+            id: *id,
+            refusal: refusal.map_or(0, |refusal| refusal.number().into()),
+            text: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
+        };
+        Ok(ConfirmHalfReply { results: call.ids.iter().zip(results).map(result).collect() })
+    }
+
+    /// Takes the transaction checks that are due. If none is due, waits up to `wait_ms` for one.
+    ///
+    /// Refuses: `WaitTooLong`.
+    pub(in crate::service) async fn take_transaction_checks(
+        &self,
+        call: TakeTransactionChecksRequest,
+    ) -> ServiceResult<TakeTransactionChecksReply> {
+        let partitions = self.partition_count(&call.queue)?;
+        if partitions == 1 {
+            return self.poll_until_closing(call.request, Box::pin(self.at_leader(call))).await;
+        }
+        if call.wait_ms > MAX_WAIT_MS {
+            return Err(ServiceRefusal::WaitTooLong.into());
+        }
+        let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
+        loop {
+            for partition in 0..partitions {
+                let queue = partition_address(&call.queue, partition);
+                let partition_call = TakeTransactionChecksRequest {
+                    request: None,
+                    queue,
+                    wait_ms: 0,
+                    ..call.clone()
+                };
+                let reply = self.at_leader(partition_call).await?;
+                if !reply.messages.is_empty() {
+                    return Ok(reply);
+                }
+            }
+            if Instant::now() >= until || self.node().shutdown().is_closing() {
+                return Ok(TakeTransactionChecksReply::default());
+            }
+            sleep_until(until.min(Instant::now() + PARTITIONED_POLL_INTERVAL)).await;
+        }
+    }
+
+    pub(in crate::service) async fn take_transaction_checks_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: TakeTransactionChecksRequest,
+    ) -> ServiceResult<TakeTransactionChecksReply> {
+        if call.wait_ms > MAX_WAIT_MS {
+            return Err(ServiceRefusal::WaitTooLong.into());
+        }
+        let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let status = group.with_machine(|machine| machine.status(queue))?;
+        // A check counts towards its message's `max_checks` as soon as it is taken, so only as many
+        // are taken as fit into the reply.
+        let messages_per_reply =
+            status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));
+        let command = Command::TakeTransactionChecks {
+            queue,
+            count: call.max_messages.min(messages_per_reply),
+        };
+        loop {
+            // An earlier attempt with the same request id may be applied while this one waits, so
+            // the cached reply is looked up at every poll.
+            if request != RequestId::NONE
+                && let Some(Reply::TransactionChecks { checks }) = group.cached_reply(request)
+            {
+                return read_half_messages(group, queue, &checks);
+            }
+            if !group.is_new(request) || is_worth_proposing(group, queue)? {
+                match propose(group, request, &command).await?.reply {
+                    Reply::TransactionChecks { checks } => {
+                        return read_half_messages(group, queue, &checks);
+                    }
+                    // A call without a request id keeps waiting. A call with one ends here, because
+                    // any reply uses up the id.
+                    Reply::Empty if request == RequestId::NONE => {}
+                    Reply::Empty => return Ok(TakeTransactionChecksReply::default()),
+                    other => return Err(other.into()),
+                }
+            }
+            if Instant::now() >= until || self.node().shutdown().is_closing() {
+                return Ok(TakeTransactionChecksReply::default());
+            }
+            sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+            if !group.is_leader() {
+                return Err(group.leader().into());
+            }
+        }
+    }
+}
+
+/// Whether a check is due, or the queue is missing or not transactional. In the last two cases the
+/// command is proposed so that the caller gets the state machine's refusal.
+fn is_worth_proposing(group: &Group<QueueMachine>, queue: QueueId) -> ServiceResult<bool> {
+    let read = group.read_stale(|view| {
+        let has_policy = view.machine.status(queue)?.attributes.transaction.is_some();
+        let is_due = view.machine.next_transaction_check(queue).is_some_and(|due| due <= view.now);
+        Some(is_due || !has_policy)
+    });
+    Ok(read?.unwrap_or(true))
+}
+
+/// Reads the half messages of the given checks. Messages that were confirmed meanwhile are left
+/// out. A message that does not fit into the reply is returned when its next check is due.
+fn read_half_messages(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    checks: &[TransactionCheck],
+) -> ServiceResult<TakeTransactionChecksReply> {
+    let read = |view: &View<'_, QueueMachine>| -> Result<Vec<Message>, StoreFailure> {
+        let (mut messages, mut budget) = (Vec::with_capacity(checks.len()), ReplyBudget::default());
+        for half in view.machine.half_messages(view.rows, queue, checks)? {
+            if let Some(body) = view.rows.body(half.message.id.body())? {
+                let message = peeked_message(half, MessageState::Half, body).message;
+                messages.extend(message.filter(|message| budget.try_reserve(message)));
+            }
+        }
+        Ok(messages)
+    };
+    Ok(TakeTransactionChecksReply { messages: read_after_change(group.read_stale(read))? })
+}

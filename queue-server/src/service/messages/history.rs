@@ -1,0 +1,317 @@
+//! The calls that inspect and recover messages.
+//!
+//! - A search lists messages without receiving them.
+//! - An explain reports the state and the events of one message.
+//! - A rewind makes acknowledged messages visible again.
+//! - A redrive moves messages out of a dead-letter queue.
+//!
+//! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`).
+
+use bytes::Bytes;
+use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
+use tercet_queue_core::{
+    Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
+};
+use tercet_replica::{Group, View};
+use tokio::time::{Instant, timeout_at};
+
+use crate::service::QueueService;
+use crate::service::calls::forwarding::{REWIND_TIMEOUT, propose, propose_change};
+use crate::service::convert;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::queues::partitions::{QueueCall as _, merge_redrive};
+
+const DEFAULT_MESSAGES_PER_PAGE: u32 = 20;
+const MAX_MESSAGES_PER_PAGE: u32 = 128;
+const DEFAULT_EVENTS_PER_PAGE: u32 = 100;
+const MAX_EVENTS_PER_PAGE: u32 = 1_000;
+
+/// Each round of a rewind restores up to 1024 lanes (sub-queues by priority, tenant and message
+/// group). There must be enough rounds for all lane numbers, because a migrated queue may use every
+/// one of them.
+const MAX_REWIND_ROUNDS: usize = 65_536;
+
+const _: () = assert!((MAX_REWIND_ROUNDS * MAX_REWIND_POSITIONS) as u64 >= 2 * MAX_LANES);
+
+/// Validates a page size; 0 selects the default. Refuses: `BadPage`.
+fn checked_limit(limit: u32, default: u32, max_limit: u32) -> ServiceResult<usize> {
+    let limit = if limit == 0 { default } else { limit };
+    if limit <= max_limit { Ok(limit as usize) } else { Err(ServiceRefusal::BadPage.into()) }
+}
+
+impl QueueService {
+    pub(in crate::service) async fn search(
+        &self,
+        call: SearchRequest,
+    ) -> ServiceResult<SearchReply> {
+        let limit = if call.limit == 0 { DEFAULT_MESSAGES_PER_PAGE } else { call.limit };
+        let page_request = |call, after, limit| SearchRequest { after, limit, ..call };
+        let read = |reply: SearchReply| (reply.messages, reply.next);
+        let (messages, next) =
+            self.read_page(&call, (&call.after, limit), page_request, read).await?;
+        Ok(SearchReply { messages, next })
+    }
+
+    /// A peek is a search without a filter.
+    pub(in crate::service) async fn peek(&self, call: PeekRequest) -> ServiceResult<PeekReply> {
+        let PeekRequest { queue, state, after, limit } = call;
+        let unfiltered = SearchRequest { queue, state, filter: None, after, limit };
+        let SearchReply { messages, next } = self.search(unfiltered).await?;
+        Ok(PeekReply { messages, next })
+    }
+
+    pub(in crate::service) async fn search_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: SearchRequest,
+    ) -> ServiceResult<SearchReply> {
+        let state = call.state();
+        let peek_state = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
+        let limit = checked_limit(call.limit, DEFAULT_MESSAGES_PER_PAGE, MAX_MESSAGES_PER_PAGE)?;
+        let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
+        let filter = convert::filter(&call.filter.unwrap_or_default());
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let scan_step = |view: &View<'_, QueueMachine>, earlier: &SearchCandidates| {
+            let (selection, mut found) = ((peek_state, &filter), earlier.clone());
+            let has_more =
+                view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut found);
+            has_more.map(|has_more| (found, has_more))
+        };
+        // The scan runs in steps, so that it does not delay writes. Log entries can be applied
+        // between two steps, and while the bodies are read.
+        let first_step = group.read(|view| scan_step(view, &SearchCandidates::default()));
+        let (mut candidates, mut has_more) = first_step.await??;
+        while has_more {
+            tokio::task::yield_now().await;
+            (candidates, has_more) = group.read_stale(|view| scan_step(view, &candidates))??;
+        }
+        let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
+            let page = candidates.search(rows, &filter, limit)?;
+            let mut messages = Vec::with_capacity(page.messages.len());
+            for peeked in page.messages {
+                if let Some(body) = rows.body(peeked.message.id.body())? {
+                    messages.push(convert::peeked_message(peeked, state, body));
+                }
+            }
+            let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
+            Ok(SearchReply { messages, next })
+        };
+        Ok(group.read_bodies(read_bodies)?)
+    }
+
+    /// Returns the reply of the partition that has a record of the message.
+    pub(in crate::service) async fn explain(
+        &self,
+        call: ExplainRequest,
+    ) -> ServiceResult<ExplainReply> {
+        let mut replies = self.call_each_partition(&call).await?;
+        let has_record = |reply: &ExplainReply| reply.message.is_some() || !reply.events.is_empty();
+        let index = replies.iter().position(has_record).unwrap_or(0);
+        Ok(replies.swap_remove(index))
+    }
+
+    pub(in crate::service) async fn explain_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ExplainRequest,
+    ) -> ServiceResult<ExplainReply> {
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let (id, location) = (MessageId(call.id), (group.id(), queue));
+        let read = |view: &View<'_, QueueMachine>| -> Result<ExplainReply, StoreFailure> {
+            let explained = view.machine.find_message(view.rows, id)?;
+            let trace = view.machine.message_trace(view.rows, id)?;
+            let complete = explained.is_complete && trace.is_complete;
+            // The permission covers only this queue, so messages of other queues are hidden.
+            if !explained.involves(view.machine, location, id, &trace.events) {
+                return Ok(ExplainReply { complete, ..ExplainReply::default() });
+            }
+            let mut message = None;
+            if let Some(found) = explained.found
+                && let Some(body) = view.rows.body(id.body())?
+            {
+                let state = convert::wire_state(found.state);
+                message = Some(convert::peeked_message(found.message, state, body));
+            }
+            let events = trace.events.iter().map(|event| convert::event(view.machine, event));
+            Ok(ExplainReply { message, events: events.collect(), complete })
+        };
+        Ok(group.read(read).await??)
+    }
+
+    pub(in crate::service) async fn list_events(
+        &self,
+        call: ListEventsRequest,
+    ) -> ServiceResult<ListEventsReply> {
+        let limit = if call.limit == 0 { DEFAULT_EVENTS_PER_PAGE } else { call.limit };
+        let page_request = |call, after, limit| ListEventsRequest { after, limit, ..call };
+        let read = |reply: ListEventsReply| (reply.events, reply.next);
+        let (events, next) =
+            self.read_page(&call, (&call.after, limit), page_request, read).await?;
+        Ok(ListEventsReply { events, next })
+    }
+
+    pub(in crate::service) async fn list_events_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ListEventsRequest,
+    ) -> ServiceResult<ListEventsReply> {
+        let limit = checked_limit(call.limit, DEFAULT_EVENTS_PER_PAGE, MAX_EVENTS_PER_PAGE)?;
+        let after = match call.after.as_ref() {
+            [] => None,
+            number => {
+                let number = number.try_into().map_err(|_| ServiceRefusal::BadPage)?;
+                Some(u64::from_be_bytes(number))
+            }
+        };
+        let until = TimestampMs(if call.until_ms == 0 { u64::MAX } else { call.until_ms });
+        let time_range = (TimestampMs(call.from_ms), until);
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let read = |view: &View<'_, QueueMachine>| -> Result<ListEventsReply, StoreFailure> {
+            let page = view.machine.events(view.rows, queue, time_range, after, limit)?;
+            let events = page.events.iter().map(|event| convert::event(view.machine, event));
+            let next = page.next.map_or_else(Bytes::new, |next| next.to_be_bytes().to_vec().into());
+            Ok(ListEventsReply { events: events.collect(), next })
+        };
+        Ok(group.read(read).await??)
+    }
+
+    pub(in crate::service) async fn rewind(
+        &self,
+        call: RewindRequest,
+    ) -> ServiceResult<RewindReply> {
+        let replies = self.call_each_partition_once(&call).await?;
+        Ok(RewindReply { messages: replies.iter().map(|reply| reply.messages).sum() })
+    }
+
+    /// Makes the messages sent since a given time visible again. It runs in rounds: a queue with
+    /// many lanes needs several commands, and a position is looked up again if its message was
+    /// erased meanwhile.
+    pub(in crate::service) async fn rewind_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: RewindRequest,
+    ) -> ServiceResult<RewindReply> {
+        let (queue, mut request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        // Only the last round carries the request id. So a cached reply means that the rewind is
+        // complete, and the retry of an interrupted rewind continues it.
+        if request != RequestId::NONE
+            && let Some(Reply::Rewound { messages }) = group.cached_reply(request)
+        {
+            return Ok(RewindReply { messages });
+        }
+        let (to, deadline) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
+        let (mut messages, mut from) = (0_u64, None);
+        let rounds = async {
+            for _ in 0..MAX_REWIND_ROUNDS {
+                let RewindRound { positions, next } = group
+                    .read(|view| view.machine.rewind_positions(view.rows, queue, to, from))
+                    .await??;
+                let is_last_round = next.is_none();
+                // An id that was used or has expired must be refused before anything is rewound.
+                let round_request = match is_last_round || !group.is_new(request) {
+                    true => std::mem::replace(&mut request, RequestId::NONE),
+                    false => RequestId::NONE,
+                };
+                let command = Command::Rewind { queue, to, positions };
+                match propose(group, round_request, &command).await.map(|applied| applied.reply) {
+                    Ok(Reply::Rewound { messages: count }) => {
+                        messages = messages.saturating_add(count);
+                    }
+                    Ok(other) => return Err(other.into()),
+                    Err(error) if error == Refusal::RewindPositionChanged.into() => continue,
+                    Err(error) => return Err(error),
+                }
+                if is_last_round {
+                    return Ok(());
+                }
+                from = next;
+            }
+            Err(ServiceError::unknown("the rewind is incomplete; repeat it"))
+        };
+        let result: ServiceResult<()> = timeout_at(deadline, rounds)
+            .await
+            .unwrap_or_else(|_| Err(ServiceError::unknown("the rewind did not end in time")));
+        match result {
+            Ok(()) => Ok(RewindReply { messages }),
+            Err(error) if messages > 0 => Err(error.after_change()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Starts a redrive in every partition, each with an equal share of the rate limit.
+    pub(in crate::service) async fn start_redrive(
+        &self,
+        mut call: StartRedriveRequest,
+    ) -> ServiceResult<StartRedriveReply> {
+        call.rate = call.rate.div_ceil(self.partition_count(&call.queue)?);
+        self.call_each_partition(&call).await?;
+        Ok(StartRedriveReply {})
+    }
+
+    pub(in crate::service) async fn start_redrive_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: StartRedriveRequest,
+    ) -> ServiceResult<StartRedriveReply> {
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let target = self.address_of(&call.target).await?;
+        let options = convert::redrive_options(&call, target)?;
+        let command = Command::Topic(TopicCommand::Redrive { queue, options });
+        propose_change(group, request, &command).await?;
+        Ok(StartRedriveReply {})
+    }
+
+    /// Stops the redrive in every partition. The redrive may already have ended in some of them, so
+    /// `RedriveMissing` is returned only if it runs in none.
+    pub(in crate::service) async fn stop_redrive(
+        &self,
+        call: StopRedriveRequest,
+    ) -> ServiceResult<StopRedriveReply> {
+        let partitions = self.partition_count(&call.queue)?;
+        let mut stopped = Err(Refusal::RedriveMissing.into());
+        for partition in 0..partitions {
+            match self.at_leader(call.for_partition(partition)).await {
+                Ok(reply) => stopped = Ok(reply),
+                Err(error) if error == Refusal::RedriveMissing.into() => {}
+                Err(error) if stopped.is_ok() => return Err(error.after_change()),
+                Err(error) => return Err(error),
+            }
+        }
+        stopped
+    }
+
+    pub(in crate::service) async fn stop_redrive_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: StopRedriveRequest,
+    ) -> ServiceResult<StopRedriveReply> {
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
+        propose_change(group, request, &command).await?;
+        Ok(StopRedriveReply {})
+    }
+
+    pub(in crate::service) async fn get_redrive(
+        &self,
+        call: GetRedriveRequest,
+    ) -> ServiceResult<GetRedriveReply> {
+        Ok(merge_redrive(self.call_each_partition(&call).await?))
+    }
+
+    pub(in crate::service) async fn get_redrive_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: GetRedriveRequest,
+    ) -> ServiceResult<GetRedriveReply> {
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let jobs = group
+            .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
+        let mut jobs = jobs.await?.into_iter();
+        Ok(match jobs.next() {
+            Some(newest) => GetRedriveReply { earlier: jobs.collect(), ..newest },
+            None => GetRedriveReply { none: true, ..GetRedriveReply::default() },
+        })
+    }
+}

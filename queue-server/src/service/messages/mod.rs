@@ -1,0 +1,8 @@
+//! The calls that send, receive, settle and inspect messages.
+
+pub(super) mod half_messages;
+pub(super) mod history;
+pub(super) mod receive;
+pub(super) mod send;
+pub(super) mod spans;
+pub(super) mod waiters;

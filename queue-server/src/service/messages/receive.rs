@@ -1,0 +1,717 @@
+//! Receives. A receive leases messages to a consumer, and may wait for them in a long poll.
+//!
+//! A long poll waits at the leader of the queue's Raft group, because the leader sees new messages
+//! first. A receive is a write, so one that would find nothing is not proposed to the log. A method
+//! with the suffix `_in` runs on the leader (see `forwarding.rs`).
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use tercet_machine::{GroupId, RequestId, StoreFailure};
+use tercet_proto::limits::{
+    MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
+};
+use tercet_proto::partitions::partition_of_receipt;
+use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
+use tercet_queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PARTITIONS};
+use tercet_queue_core::{
+    Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
+    SettleAction, partition_address,
+};
+use tercet_replica::limits::MAX_WRITE_PAUSE;
+use tercet_replica::{Applied, Group, ProposeError, ReadError, Receipt, View};
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::service::QueueService;
+use crate::service::calls::forwarding::{propose, request_id};
+use crate::service::convert::delivered_message;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::messages::spans::record_receives;
+use crate::service::messages::waiters::{
+    MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult,
+};
+use crate::service::metrics::request_counters::CountedRequest;
+use crate::service::queues::partitions::round_robin;
+
+/// The number of messages that are read from the store at once. Adjacent messages share rows, and
+/// reading stops early when the reply is full.
+const READ_BATCH_SIZE: usize = 32;
+/// Pause before retrying a partition that turned out to be empty because the local replica lags.
+const REPLICA_LAG_PAUSE: Duration = Duration::from_millis(2);
+/// How long a closing node lets a poll run, so that one that has found messages delivers them.
+const CLOSING_GRACE: Duration = Duration::from_millis(250);
+/// The shortest lease of a standing receive. Its first messages wait for its last command, which a
+/// write pause can delay. Their leases must not end meanwhile.
+const MIN_STANDING_LEASE: Duration = MAX_WRITE_PAUSE.saturating_mul(2);
+
+/// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
+/// letters of another queue, or messages sent before the limit was lowered.
+pub(in crate::service) struct ReplyBudget(usize);
+
+impl Default for ReplyBudget {
+    fn default() -> Self {
+        const OTHER_FIELDS_BYTES: usize = 1_024;
+        Self(MAX_WIRE_BYTES - OTHER_FIELDS_BYTES)
+    }
+}
+
+impl ReplyBudget {
+    /// Reserves room for a message and returns whether it fits. After the first failure, nothing
+    /// fits.
+    pub(in crate::service) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
+        // The protobuf tag and length prefix.
+        const PREFIX_BYTES: usize = 8;
+        let left = self.0.checked_sub(message.encoded_len() + PREFIX_BYTES);
+        self.0 = left.unwrap_or(0);
+        left.is_some()
+    }
+}
+
+/// Leased messages that have not been handed to the consumer yet. Dropping this value returns them
+/// to the queue.
+pub(crate) struct Undelivered {
+    service: QueueService,
+    /// The queue to return the messages to. If it is `None`, the messages stay leased, so that a
+    /// retry with the same request id or idempotency key gets them.
+    queue: Option<String>,
+    messages: Vec<Message>,
+}
+
+impl Undelivered {
+    pub(crate) fn new(service: &QueueService, queue: String, messages: Vec<Message>) -> Self {
+        Self { service: service.clone(), queue: Some(queue), messages }
+    }
+
+    /// Hands the messages to the consumer; they are no longer returned on drop.
+    pub(crate) fn deliver(mut self) -> Vec<Message> {
+        std::mem::take(&mut self.messages)
+    }
+}
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        let receipts: Vec<u64> = self.messages.iter().map(|message| message.receipt).collect();
+        let (Some(first_receipt), Some(queue)) = (receipts.first(), self.queue.take()) else {
+            return;
+        };
+        // Without a runtime the process is ending, and the leases end soon.
+        let Ok(runtime) = Handle::try_current() else { return };
+        let service = self.service.clone();
+        // One receive takes messages from one partition.
+        let queue = match service.partition_count(&queue) {
+            Ok(partitions @ 2..) => {
+                partition_address(&queue, partition_of_receipt(*first_receipt, partitions))
+            }
+            _ => queue,
+        };
+        runtime.spawn(async move {
+            // If this fails they are received again when their leases end.
+            let _ = service.at_leader(ReturnMessagesRequest { queue, receipts }).await;
+        });
+    }
+}
+
+/// Returns messages to their queue as if they had not been received. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct ReturnMessagesRequest {
+    #[prost(string, tag = "1")]
+    pub(in crate::service) queue: String,
+    #[prost(uint64, repeated, tag = "2")]
+    receipts: Vec<u64>,
+}
+
+/// Whether a receive with this idempotency key would repeat an earlier one. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct FindReceiveRequest {
+    #[prost(string, tag = "1")]
+    pub(in crate::service) queue: String,
+    #[prost(string, tag = "2")]
+    key: String,
+}
+
+/// The queue that a receive waits for.
+struct QueueSource<'a> {
+    group: &'a Group<QueueMachine>,
+    queue: QueueId,
+    request: RequestId,
+    /// An invalid receive is proposed at once, so that the state machine refuses it.
+    is_valid: bool,
+    has_key: bool,
+    count: u32,
+    lease_ms: u64,
+}
+
+impl MessageSource for QueueSource<'_> {
+    fn ready(&self) -> ServiceResult<ReadyMessages> {
+        if !self.group.is_leader() {
+            return Err(self.group.leader().into());
+        }
+        // An earlier attempt with the same request id may be applied while this one waits. The
+        // messages that it leased are no longer ready, so this attempt must be proposed at once to
+        // get the same reply.
+        if !self.is_valid || !self.group.is_new(self.request) {
+            return Ok(ReadyMessages::Propose);
+        }
+        // If the queue is gone, the state machine refuses the command under the request id.
+        let ready = self.group.with_machine(|machine| machine.ready(self.queue))?;
+        Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
+    }
+
+    fn standing_receive(&self) -> Option<StandingReceive> {
+        // A retry by request id or key gets the reply of one command, so such a receive cannot be
+        // split into several.
+        let can_split = self.request == RequestId::NONE && !self.has_key;
+        let is_lease_long = Duration::from_millis(self.lease_ms) >= MIN_STANDING_LEASE;
+        (can_split && is_lease_long).then(|| StandingReceive::new(self.count, self.lease_ms))
+    }
+
+    fn applied(&self) -> watch::Receiver<u64> {
+        self.group.applied_index()
+    }
+
+    async fn deposed(&self) {
+        self.group.wait_until_deposed().await;
+    }
+}
+
+impl QueueService {
+    pub(in crate::service) async fn receive(
+        &self,
+        call: ReceiveRequest,
+    ) -> ServiceResult<ReceiveReply> {
+        let (partitions, request) = (self.partition_count(&call.queue)?, call.request);
+        if partitions > 1 {
+            let received = Box::pin(self.receive_from_any(call, partitions));
+            return self.poll_until_closing(request, received).await;
+        }
+        self.poll_until_closing(request, Box::pin(self.at_leader(call))).await
+    }
+
+    /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
+    /// ends empty. With a `request` id its outcome is unknown instead, because the messages of such
+    /// a poll stay leased for its retry.
+    pub(in crate::service) async fn poll_until_closing<R: Default>(
+        &self,
+        request: Option<wire::RequestId>,
+        poll: impl Future<Output = ServiceResult<R>>,
+    ) -> ServiceResult<R> {
+        let closed = async {
+            self.node().shutdown().closing().await;
+            sleep(CLOSING_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            answer = poll => answer,
+            () = closed => match request.filter(|request| request.session != 0) {
+                Some(_) => Err(ServiceError::unknown("the node is stopping")),
+                None => Ok(R::default()),
+            },
+        }
+    }
+
+    /// Receives from one of the partitions of a queue.
+    async fn receive_from_any(
+        &self,
+        call: ReceiveRequest,
+        partitions: u32,
+    ) -> ServiceResult<ReceiveReply> {
+        let request_for = |partition| ReceiveRequest {
+            queue: partition_address(&call.queue, partition),
+            ..call.clone()
+        };
+        if let Some(request) = call.request.filter(|request| request.session != 0) {
+            let partition = self.partition_for_request_id(&call.queue, request, partitions).await;
+            return self.at_leader(request_for(partition)).await;
+        }
+        if !(1..=MAX_MESSAGES_PER_CALL).contains(&(call.max_messages as usize)) {
+            // The count is invalid, so any partition's state machine refuses the call.
+            return self.at_leader(request_for(0)).await;
+        }
+        let wait_ms = match call.wait_ms {
+            Some(wait_ms) if wait_ms > MAX_WAIT_MS => {
+                return Err(ServiceRefusal::WaitTooLong.into());
+            }
+            Some(wait_ms) => wait_ms,
+            None => self.queue_attributes(&call.queue).await?.poll_wait_s.unwrap_or(0) * 1_000,
+        };
+        let until = Instant::now() + Duration::from_millis(wait_ms.into());
+        let without_wait =
+            |partition| ReceiveRequest { wait_ms: Some(0), ..request_for(partition) };
+        if let Some(partition) = self.partition_for_repeated_key(&call, partitions).await? {
+            return self.at_leader(without_wait(partition)).await;
+        }
+        // A counter that other calls share could skip the same partitions in every receive.
+        let mut start = rand::random::<u32>() % partitions;
+        if let Some(reply) = self.receive_if_remote(&without_wait(start)).await? {
+            return Ok(reply);
+        }
+        while let Some(partition) = self.wait_for_ready_partition(&call.queue, start, until).await?
+        {
+            let reply = self.at_leader(without_wait(partition)).await?;
+            if !reply.messages.is_empty() {
+                return Ok(reply);
+            }
+            if Instant::now() >= until {
+                break;
+            }
+            start = partition + 1;
+            sleep(REPLICA_LAG_PAUSE).await;
+        }
+        // The local replicas may lack messages that were committed before this call, so each
+        // partition's leader is tried once before the call returns empty.
+        for partition in round_robin(partitions, start) {
+            let reply = self.at_leader(without_wait(partition)).await?;
+            if !reply.messages.is_empty() {
+                return Ok(reply);
+            }
+        }
+        Ok(ReceiveReply::default())
+    }
+
+    /// Receives from a partition if it has no local replica, so that busy local partitions do not
+    /// starve it. There is only one attempt, so that a group without a leader does not delay the
+    /// receive. Returns `None` if nothing was received.
+    async fn receive_if_remote(
+        &self,
+        call: &ReceiveRequest,
+    ) -> ServiceResult<Option<ReceiveReply>> {
+        let group = self.router().resolve(NameKind::Queue, &call.queue).await?.group;
+        if group.with_machine(|_| ()).is_ok() {
+            return Ok(None);
+        }
+        match self.at_leader_of(&group, call).await {
+            Ok(reply) => Ok((!reply.messages.is_empty()).then_some(reply)),
+            // A receive with a key may get leases from only one partition. Without a key, any
+            // leases that the remote partition has granted simply expire.
+            Err(error @ ServiceError::Unknown { .. }) if !call.idempotency_key.is_empty() => {
+                Err(error)
+            }
+            Err(_) => {
+                group.refresh_leader();
+                Ok(None)
+            }
+        }
+    }
+
+    /// The partition that granted leases to an earlier receive with the same idempotency key.
+    async fn partition_for_repeated_key(
+        &self,
+        call: &ReceiveRequest,
+        partitions: u32,
+    ) -> ServiceResult<Option<u32>> {
+        if call.idempotency_key.is_empty() {
+            return Ok(None);
+        }
+        for partition in 0..partitions {
+            let queue = partition_address(&call.queue, partition);
+            let key = call.idempotency_key.clone();
+            if self.at_leader(FindReceiveRequest { queue, key }).await? {
+                return Ok(Some(partition));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(in crate::service) async fn find_receive_in(
+        &self,
+        group: &Group<QueueMachine>,
+        FindReceiveRequest { queue, key }: FindReceiveRequest,
+    ) -> ServiceResult<bool> {
+        let (queue, _) = self.resolve_ids(group, &queue, None).await?;
+        is_repeated_receive(group, queue, &key).await
+    }
+
+    /// The partition for a request id. A retry goes to the partition that granted the leases. For a
+    /// new id, the partitions in the id's Raft group take turns.
+    async fn partition_for_request_id(
+        &self,
+        queue: &str,
+        request: wire::RequestId,
+        partitions: u32,
+    ) -> u32 {
+        let group = GroupId(request.group);
+        let cached = request_id(Some(request), group)
+            .ok()
+            .and_then(|id| self.node().group(group)?.cached_reply(id));
+        if let Some(Reply::Received { deliveries }) = cached
+            && let Some(first) = deliveries.first()
+        {
+            return partition_of_receipt(first.receipt.0, partitions);
+        }
+        let start = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
+        self.find_partition(queue, start, |group| group.id().0 == request.group).await.unwrap_or(0)
+    }
+
+    /// The first partition, starting at `first`, in a group that satisfies the predicate.
+    pub(in crate::service) async fn find_partition(
+        &self,
+        queue: &str,
+        first: u32,
+        predicate: impl Fn(&Group<QueueMachine>) -> bool + Send + Sync,
+    ) -> Option<u32> {
+        for partition in round_robin(self.partition_count(queue).ok()?, first) {
+            let address = partition_address(queue, partition);
+            let route = self.router().resolve(NameKind::Queue, &address).await.ok();
+            if route.is_some_and(|route| predicate(&route.group)) {
+                return Some(partition);
+            }
+        }
+        None
+    }
+
+    /// Spawns a task for the receive: its waiter must be polled promptly, and the caller's task may
+    /// be busy with other calls.
+    pub(in crate::service) async fn receive_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ReceiveRequest,
+    ) -> ServiceResult<ReceiveReply> {
+        let (mut reply, replied) = oneshot::channel();
+        let (service, group) = (self.clone(), group.clone());
+        tokio::spawn(async move {
+            let is_repeatable = call.request.is_some_and(|request| request.session != 0)
+                || !call.idempotency_key.is_empty();
+            let return_to = (!is_repeatable).then(|| call.queue.clone());
+            let mut closing = std::pin::pin!(service.node().shutdown().closing());
+            let mut is_closing = false;
+            let cancelled = poll_fn(|context| {
+                is_closing = is_closing || closing.as_mut().poll(context).is_ready();
+                if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
+            });
+            let is_poll = call.wait_ms != Some(0);
+            let received = match service.take_messages(&group, call, cancelled).await {
+                // A stopping node has transferred its leadership.
+                Err(ServiceError::NotLeader { .. })
+                    if is_poll && service.node().shutdown().is_announced() =>
+                {
+                    Ok(Vec::new())
+                }
+                received => received,
+            };
+            // If the caller is gone, dropping the messages returns them to the queue.
+            let _ = reply.send(received.map(|messages| Undelivered {
+                service,
+                queue: return_to,
+                messages,
+            }));
+        });
+        let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
+        let received = replied.await.unwrap_or_else(|_| lost())?;
+        Ok(ReceiveReply { messages: received.deliver() })
+    }
+
+    /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
+    /// completes. That future may be polled again afterwards, and must then stay ready.
+    async fn take_messages(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ReceiveRequest,
+        mut cancelled: impl Future<Output = ()> + Send + Unpin,
+    ) -> ServiceResult<Vec<Message>> {
+        if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
+            return Err(ServiceRefusal::WaitTooLong.into());
+        }
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let max_count = call.max_messages as usize;
+        let count_request =
+            |request| self.node().request_counters().count(group.id(), queue.0, request);
+        count_request(CountedRequest::receive(max_count));
+        if request != RequestId::NONE
+            && let Some(Reply::Received { deliveries }) = group.cached_reply(request)
+        {
+            return read_messages(group, queue, &deliveries).await;
+        }
+        // If the queue is gone, the state machine refuses the command.
+        let attributes =
+            group.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
+        let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
+        let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
+        let is_valid =
+            (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
+        let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
+        let until = Instant::now() + wait;
+        // An invalid count is proposed unchanged, so that the state machine refuses it.
+        let count = if is_valid {
+            messages_to_lease(group, queue, &attributes, call.max_messages)?
+        } else {
+            call.max_messages
+        };
+        let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
+        let source = QueueSource {
+            group,
+            queue,
+            request,
+            is_valid,
+            has_key: !key.is_empty(),
+            count,
+            lease_ms: lease_ms.unwrap_or(u64::from(attributes.visibility_timeout_s) * 1_000),
+        };
+        let command = if key.is_empty() {
+            Command::Receive { queue, count, lease_ms }
+        } else {
+            Command::ReceiveWithKey { queue, key, count, lease_ms }
+        };
+        self.waiters().listen_to(group);
+        let waiter = self.waiters().join(group.id(), queue);
+        loop {
+            // A repeated receive gets the messages of its first attempt again, so it does not wait
+            // for ready messages.
+            let wait_result = if std::mem::take(&mut is_repeat) {
+                WaitResult::Propose(None)
+            } else {
+                waiter.wait(&source, count, until, &mut cancelled).await?
+            };
+            let (receives, reservation) = match wait_result {
+                WaitResult::NoMessages => break,
+                WaitResult::Piggybacked(receives, reservation) => (receives, Some(reservation)),
+                WaitResult::Propose(reservation) => {
+                    let began = std::time::Instant::now();
+                    let reply = group.start_proposal(request, &command)?;
+                    (vec![ProposedReceive { reply, began }], reservation)
+                }
+            };
+            let leases = collect_leases(group, receives).await;
+            drop(reservation);
+            match leases? {
+                Some(GrantedLeases { deliveries, log_receipt, began }) => {
+                    let messages = read_messages(group, queue, &deliveries).await?;
+                    record_receives(
+                        self.node().replica(),
+                        &call.queue,
+                        &messages,
+                        log_receipt,
+                        began,
+                    );
+                    return Ok(messages);
+                }
+                // Another receive took the messages first, or the sends added no ready message. A
+                // call without a request id waits again. A call with one ends here, because any
+                // reply uses up the id.
+                None if request == RequestId::NONE => {}
+                None => break,
+            }
+        }
+        count_request(CountedRequest::empty_receive(max_count));
+        Ok(Vec::new())
+    }
+
+    pub(in crate::service) async fn return_messages_in(
+        &self,
+        group: &Group<QueueMachine>,
+        ReturnMessagesRequest { queue, receipts }: ReturnMessagesRequest,
+    ) -> ServiceResult<()> {
+        let (queue, _) = self.resolve_ids(group, &queue, None).await?;
+        return_messages(group, queue, receipts.into_iter().map(DeliveryNumber)).await
+    }
+}
+
+/// The messages that the commands of one receive have leased.
+struct GrantedLeases {
+    deliveries: Vec<LeasedMessage>,
+    /// The log entry of the first command that found messages.
+    log_receipt: Receipt,
+    /// When that command was proposed.
+    began: std::time::Instant,
+}
+
+/// Waits for the replies of receive commands. Returns `None` if none found a message. If any
+/// command has leased messages, they are returned, and the errors of the others are ignored.
+async fn collect_leases(
+    group: &Group<QueueMachine>,
+    receives: Vec<ProposedReceive>,
+) -> ServiceResult<Option<GrantedLeases>> {
+    let (mut leases, mut failure) = (None, None);
+    for ProposedReceive { reply, began } in receives {
+        match group.wait_for_reply(reply).await {
+            Ok(Applied { reply: Reply::Received { deliveries }, receipt, .. }) => {
+                let first = GrantedLeases { deliveries: Vec::new(), log_receipt: receipt, began };
+                leases.get_or_insert(first).deliveries.extend(deliveries);
+            }
+            Ok(Applied { reply: Reply::Empty, .. }) => {}
+            Ok(Applied { reply, .. }) => failure = failure.or(Some(reply.into())),
+            // An unknown outcome must not be hidden by a refusal.
+            Err(error @ ProposeError::Unknown(_)) => failure = Some(error.into()),
+            Err(error) => failure = failure.or(Some(error.into())),
+        }
+    }
+    match failure {
+        Some(error) if leases.is_none() => Err(error),
+        _ => Ok(leases),
+    }
+}
+
+async fn is_repeated_receive(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    key: &str,
+) -> ServiceResult<bool> {
+    Ok(group.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await??)
+}
+
+async fn return_messages(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    receipts: impl Iterator<Item = DeliveryNumber>,
+) -> ServiceResult<()> {
+    let command = Command::settle_each(queue, receipts, SettleAction::Return);
+    propose(group, RequestId::NONE, &command).await.map(drop)
+}
+
+/// How many messages fit into a reply if all have the queue's maximum message size.
+pub(in crate::service) fn messages_per_reply(attributes: &Attributes) -> u32 {
+    let messages_per_reply =
+        MAX_BODY_BYTES_PER_CALL / (attributes.max_message_bytes as usize).max(1);
+    u32::try_from(messages_per_reply.max(1)).unwrap_or(u32::MAX)
+}
+
+/// How many messages a receive leases. If the requested number could exceed a reply, the mean size
+/// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
+fn messages_to_lease(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    attributes: &Attributes,
+    requested: u32,
+) -> ServiceResult<u32> {
+    let guaranteed_count = messages_per_reply(attributes);
+    if requested <= guaranteed_count {
+        return Ok(requested);
+    }
+    let totals = group.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
+    let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
+    let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));
+    let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
+    Ok(requested.min(estimate.unwrap_or(guaranteed_count)).max(1))
+}
+
+/// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
+/// Errors: always `Unknown`, because the messages are already leased.
+async fn read_messages(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) -> ServiceResult<Vec<Message>> {
+    let read = group.read_stale(|view| read_rows(view, queue, deliveries));
+    let (messages, read_count) = read_after_change(read)?;
+    let excess = deliveries.get(read_count..).unwrap_or_default();
+    if !excess.is_empty() {
+        // If this fails they are received again when their leases end.
+        let _ = return_messages(group, queue, excess.iter().map(|delivery| delivery.receipt)).await;
+    }
+    Ok(messages)
+}
+
+/// The result of a read that follows an applied command. Any failure becomes `Unknown`, because the
+/// command has already taken effect.
+pub(in crate::service) fn read_after_change<T>(
+    read: Result<Result<T, StoreFailure>, ReadError>,
+) -> ServiceResult<T> {
+    let read = read.map_err(|error| ServiceError::from(error).after_change())?;
+    read.map_err(ServiceError::unknown)
+}
+
+/// Returns the messages and the number of deliveries that were read. Messages that were
+/// acknowledged or have expired meanwhile are omitted.
+fn read_rows(
+    view: &View<'_, QueueMachine>,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) -> Result<(Vec<Message>, usize), StoreFailure> {
+    let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
+    let mut read_count: usize = 0;
+    for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
+        let stored = view.machine.delivered(view.rows, queue, deliveries)?;
+        for (delivery, stored) in deliveries.iter().zip(stored) {
+            if let Some((stored, body)) = stored {
+                let message = delivered_message(delivery, stored, body);
+                if !budget.try_reserve(&message) {
+                    return Ok((messages, read_count));
+                }
+                messages.push(message);
+            }
+            read_count += 1;
+        }
+    }
+    Ok((messages, read_count))
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::outcome::{Hint, Outcome};
+    use tercet_replica::Leader;
+
+    use super::*;
+    use crate::service::Caller;
+    use crate::service::test_node::TestNode;
+
+    #[test]
+    fn a_reply_holds_as_many_messages_as_fit_into_the_wire_limit() {
+        for (body_bytes, fits) in [(1024 * 1024, 19), (160 * 1024, 127), (100 * 1024, 128)] {
+            let message = Message { body: vec![7; body_bytes].into(), ..Message::default() };
+            let mut budget = ReplyBudget::default();
+            let messages: Vec<_> = (0..128)
+                .map_while(|_| budget.try_reserve(&message).then(|| message.clone()))
+                .collect();
+            assert_eq!(messages.len(), fits, "{body_bytes}");
+            assert!(
+                tercet_proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_WIRE_BYTES
+            );
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_size_of_a_batch_depends_on_the_messages_and_not_on_the_limit_of_their_queue() {
+        const MIB: usize = 1024 * 1024;
+        let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+        // Each send is a number of messages and their size.
+        for (queue, sends, expected) in [
+            ("small", &[(128, 10)][..], 128),
+            ("large", &[(9, MIB), (9, MIB)], 16),
+            ("mixed", &[(10, MIB), (10, MIB), (100, 10)], 19),
+        ] {
+            let queue = || queue.to_owned();
+            let attributes = Some(wire::QueueAttributes {
+                max_message_bytes: Some(1 << 20),
+                ..Default::default()
+            });
+            let create =
+                wire::CreateQueueRequest { queue: queue(), attributes, ..Default::default() };
+            node.service.call(&caller, create).await.expect("the queue is created");
+            for (count, bytes) in sends {
+                let message =
+                    wire::NewMessage { body: vec![7; *bytes].into(), ..Default::default() };
+                let messages = vec![message; *count];
+                let send = wire::SendRequest { queue: queue(), messages, ..Default::default() };
+                node.service.call(&caller, send).await.expect("the messages are sent");
+            }
+            let receive =
+                ReceiveRequest { queue: queue(), max_messages: 128, ..Default::default() };
+            let received = node.service.call(&caller, receive).await.expect("a reply");
+            let status = node.service.call(&caller, wire::GetQueueRequest { queue: queue() }).await;
+            let leased = status.expect("the queue exists").counters.unwrap_or_default().leased;
+            assert_eq!(
+                (received.messages.len() as u64, leased),
+                (expected, expected),
+                "{}",
+                queue()
+            );
+        }
+    }
+
+    #[test]
+    fn messages_that_were_leased_and_cannot_be_read_have_an_unknown_outcome() {
+        let leader = Some(Leader { node: 2, address: "b:1".to_owned() });
+        let elsewhere = Hint { leader: Some("b:1".to_owned()), ..Hint::default() };
+        let read = read_after_change::<()>(Err(ReadError::NotLeader { leader }));
+        assert_eq!(read.map_err(|error| error.outcome()), Err(Outcome::Unknown(elsewhere)));
+        for read in [
+            Err(ReadError::Stopped("halted".to_owned())),
+            Ok(Err(StoreFailure("a damaged row".to_owned()))),
+        ] {
+            let outcome = read_after_change::<()>(read).map_err(|error| error.outcome());
+            assert!(matches!(outcome, Err(Outcome::Unknown(_))), "{outcome:?}");
+        }
+    }
+}

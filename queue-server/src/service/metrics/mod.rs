@@ -1,0 +1,4 @@
+//! Counters and durations of the requests.
+
+pub(crate) mod request_counters;
+pub(super) mod request_durations;

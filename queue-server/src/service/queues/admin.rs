@@ -1,0 +1,305 @@
+//! Queue management: create, locate, get, update, purge and delete.
+//!
+//! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`). The
+//! method without the suffix runs on any node, and calls the leaders of the queue's partitions.
+
+use tercet_machine::{GroupId, RequestId};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
+    Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
+    Refusal, Reply, is_fifo, is_queue_name, split_partition_name, stored_name,
+};
+use tercet_replica::Group;
+
+use crate::service::QueueService;
+use crate::service::calls::forwarding::{propose, propose_change, request_id};
+use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::queues::partitions::{check_partitions, merge_queue};
+
+/// The deduplication interval of FIFO queues in SQS.
+const FIFO_DEDUP_WINDOW_S: u32 = 300;
+
+/// Reads the attributes of a queue. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct GetAttributesRequest {
+    #[prost(string, tag = "1")]
+    pub(in crate::service) queue: String,
+}
+
+/// Creates a queue in the group that the directory has assigned. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct FencedCreateQueue {
+    #[prost(message, required, tag = "1")]
+    pub(in crate::service) call: CreateQueueRequest,
+    /// See [`tercet_queue_core::Assignment::token`].
+    #[prost(uint64, tag = "2")]
+    pub(in crate::service) token: u64,
+}
+
+impl QueueService {
+    pub(in crate::service) async fn locate(
+        &self,
+        call: LocateRequest,
+    ) -> ServiceResult<LocateReply> {
+        let (kind, name) = match call.topic.as_str() {
+            "" => (NameKind::Queue, &call.queue),
+            _ => (NameKind::Topic, &call.topic),
+        };
+        let route = self.router().resolve(kind, name).await?;
+        Ok(LocateReply {
+            group: route.group.id().0,
+            epoch: route.epoch,
+            leader: route.group.leader().map(|leader| leader.address).unwrap_or_default(),
+            partitions: route.partitions,
+        })
+    }
+
+    /// First assigns the name to a group in the directory, and then creates the queue in that
+    /// group. If the creation fails, the directory frees the name again.
+    pub(in crate::service) async fn create_queue(
+        &self,
+        call: CreateQueueRequest,
+    ) -> ServiceResult<CreateQueueReply> {
+        check_partitions(call.partitions.max(1))?;
+        if !is_queue_name(&call.queue) {
+            return Err(Refusal::NameInvalid.into());
+        }
+        let (queue, partitions) = (call.queue.clone(), call.partitions);
+        let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
+        let attributes = default_attributes(&queue).changed(changes);
+        attributes.check().and_then(|()| attributes.check_policies())?;
+        let policy =
+            call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
+        let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
+        let Assignment { location, token } =
+            self.router().place(NameKind::Queue, &queue, colocate_with).await?;
+        // Fails early if the request id belongs to another group.
+        request_id(call.request, location.group)?;
+        let created = self.in_group(location.group, &FencedCreateQueue { call, token }).await?;
+        if partitions > 1 {
+            self.grow_partitions(&queue, partitions).await.map_err(ServiceError::after_change)?;
+        } else {
+            self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
+        }
+        Ok(created)
+    }
+
+    pub(in crate::service) async fn create_queue_in(
+        &self,
+        group: &Group<QueueMachine>,
+        FencedCreateQueue { call, token }: FencedCreateQueue,
+    ) -> ServiceResult<CreateQueueReply> {
+        let request = request_id(call.request, group.id())?;
+        // The token is not valid at the target of a migration. The directory will soon name that.
+        let has_migrated =
+            group.with_machine(|machine| machine.migrated_to(&call.queue).is_some())?;
+        if has_migrated && group.is_new(request) {
+            return Err(ServiceError::Migrated { group: None });
+        }
+        let changes = self.attribute_changes(call.attributes.as_ref()).await?;
+        let attributes = default_attributes(&call.queue).changed(changes);
+        let command = Command::CreateQueue { name: call.queue, attributes, token };
+        match propose(group, request, &command).await?.reply {
+            Reply::Created { queue } => {
+                Ok(CreateQueueReply { queue_id: queue.0, group: group.id().0 })
+            }
+            other => Err(other.into()),
+        }
+    }
+
+    async fn attribute_changes(
+        &self,
+        attributes: Option<&QueueAttributes>,
+    ) -> ServiceResult<AttributeChanges> {
+        let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
+        if let Some(Some(policy)) = &mut changes.dead_letter {
+            policy.group = self.find_group(&policy.queue).await?;
+        }
+        Ok(changes)
+    }
+
+    /// The group of a target queue, such as a dead-letter queue. Returns `None` if there is no such
+    /// queue. That is not an error here: the state machine refuses the command, and may have a more
+    /// important reason to report than the missing queue.
+    async fn find_group(&self, queue: &str) -> ServiceResult<Option<GroupId>> {
+        match self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await {
+            Ok(reply) => Ok(Some(GroupId(reply.group))),
+            Err(error) if error.is(ServiceRefusal::QueueNotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The address of a target queue, such as a dead-letter queue. An empty name has none.
+    pub(in crate::service) async fn address_of(
+        &self,
+        queue: &str,
+    ) -> ServiceResult<Option<QueueAddress>> {
+        if queue.is_empty() {
+            return Ok(None);
+        }
+        let group = self.find_group(queue).await?;
+        Ok(Some(QueueAddress { group, queue: queue.to_owned() }))
+    }
+
+    pub(in crate::service) async fn get_queue(
+        &self,
+        call: GetQueueRequest,
+    ) -> ServiceResult<GetQueueReply> {
+        Ok(merge_queue(self.call_each_partition(&call).await?))
+    }
+
+    pub(in crate::service) async fn get_queue_in(
+        &self,
+        group: &Group<QueueMachine>,
+        GetQueueRequest { queue: name }: GetQueueRequest,
+    ) -> ServiceResult<GetQueueReply> {
+        let lookup = group.read(|view| {
+            let status = view.machine.status(view.machine.queue_id(&name)?)?;
+            let oldest = view.machine.oldest_visible(view.rows, status.queue);
+            let unconsumed = view.machine.oldest_unconsumed(view.rows, status.queue);
+            Some((status, oldest.and_then(|oldest| Ok((oldest, unconsumed?)))))
+        });
+        let Some((status, oldest_times)) = lookup.await? else {
+            return Err(self.missing_queue_error(group, &name, RequestId::NONE).await);
+        };
+        let (visible, unconsumed) = oldest_times?;
+        Ok(GetQueueReply {
+            queue: status.name.clone(),
+            queue_id: status.queue.0,
+            group: group.id().0,
+            attributes: Some(wire_attributes(&status.attributes)),
+            counters: Some(counters(&status.counts, &status.totals)),
+            created_ms: status.created.0,
+            modified_ms: status.modified.0,
+            oldest_visible_ms: visible.map_or(0, |oldest| oldest.0),
+            dead_letter_blocked: blocked_text(status.dead_letter_blocked),
+            oldest_unconsumed_ms: unconsumed.map_or(0, |oldest| oldest.0),
+            partitions: Vec::new(),
+            dead_letters_waiting: status.blocked_dead_letters.map_or(0, |blocked| blocked.waiting),
+            dead_letter_blocked_since_ms: status
+                .blocked_dead_letters
+                .map_or(0, |blocked| blocked.since.0),
+        })
+    }
+
+    /// The attributes of a queue as its leader has applied them. Unlike `GetQueue` this needs no
+    /// quorum round trip and reads no rows, so it may precede every send. It checks no permission.
+    ///
+    /// Refuses: `QueueNotFound`.
+    pub(crate) async fn queue_attributes(&self, queue: &str) -> ServiceResult<QueueAttributes> {
+        self.at_leader(GetAttributesRequest { queue: queue.to_owned() }).await
+    }
+
+    pub(in crate::service) async fn get_attributes_in(
+        &self,
+        group: &Group<QueueMachine>,
+        GetAttributesRequest { queue: name }: GetAttributesRequest,
+    ) -> ServiceResult<QueueAttributes> {
+        let (queue, request) = self.resolve_ids(group, &name, None).await?;
+        match group.with_machine(|machine| machine.attributes(queue).cloned())? {
+            Some(attributes) => Ok(wire_attributes(&attributes)),
+            None => Err(self.missing_queue_error(group, &name, request).await),
+        }
+    }
+
+    /// Replies with the attributes of the first partition; all partitions have the same.
+    pub(in crate::service) async fn set_queue_attributes(
+        &self,
+        call: SetQueueAttributesRequest,
+    ) -> ServiceResult<SetQueueAttributesReply> {
+        Ok(self.call_each_partition(&call).await?.swap_remove(0))
+    }
+
+    pub(in crate::service) async fn set_queue_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: SetQueueAttributesRequest,
+    ) -> ServiceResult<SetQueueAttributesReply> {
+        let request = request_id(call.request, group.id())?;
+        let mut changes = self.attribute_changes(call.attributes.as_ref()).await?;
+        changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
+        // Only the first partition checks the expected metadata; the others follow its result.
+        if split_partition_name(&call.queue).1.is_none_or(|partition| partition == 0) {
+            changes.expected_metadata = call.expected_metadata;
+        }
+        let name = stored_name(&call.queue).to_owned();
+        propose_change(group, request, &Command::SetQueueAttributes { name, changes }).await?;
+        let status = group.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
+        let status = status.map_err(|error| ServiceError::from(error).after_change())?;
+        // The change is applied, even if the queue has been deleted or has migrated since.
+        let attributes = status.map(|status| wire_attributes(&status.attributes));
+        Ok(SetQueueAttributesReply { attributes })
+    }
+
+    pub(in crate::service) async fn purge_queue(
+        &self,
+        call: PurgeQueueRequest,
+    ) -> ServiceResult<PurgeQueueReply> {
+        let purged = self.call_each_partition_once(&call).await?;
+        Ok(PurgeQueueReply { purged: purged.iter().map(|reply| reply.purged).sum() })
+    }
+
+    pub(in crate::service) async fn purge_queue_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: PurgeQueueRequest,
+    ) -> ServiceResult<PurgeQueueReply> {
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        match propose(group, request, &Command::Purge { queue }).await?.reply {
+            Reply::Purged { messages } => Ok(PurgeQueueReply { purged: messages }),
+            other => Err(other.into()),
+        }
+    }
+
+    /// Deletes the first partition last, so that a retry still finds the queue and completes an
+    /// interrupted deletion.
+    pub(in crate::service) async fn delete_queue(
+        &self,
+        call: DeleteQueueRequest,
+    ) -> ServiceResult<DeleteQueueReply> {
+        if split_partition_name(&call.queue).1.is_some() {
+            return Err(Refusal::NameInvalid.into());
+        }
+        let queue = call.queue.clone();
+        let route = self.router().resolve_fresh(NameKind::Queue, &queue).await?;
+        let partitions = route.partitions.max(self.router().assigned_partitions(&queue)?);
+        if partitions == 1 {
+            return self.at_leader(call).await;
+        }
+        if self.is_repeat(&call).await? {
+            // The partitions may be those of a new queue with the same name.
+            let deleted = self.at_leader(call).await?;
+            self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
+            return Ok(deleted);
+        }
+        let deletion = async {
+            self.delete_partitions(&queue, partitions).await?;
+            let deleted = self.at_leader(call).await?;
+            self.router().set_partitions(&queue, 0).await?;
+            Ok::<_, ServiceError>(deleted)
+        };
+        deletion.await.map_err(ServiceError::after_change)
+    }
+
+    pub(in crate::service) async fn delete_queue_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: DeleteQueueRequest,
+    ) -> ServiceResult<DeleteQueueReply> {
+        let request = request_id(call.request, group.id())?;
+        propose_change(group, request, &Command::DeleteQueue { name: call.queue }).await?;
+        Ok(DeleteQueueReply {})
+    }
+}
+
+/// SQS clients treat every queue with a name ending in `.fifo` as a FIFO queue. Such a queue
+/// therefore gets the FIFO defaults, in every protocol.
+fn default_attributes(queue: &str) -> Attributes {
+    let defaults = Attributes::default();
+    if is_fifo(queue) {
+        Attributes { group_batches: true, dedup_window_s: FIFO_DEDUP_WINDOW_S, ..defaults }
+    } else {
+        defaults
+    }
+}

@@ -1,0 +1,218 @@
+//! The lists that span all Raft groups: queues, topics, and the queues that send their dead letters
+//! to a given queue.
+//!
+//! The cursor is the last name of the previous page, so creations and deletions between two pages
+//! skip no other name. Each group's leader returns one page, and these are merged.
+
+use futures::future::try_join_all;
+use tercet_machine::GroupId;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{NameKind, QueueId, QueueMachine, matches_search, split_partition_name};
+use tercet_replica::Group;
+
+use crate::service::QueueService;
+use crate::service::calls::forwarding::LeaderCall;
+use crate::service::convert::topic_summary;
+use crate::service::error::{ServiceRefusal, ServiceResult};
+
+const DEFAULT_PAGE_SIZE: usize = 20;
+const MAX_PAGE_SIZE: u32 = 1_000;
+
+/// Validates a page size. A size of 0 selects the default. Refuses: `BadPage`.
+pub(in crate::service) fn page_limit(limit: u32) -> ServiceResult<usize> {
+    match limit {
+        0 => Ok(DEFAULT_PAGE_SIZE),
+        limit @ 1..=MAX_PAGE_SIZE => Ok(limit as usize),
+        _ => Err(ServiceRefusal::BadPage.because("a page holds at most 1000 names")),
+    }
+}
+
+/// Returns a page of a list, and the cursor of the next page. The cursor is empty after the last
+/// page.
+pub(in crate::service) fn page<T>(
+    mut items: Vec<T>,
+    name: impl Fn(&T) -> &str,
+    (after, limit): (&str, usize),
+) -> (Vec<T>, String) {
+    items.retain(|item| name(item) > after);
+    items.sort_by(|a, b| name(a).cmp(name(b)));
+    let has_more = items.len() > limit;
+    items.truncate(limit);
+    let next = items.last().filter(|_| has_more).map(|last| name(last).to_owned());
+    (items, next.unwrap_or_default())
+}
+
+/// Merges the pages of all groups into one. A page is its items and the next cursor.
+fn merge<T>(
+    pages: Vec<(Vec<T>, String)>,
+    name: impl Fn(&T) -> &str,
+    limit: usize,
+) -> (Vec<T>, String) {
+    let has_more = pages.iter().any(|(_, next)| !next.is_empty());
+    let items = pages.into_iter().flat_map(|(items, _)| items).collect();
+    let (items, next) = page(items, &name, ("", limit));
+    // Even if all items fit into this page, a group may have more.
+    let last =
+        items.last().filter(|_| has_more && next.is_empty()).map(|last| name(last).to_owned());
+    (items, last.unwrap_or(next))
+}
+
+impl QueueService {
+    /// Calls the leader of every group of queues. Fails if any of these calls fails.
+    pub(in crate::service) async fn in_all_groups<C: LeaderCall>(
+        &self,
+        call: &C,
+    ) -> ServiceResult<Vec<C::Reply>> {
+        try_join_all(self.node().group_ids().into_iter().map(|group| self.in_group(group, call)))
+            .await
+    }
+
+    pub(in crate::service) async fn list_queues(
+        &self,
+        call: ListQueuesRequest,
+    ) -> ServiceResult<ListQueuesReply> {
+        let limit = page_limit(call.limit)?;
+        let pages = self.in_all_groups(&call).await?;
+        let total = pages.iter().map(|page| page.total).sum();
+        let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
+        let (mut queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
+        for queue in &mut queues {
+            queue.partitions = self.partition_count(&queue.queue)?;
+        }
+        Ok(ListQueuesReply { total, queues, next })
+    }
+
+    pub(in crate::service) async fn list_queues_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ListQueuesRequest,
+    ) -> ServiceResult<ListQueuesReply> {
+        let limit = page_limit(call.limit)?;
+        let matching = group.read(|view| {
+            let queues = view.machine.queue_names().filter(|(_, name)| {
+                name.starts_with(&call.prefix) && matches_search(name, &call.search)
+            });
+            queues.map(|(queue, name)| (queue, name.to_owned())).collect()
+        });
+        let names = queue_names(group.id(), matching.await?);
+        let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+        Ok(ListQueuesReply { total, queues, next })
+    }
+
+    pub(in crate::service) async fn list_dead_letter_sources(
+        &self,
+        call: ListDeadLetterSourcesRequest,
+    ) -> ServiceResult<ListDeadLetterSourcesReply> {
+        let limit = page_limit(call.limit)?;
+        let pages = self.in_all_groups(&call).await?.into_iter();
+        let pages = pages.map(|page| (page.queues, page.next)).collect();
+        let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
+        Ok(ListDeadLetterSourcesReply { queues, next })
+    }
+
+    pub(in crate::service) async fn list_sources_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ListDeadLetterSourcesRequest,
+    ) -> ServiceResult<ListDeadLetterSourcesReply> {
+        let limit = page_limit(call.limit)?;
+        self.router().resolve(NameKind::Queue, &call.queue).await?;
+        let read_sources = group.read(|view| {
+            let sources = view.machine.dead_letter_sources(&call.queue);
+            let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
+            sources.into_iter().filter_map(with_name).collect()
+        });
+        let names = queue_names(group.id(), read_sources.await?);
+        let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+        Ok(ListDeadLetterSourcesReply { queues, next })
+    }
+
+    pub(in crate::service) async fn list_topics(
+        &self,
+        call: ListTopicsRequest,
+    ) -> ServiceResult<ListTopicsReply> {
+        let limit = page_limit(call.limit)?;
+        let pages = self.in_all_groups(&call).await?;
+        let total = pages.iter().map(|page| page.total).sum();
+        let pages = pages.into_iter().map(|page| (page.topics, page.next)).collect();
+        let (topics, next) = merge(pages, |topic: &TopicName| &topic.topic, limit);
+        Ok(ListTopicsReply { total, topics, next })
+    }
+
+    pub(in crate::service) async fn list_topics_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: ListTopicsRequest,
+    ) -> ServiceResult<ListTopicsReply> {
+        let limit = page_limit(call.limit)?;
+        let statuses = group.read(|view| {
+            let topics = view.machine.topic_names();
+            let matching = topics.filter(|(_, name)| matches_search(name, &call.search));
+            matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
+        });
+        let topics: Vec<TopicName> =
+            statuses.await?.into_iter().map(|topic| topic_summary(topic, group.id())).collect();
+        let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
+        let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
+        Ok(ListTopicsReply { total, topics, next })
+    }
+}
+
+/// A partitioned queue is listed once, by its first partition.
+fn queue_names(group: GroupId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {
+    let is_first_partition = |(_, name): &(QueueId, String)| split_partition_name(name).1.is_none();
+    let name = |(queue, name): (QueueId, String)| QueueName {
+        queue: name,
+        queue_id: queue.0,
+        group: group.0,
+        partitions: 0,
+    };
+    queues.into_iter().filter(is_first_partition).map(name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(range: std::ops::Range<usize>) -> Vec<String> {
+        range.map(|number| format!("Queue-{number:02}")).collect()
+    }
+
+    #[test]
+    fn a_list_that_changes_between_two_pages_skips_no_name() {
+        let (mut current, mut after, mut listed) = (names(0..30), String::new(), Vec::new());
+        loop {
+            let (shown, next) = page(current.clone(), |name| name, (&after, 10));
+            current.retain(|name| !shown.contains(name));
+            current.insert(0, format!("A-new-one-{}", listed.len()));
+            listed.extend(shown);
+            if next.is_empty() {
+                break;
+            }
+            after = next;
+        }
+        assert_eq!(listed, names(0..30));
+        assert_eq!(page(current, |name| name, ("zzz", 10)), (Vec::new(), String::new()));
+    }
+
+    #[test]
+    fn pages_over_all_groups_hold_each_name_once() {
+        let groups: [Vec<String>; 3] = [names(0..7), names(7..20), names(20..21)];
+        for limit in [1, 5, 20, 21, 50] {
+            let (mut after, mut listed) = (String::new(), Vec::new());
+            loop {
+                let page_of =
+                    |group: &Vec<String>| page(group.clone(), |name| name, (&after, limit));
+                let (shown, next) = merge(groups.iter().map(page_of).collect(), |name| name, limit);
+                assert!(shown.len() <= limit);
+                listed.extend(shown);
+                if next.is_empty() {
+                    break;
+                }
+                after = next;
+            }
+            assert_eq!(listed, names(0..21), "pages of {limit}");
+        }
+    }
+}

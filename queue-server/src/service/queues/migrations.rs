@@ -1,0 +1,96 @@
+//! The calls that start, cancel and report the migration of a queue to another Raft group. The
+//! state machines of the two groups transfer the messages themselves. A method with the suffix
+//! `_in` runs on the leader of one group (see `forwarding.rs`).
+
+use tercet_machine::GroupId;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Command, OutgoingMigration, QueueMachine, stored_name};
+use tercet_replica::Group;
+
+use crate::service::QueueService;
+use crate::service::calls::forwarding::{propose_change, request_id};
+use crate::service::error::ServiceResult;
+
+impl QueueService {
+    /// Refuses: `GroupNotFound` if the target group does not exist.
+    pub(in crate::service) async fn migrate_queue(
+        &self,
+        call: MigrateQueueRequest,
+    ) -> ServiceResult<MigrateQueueReply> {
+        self.router().group(GroupId(call.group))?;
+        self.at_leader(call).await
+    }
+
+    pub(in crate::service) async fn migrate_queue_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: MigrateQueueRequest,
+    ) -> ServiceResult<MigrateQueueReply> {
+        let request = request_id(call.request, group.id())?;
+        let (name, to) = (stored_name(&call.queue).to_owned(), GroupId(call.group));
+        propose_change(group, request, &Command::MigrateQueue { name, to }).await?;
+        Ok(MigrateQueueReply {})
+    }
+
+    pub(in crate::service) async fn cancel_migration_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: CancelMigrationRequest,
+    ) -> ServiceResult<CancelMigrationReply> {
+        let request = request_id(call.request, group.id())?;
+        let command = Command::CancelMigration { name: stored_name(&call.queue).to_owned() };
+        propose_change(group, request, &command).await?;
+        Ok(CancelMigrationReply {})
+    }
+
+    /// Queries all groups and returns the latest migration of the queue.
+    pub(in crate::service) async fn get_migration(
+        &self,
+        call: GetMigrationRequest,
+    ) -> ServiceResult<GetMigrationReply> {
+        let migrations = self.in_all_groups(&call).await?;
+        Ok(migrations.into_iter().max_by_key(|migration| migration.started_ms).unwrap_or_default())
+    }
+
+    /// The last migration out of this group.
+    pub(in crate::service) async fn get_migration_in(
+        &self,
+        group: &Group<QueueMachine>,
+        GetMigrationRequest { queue }: GetMigrationRequest,
+    ) -> ServiceResult<GetMigrationReply> {
+        let from = group.id();
+        let progress = group.read(|view| {
+            let migration = view.machine.outgoing_migration(&queue)?;
+            Some(progress_reply(from, migration, view.machine.messages_left_to_migrate(&queue)))
+        });
+        Ok(progress.await?.unwrap_or_default())
+    }
+}
+
+fn progress_reply(
+    from: GroupId,
+    migration: &OutgoingMigration,
+    messages_left: u64,
+) -> GetMigrationReply {
+    let (phase, declined) = match migration.phase {
+        tercet_queue_core::MigrationPhase::Requested => (MigrationPhase::Requested, String::new()),
+        tercet_queue_core::MigrationPhase::DedupIds => (MigrationPhase::Windows, String::new()),
+        tercet_queue_core::MigrationPhase::Leases => (MigrationPhase::Leases, String::new()),
+        tercet_queue_core::MigrationPhase::Backlog => (MigrationPhase::Backlog, String::new()),
+        tercet_queue_core::MigrationPhase::Done => (MigrationPhase::Done, String::new()),
+        tercet_queue_core::MigrationPhase::Rejected(refusal) => {
+            (MigrationPhase::Declined, refusal.to_string())
+        }
+        tercet_queue_core::MigrationPhase::Cancelled => (MigrationPhase::Cancelled, String::new()),
+    };
+    GetMigrationReply {
+        phase: phase.into(),
+        from: from.0,
+        to: migration.to.0,
+        shipped: migration.sent_messages,
+        left: messages_left,
+        started_ms: migration.started.0,
+        changed_ms: migration.changed.0,
+        declined,
+    }
+}

@@ -1,0 +1,66 @@
+//! Finds queues and topics for protocols with case-insensitive names.
+
+use tercet_queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
+
+use crate::service::QueueService;
+use crate::service::calls::router::DIRECTORY_TIMEOUT;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+
+impl QueueService {
+    /// Resolves the name of a queue or topic, ignoring case, by the rules of [`choose_spelling`].
+    /// Checks no permission.
+    ///
+    /// An exact name is found in this node's replicas, without waiting.
+    ///
+    /// Refuses: `NameAmbiguous`.
+    pub(crate) async fn match_name(&self, kind: NameKind, name: &str) -> ServiceResult<String> {
+        if !is_queue_name(name) {
+            return Ok(name.to_owned());
+        }
+        let directory = self.router().directory()?;
+        let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
+        let local_spellings =
+            directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
+        if local_spellings == [name] || self.exists_locally(kind, name)? {
+            return Ok(name.to_owned());
+        }
+        let current_spellings =
+            directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
+        // The directory keeps the names of deleted queues and topics for a minute.
+        let mut existing = Vec::new();
+        for spelling in current_spellings.map_err(ServiceError::not_applied)? {
+            let exists = match kind {
+                NameKind::Queue => self.check_queue_exists(&spelling).await,
+                NameKind::Topic => self.check_topic_exists(&spelling).await,
+            };
+            match exists {
+                Ok(()) => existing.push(spelling),
+                Err(error) if error.is(ServiceRefusal::QueueNotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        choose_spelling(name, existing)
+    }
+
+    fn exists_locally(&self, kind: NameKind, name: &str) -> ServiceResult<bool> {
+        let exists = |machine: &QueueMachine| match kind {
+            NameKind::Queue => machine.queue_id(name).is_some(),
+            NameKind::Topic => machine.topic_id(name).is_some(),
+        };
+        let route = self.router().resolve_locally(kind, name)?;
+        Ok(route.is_some_and(|route| route.group.with_machine(exists).unwrap_or(false)))
+    }
+}
+
+/// Chooses the existing name that `name` refers to. An exact match wins. Otherwise it is the only
+/// name that differs from `name` just in case. Without any match, `name` is returned unchanged.
+///
+/// Refuses: `NameAmbiguous`.
+pub(crate) fn choose_spelling(name: &str, mut existing: Vec<String>) -> ServiceResult<String> {
+    existing.retain(|other| other.eq_ignore_ascii_case(name));
+    if existing.is_empty() || existing.iter().any(|other| other == name) {
+        return Ok(name.to_owned());
+    }
+    let only_match = existing.pop().filter(|_| existing.is_empty());
+    Ok(only_match.ok_or(ServiceRefusal::NameAmbiguous)?)
+}
