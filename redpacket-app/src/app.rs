@@ -255,7 +255,7 @@ impl App {
         // those claims as late.
         groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.0));
         for group in &groups {
-            self.replica.clear_read_only(*group).map_err(Failure::NotApplied)?;
+            self.replica.clear_read_only(*group)?;
             tracing::info!(group = group.0, "audit passed: the recovered group is writable again");
         }
         Ok(groups)

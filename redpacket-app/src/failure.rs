@@ -4,8 +4,8 @@ mod request_error;
 
 pub(crate) use request_error::RequestError;
 
-use tercet_machine::LoadError;
-use tercet_replica::{ProposeError, ReadError};
+use tercet_machine::{LoadError, StoreFailure};
+use tercet_replica::{GroupError, ProposeError, ReadError};
 
 use crate::limits::BUSY_RETRY_AFTER_MS;
 
@@ -75,6 +75,25 @@ impl From<ProposeError> for Failure {
             ProposeError::Overloaded { .. } => Self::Busy { after_ms: BUSY_RETRY_AFTER_MS },
             other => Self::NotApplied(other.to_string()),
         }
+    }
+}
+
+impl From<GroupError> for Failure {
+    fn from(error: GroupError) -> Self {
+        Self::NotApplied(error.to_string())
+    }
+}
+
+impl From<StoreFailure> for Failure {
+    fn from(failure: StoreFailure) -> Self {
+        LoadError::from(failure).into()
+    }
+}
+
+/// For the workers, which repeat a call to the queue whatever its outcome was.
+impl From<tercet_client::Error> for Failure {
+    fn from(error: tercet_client::Error) -> Self {
+        Self::Unknown(error.to_string())
     }
 }
 

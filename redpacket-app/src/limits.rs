@@ -191,7 +191,7 @@ pub(crate) const SIGN_IN_COUNT_SLOTS: u32 = 1 << 20;
 pub(crate) const MAX_LOGIN_WRITE_ATTEMPTS: usize = 8;
 /// Maximum age of the cached time that is used to check whether a session has ended.
 pub(crate) const MAX_CACHED_TIME_AGE: Duration = Duration::from_secs(1);
-/// Wrong guesses of packet passwords after which a user is locked out, and for how long.
+/// Wrong guesses of packet passphrases after which a user is locked out, and for how long.
 pub(crate) const MAX_GUESSES: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
 /// Passwords that are hashed concurrently, counted separately for sign-ins and for payments. Each

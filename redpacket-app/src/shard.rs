@@ -144,7 +144,7 @@ impl<M: TimeCommand> Shard<M> {
     ) -> Result<Applied<M::Reply>, Failure> {
         let began = std::time::Instant::now();
         let applied = self.propose_with_retries(level, command, timeout).await;
-        let index = applied.as_ref().ok().map(|applied| applied.receipt.index);
+        let index = applied.as_ref().ok().map(|applied| applied.commit.index);
         Proposal { group: self.group.id(), index, began, fsyncs: &self.fsyncs }.record();
         applied
     }
@@ -195,18 +195,18 @@ impl<M: TimeCommand> Shard<M> {
     }
 
     /// Reads a state that includes everything acknowledged before this call. Errors: `NotApplied`.
-    pub(crate) async fn read_linearizable<T>(
+    pub(crate) async fn read_linearizable<T, E: Into<Failure>>(
         &self,
-        read: impl Fn(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> Result<T, E>,
     ) -> Result<T, Failure> {
         self.catch_up().await?;
         self.read_local(read)
     }
 
     /// As [`Self::read_linearizable`], for results that depend on the current time.
-    pub(crate) async fn read_linearizable_with_time<T>(
+    pub(crate) async fn read_linearizable_with_time<T, E: Into<Failure>>(
         &self,
-        read: impl Fn(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> Result<T, E>,
     ) -> Result<T, Failure> {
         self.refresh_time().await;
         self.read_linearizable(read).await
@@ -234,10 +234,10 @@ impl<M: TimeCommand> Shard<M> {
 
     /// Reads a state that includes everything that was acknowledged more than `max_age` ago.
     /// Errors: `NotApplied`.
-    pub(crate) async fn read_bounded_stale<T>(
+    pub(crate) async fn read_bounded_stale<T, E: Into<Failure>>(
         &self,
         max_age: Duration,
-        read: impl Fn(&View<'_, M>) -> T,
+        read: impl Fn(&View<'_, M>) -> Result<T, E>,
     ) -> Result<T, Failure> {
         let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= max_age);
         if !is_recent {
@@ -247,7 +247,15 @@ impl<M: TimeCommand> Shard<M> {
     }
 
     /// Reads what this node has applied. Errors: `NotApplied` if the group has halted.
-    pub(crate) fn read_local<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, Failure> {
+    pub(crate) fn read_local<T, E: Into<Failure>>(
+        &self,
+        read: impl Fn(&View<'_, M>) -> Result<T, E>,
+    ) -> Result<T, Failure> {
+        self.read_machine(read)?.map_err(Into::into)
+    }
+
+    /// As [`Self::read_local`], for a read that cannot fail.
+    pub(crate) fn read_machine<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, Failure> {
         Ok(self.group.read_stale(read)?)
     }
 
@@ -295,7 +303,7 @@ impl<M: TimeCommand> Shard<M> {
         read: impl Fn(&View<'_, M>) -> Result<T, LoadError>,
     ) -> Result<T, Failure> {
         self.wait_applied(index).await.map_err(after_commit)?;
-        self.read_local(read).and_then(|result| Ok(result?)).map_err(after_commit)
+        self.read_local(read).map_err(after_commit)
     }
 
     /// Waits until this node has applied the entry at `index`. Errors: `NotApplied`.

@@ -28,7 +28,7 @@ const QUEUE_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../queue-server/core/tests/invariants/golden_topics.rs"),
 ];
 const DIRECTORY_GOLDEN_SOURCES: [&str; 1] =
-    [include_str!("../../queue-server/core/src/directory.rs")];
+    [include_str!("../../queue-server/core/src/directory/machine.rs")];
 const LEDGER_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../redpacket-app/ledger/tests/invariants/golden.rs"),
     include_str!("../../redpacket-app/ledger/tests/invariants/golden_bytes.rs"),
@@ -127,7 +127,7 @@ fn random_entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes
             1 => Command::System(SystemCommand::Deliver {
                 source: GroupId(rng.random_range(0..4)),
                 stream: OutboxStream(rng.random_range(0..2)),
-                epoch: rng.random_range(0..2),
+                incarnation: rng.random_range(0..2),
                 first: rng.random_range(0..5),
                 records: vec![bytes],
             }),

@@ -141,7 +141,7 @@ impl PacketClient {
     pub(crate) async fn open(&self, user: Id, packet: Id) -> Result<Claim, CallError> {
         let opened = self.endpoints.call(self.timeout, |channel| {
             let request =
-                OpenRequest { user: bytes(user), packet: bytes(packet), password: String::new() };
+                OpenRequest { user: bytes(user), packet: bytes(packet), passphrase: String::new() };
             let request = self.with_session(user, request);
             async move { RedPacketClient::new(channel).open(request).await }
         });

@@ -99,10 +99,10 @@ pub enum SystemCommand {
         source: GroupId,
         /// The stream to which the records belong.
         stream: OutboxStream,
-        /// The outbox epoch of the source, which rises each time that the source is restored from a
+        /// The outbox incarnation of the source, which rises each time that the source is restored from a
         /// backup. If it is lower than in an earlier delivery, the records are rejected. If it is
         /// higher, the sequence numbers restart at 1.
-        epoch: u64,
+        incarnation: u64,
         /// Sequence number of the first record.
         first: u64,
         /// Consecutive records.

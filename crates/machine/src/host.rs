@@ -153,9 +153,9 @@ impl<M: Machine> Host<M> {
         self.feature_level
     }
 
-    /// The epoch of this group's outbox. It rises each time that the group is restored from a copy.
-    pub const fn outbox_epoch(&self) -> u64 {
-        self.outbox.epoch()
+    /// The incarnation of this group's outbox. It rises each time that the group is restored from a copy.
+    pub const fn outbox_incarnation(&self) -> u64 {
+        self.outbox.incarnation()
     }
 
     /// Whether `request` is new, so that the state machine will apply it.
@@ -353,10 +353,10 @@ impl<M: Machine> Host<M> {
                     Err(refusal) => Answer::Refused(refusal),
                 }
             }
-            SystemCommand::Deliver { source, stream, epoch, first, records } => {
+            SystemCommand::Deliver { source, stream, incarnation, first, records } => {
                 let source = Destination { group: source, stream };
                 let records = (first..=u64::MAX).zip(&records);
-                Answer::Reply(self.deliver(context, source, epoch, records, rows).to_bytes())
+                Answer::Reply(self.deliver(context, source, incarnation, records, rows).to_bytes())
             }
             SystemCommand::Acknowledge { target, upto } => {
                 self.outbox.acknowledge(target, upto, rows);
@@ -377,12 +377,12 @@ impl<M: Machine> Host<M> {
         &mut self,
         context: &Context,
         source: Destination,
-        epoch: u64,
+        incarnation: u64,
         records: impl Iterator<Item = (u64, &'a Bytes)>,
         rows: &mut Rows,
     ) -> DeliveryReply {
-        let Some(mut applied) = self.inbox.last_applied(source, epoch) else {
-            let refused = Some("the epoch of the source is outdated".to_owned());
+        let Some(mut applied) = self.inbox.last_applied(source, incarnation) else {
+            let refused = Some("the incarnation of the source is outdated".to_owned());
             return DeliveryReply { applied: 0, refused };
         };
         let mut refused = None;
@@ -401,7 +401,7 @@ impl<M: Machine> Host<M> {
             }
             applied = sequence;
         }
-        self.inbox.set_applied(source, epoch, applied, rows);
+        self.inbox.set_applied(source, incarnation, applied, rows);
         DeliveryReply { applied, refused }
     }
 }

@@ -30,8 +30,8 @@ pub(crate) enum HostKey {
     OutboxStream { target: Destination },
     /// A stream from another group. Value: `outbox::ReceivePosition`.
     InboxStream { source: Destination },
-    /// The epoch of the outbox. Value: `u64`. Without this row, the epoch is 1.
-    OutboxEpoch,
+    /// The incarnation of the outbox. Value: `u64`. Without this row, the incarnation is 1.
+    OutboxIncarnation,
     /// The time of the last applied entry. Value: `TimestampMs`.
     Time,
     /// Value: the group's `FeatureLevel`. Without this row, the group has the first level.
@@ -44,7 +44,7 @@ crate::layout!(enum HostKey {
     0x03 => OutboxRecord { target, sequence },
     OUTBOX_STREAM => OutboxStream { target },
     INBOX_STREAM => InboxStream { source },
-    0x06 => OutboxEpoch,
+    0x06 => OutboxIncarnation,
     0x07 => Time,
     0x08 => FeatureLevel,
 });

@@ -23,6 +23,7 @@
 )]
 
 mod contract;
+mod count;
 mod declared_keys;
 mod entry;
 mod hash_index;
@@ -41,6 +42,7 @@ mod split_mix;
 mod tagged;
 
 pub use contract::{Context, LoadError, Machine};
+pub use count::Count;
 pub use entry::{Command, EntryView, EntryWriter, RequestId, SystemCommand};
 pub use host::{Answer, AppliedBatch, HaltReason, Halted, Host};
 pub use ids::{BodyRef, Destination, FeatureLevel, GroupId, LogIndex, OutboxStream, TimestampMs};

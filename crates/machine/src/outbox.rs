@@ -7,9 +7,9 @@
 //! record that it has already applied. A record that the target rejects stays in the outbox, and
 //! delays only its own stream.
 //!
-//! Each source group has an epoch, which is incremented when the group is restored from a copy,
+//! Each source group has an incarnation, which is incremented when the group is restored from a copy,
 //! such as a backup. Sequence numbers then restart at 1, and the target rejects records of older
-//! epochs.
+//! incarnations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,8 +79,8 @@ impl SendPosition {
 /// The receiver's position in a stream from another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct ReceivePosition {
-    epoch: u64,
-    /// The sequence number of the last record that was applied in `epoch`.
+    incarnation: u64,
+    /// The sequence number of the last record that was applied in `incarnation`.
     last: u64,
 }
 
@@ -89,7 +89,7 @@ impl Tagged for ReceivePosition {}
 /// Records for other groups.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Outbox {
-    epoch: u64,
+    incarnation: u64,
     streams: BTreeMap<Destination, SendPosition>,
     /// The streams with records. A stream keeps its position for ever, so most have none.
     pending: BTreeSet<Destination>,
@@ -97,7 +97,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        let epoch = HostKey::OutboxEpoch.load(rows)?.unwrap_or(1);
+        let incarnation = HostKey::OutboxIncarnation.load(rows)?.unwrap_or(1);
         let mut streams: BTreeMap<_, SendPosition> = BTreeMap::new();
         load_all(rows, OUTBOX_STREAM, |key, position, _| {
             if let HostKey::OutboxStream { target } = key {
@@ -106,11 +106,11 @@ impl Outbox {
         })?;
         let pending = streams.iter().filter(|(_, position)| position.waiting() > 0);
         let pending = pending.map(|(target, _)| *target).collect();
-        Ok(Self { epoch, streams, pending })
+        Ok(Self { incarnation, streams, pending })
     }
 
-    pub(crate) const fn epoch(&self) -> u64 {
-        self.epoch
+    pub(crate) const fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
     /// Adds a record for `target`.
@@ -186,8 +186,8 @@ impl Outbox {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Inbox {
     streams: BTreeMap<Destination, ReceivePosition>,
-    /// The newest epoch of each source group.
-    epochs: BTreeMap<GroupId, u64>,
+    /// The newest incarnation of each source group.
+    incarnations: BTreeMap<GroupId, u64>,
 }
 
 impl Inbox {
@@ -196,20 +196,21 @@ impl Inbox {
         load_all(rows, INBOX_STREAM, |key, position: ReceivePosition, _| {
             if let HostKey::InboxStream { source } = key {
                 inbox.streams.insert(source, position);
-                let newest = inbox.epochs.entry(source.group).or_default();
-                *newest = position.epoch.max(*newest);
+                let newest = inbox.incarnations.entry(source.group).or_default();
+                *newest = position.incarnation.max(*newest);
             }
         })?;
         Ok(inbox)
     }
 
-    /// The last sequence number of a stream that was applied in `epoch`, or 0 if no record was
-    /// applied yet. Returns `None` if the source group has already used a newer epoch.
-    pub(crate) fn last_applied(&self, source: Destination, epoch: u64) -> Option<u64> {
-        if self.epochs.get(&source.group).is_some_and(|newest| epoch < *newest) {
+    /// The last sequence number of a stream that was applied in `incarnation`, or 0 if no record was
+    /// applied yet. Returns `None` if the source group has already used a newer incarnation.
+    pub(crate) fn last_applied(&self, source: Destination, incarnation: u64) -> Option<u64> {
+        if self.incarnations.get(&source.group).is_some_and(|newest| incarnation < *newest) {
             return None;
         }
-        let position = self.streams.get(&source).filter(|position| position.epoch == epoch);
+        let position =
+            self.streams.get(&source).filter(|position| position.incarnation == incarnation);
         Some(position.map_or(0, |position| position.last))
     }
 
@@ -217,24 +218,24 @@ impl Inbox {
     pub(crate) fn set_applied(
         &mut self,
         source: Destination,
-        epoch: u64,
+        incarnation: u64,
         last: u64,
         rows: &mut Rows,
     ) {
-        let position = ReceivePosition { epoch, last };
+        let position = ReceivePosition { incarnation, last };
         self.streams.insert(source, position);
-        self.epochs.insert(source.group, epoch);
+        self.incarnations.insert(source.group, incarnation);
         HostKey::InboxStream { source }.put(&position, rows);
     }
 }
 
-/// The row changes that begin a new epoch, for a group that was restored from a copy. Pending
+/// The row changes that begin a new incarnation, for a group that was restored from a copy. Pending
 /// records are renumbered from 1. A target cannot recognize them under their new numbers, so it
-/// applies a pending record again if it has already applied it in the old epoch.
+/// applies a pending record again if it has already applied it in the old incarnation.
 pub fn restart_outbox(rows: &dyn RowSource) -> Result<Rows, LoadError> {
     let outbox = Outbox::load(rows)?;
     let mut changes = Rows::default();
-    HostKey::OutboxEpoch.put(&outbox.epoch.saturating_add(1), &mut changes);
+    HostKey::OutboxIncarnation.put(&outbox.incarnation.saturating_add(1), &mut changes);
     for (target, position) in outbox.streams {
         let from = HostKey::OutboxRecord { target, sequence: position.first_waiting() }.to_bytes();
         let to = HostKey::OutboxRecord { target, sequence: position.next }.to_bytes();

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use crate::Layout;
 use crate::Tagged;
 use crate::contract::LoadError;
+use crate::count::Count as _;
 use crate::entry::RequestId;
 use crate::host_rows::{HostKey, REPLIES, SESSION, load_all};
 use crate::ids::{LogIndex, TimestampMs};
@@ -276,8 +277,8 @@ impl SessionTable {
                 || (session.reply_bytes > MAX_SESSION_REPLY_BYTES / 2 && session.replies.len() > 1)
             {
                 let freed = session.drop_oldest_reply(*id, rows);
-                caller.reply_bytes = caller.reply_bytes.saturating_sub(freed);
-                self.reply_bytes = self.reply_bytes.saturating_sub(freed);
+                caller.reply_bytes.decrease(freed);
+                self.reply_bytes.decrease(freed);
             }
             HostKey::Session { id: *id }.put(&session.row, rows);
         }
@@ -302,12 +303,12 @@ impl SessionTable {
         self.unsaved.remove(&id);
         if let Some(caller) = self.callers.get_mut(&session.row.owner) {
             caller.by_last_use.remove(&(session.row.last_used, id));
-            caller.reply_bytes = caller.reply_bytes.saturating_sub(session.reply_bytes);
+            caller.reply_bytes.decrease(session.reply_bytes);
             if caller.by_last_use.is_empty() {
                 self.callers.remove(&session.row.owner);
             }
         }
-        self.reply_bytes = self.reply_bytes.saturating_sub(session.reply_bytes);
+        self.reply_bytes.decrease(session.reply_bytes);
         for index in session.reply_rows.into_keys() {
             HostKey::Replies { session: id, index }.delete(rows);
         }
@@ -322,13 +323,13 @@ impl SessionState {
         let Some((oldest, index)) = self.replies.pop_first() else { return 0 };
         self.row.window_start = oldest.saturating_add(1);
         let Some(row) = self.reply_rows.get_mut(&index) else { return 0 };
-        row.replies_in_window = row.replies_in_window.saturating_sub(1);
+        row.replies_in_window.decrease(1);
         if row.replies_in_window > 0 {
             return 0;
         }
         HostKey::Replies { session: id, index }.delete(rows);
         let freed = self.reply_rows.remove(&index).map_or(0, |row| row.bytes);
-        self.reply_bytes = self.reply_bytes.saturating_sub(freed);
+        self.reply_bytes.decrease(freed);
         freed
     }
 }

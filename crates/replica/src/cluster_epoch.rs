@@ -16,10 +16,9 @@
 //!
 //! Invariant: a node that has any data never takes the epoch of a peer.
 
-use std::fmt;
-use std::io;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use parking_lot::Mutex;
 
@@ -86,6 +85,19 @@ impl FromStr for ClusterEpoch {
     }
 }
 
+/// Why a request is not admitted.
+#[derive(Debug, thiserror::Error)]
+pub enum EpochError {
+    #[error(
+        "cluster epoch mismatch (this node {own}, the caller {peer}): \
+         one of the nodes was recovered without the other; empty the data directory of \
+         the superseded node, and add it with a new node id"
+    )]
+    Mismatch { own: String, peer: String },
+    #[error("cannot store the cluster epoch: {0}")]
+    Store(io::Error),
+}
+
 /// Stores an epoch durably.
 type StoreEpoch = dyn Fn(ClusterEpoch) -> io::Result<()> + Send + Sync;
 
@@ -138,23 +150,21 @@ impl EpochGuard {
     /// Checks the epoch of a request. `writes` is true if the request stores something on this
     /// node. A blank node accepts any epoch, and adopts the epoch of the first request that writes.
     /// Fails for another cluster's epoch, or if the adopted epoch cannot be stored.
-    pub(crate) fn admit(&self, peer_epoch: ClusterEpoch, writes: bool) -> Result<(), String> {
+    pub(crate) fn admit(&self, peer_epoch: ClusterEpoch, writes: bool) -> Result<(), EpochError> {
         let mut own = self.own.lock();
         match *own {
             Some(cluster_epoch) if cluster_epoch == peer_epoch => Ok(()),
             Some(cluster_epoch) => {
                 self.warn(cluster_epoch, peer_epoch);
-                Err(format!(
-                    "cluster epoch mismatch (this node {cluster_epoch}, the caller {peer_epoch}): \
-                     one of the nodes was recovered without the other; empty the data directory of \
-                     the superseded node, and add it with a new node id"
-                ))
+                Err(EpochError::Mismatch {
+                    own: cluster_epoch.to_string(),
+                    peer: peer_epoch.to_string(),
+                })
             }
             None if !writes => Ok(()),
             None => {
                 if peer_epoch != ClusterEpoch::NONE {
-                    (self.store)(peer_epoch)
-                        .map_err(|error| format!("cannot store the cluster epoch: {error}"))?;
+                    (self.store)(peer_epoch).map_err(EpochError::Store)?;
                     tracing::info!(cluster_epoch = %peer_epoch, "joining a recovered cluster");
                 }
                 *own = Some(peer_epoch);
@@ -165,7 +175,7 @@ impl EpochGuard {
 
     /// Makes a blank node part of a new cluster, which was never recovered. Call this before the
     /// node stores its first data, so that it cannot adopt the epoch of another cluster later.
-    pub(crate) fn adopt_initial_epoch(&self) -> Result<(), String> {
+    pub(crate) fn adopt_initial_epoch(&self) -> Result<(), EpochError> {
         self.admit(ClusterEpoch::NONE, true)
     }
 
@@ -224,21 +234,21 @@ mod tests {
                 Ok(())
             }));
             assert!(!epoch_guard.is_superseded_by(cluster_epoch), "a blank node has lost nothing");
-            assert_eq!(epoch_guard.admit(second, false), Ok(()), "a read-only request");
+            assert!(epoch_guard.admit(second, false).is_ok(), "a read-only request");
             assert!(
                 epoch_guard.is_blank()
                     && epoch_guard.is_compatible(first)
                     && epoch_guard.is_compatible(second)
             );
-            assert_eq!(epoch_guard.admit(first, true), Ok(()));
+            assert!(epoch_guard.admit(first, true).is_ok());
             assert!(
                 !epoch_guard.is_blank()
                     && epoch_guard.is_compatible(first)
                     && !epoch_guard.is_compatible(second)
             );
-            assert_eq!(epoch_guard.admit(first, true), Ok(()));
+            assert!(epoch_guard.admit(first, true).is_ok());
             let refused = epoch_guard.admit(second, true).expect_err("it is another cluster");
-            assert!(refused.contains("epoch mismatch"), "{refused}");
+            assert!(refused.to_string().contains("epoch mismatch"), "{refused}");
             assert_eq!(epoch_guard.own(), first);
             let expected: Vec<_> =
                 [first].into_iter().filter(|first| *first != ClusterEpoch::NONE).collect();
@@ -250,6 +260,6 @@ mod tests {
     fn epoch_is_not_adopted_if_it_cannot_be_stored() {
         let epoch_guard = Arc::new(EpochGuard::new(None, |_| Err(io::Error::other("full"))));
         assert!(epoch_guard.admit(ClusterEpoch::NONE.next(1), true).is_err());
-        assert_eq!(epoch_guard.admit(ClusterEpoch::NONE, true), Ok(()), "the node is still blank");
+        assert!(epoch_guard.admit(ClusterEpoch::NONE, true).is_ok(), "the node is still blank");
     }
 }

@@ -48,8 +48,8 @@ pub use data_dir::{read_file, replace_file};
 pub use disk_health::DiskHealth;
 pub use errors::StartError;
 pub use group::{
-    AdmissionController, Applied, ExportPart, ExportStream, Group, GroupStatus, Leader,
-    MemberChange, MemberError, OutboxStreamStatus, PendingReply, ProposeError, ReadError, Receipt,
+    AdmissionController, Applied, Commit, ExportPart, ExportStream, Group, GroupError, GroupStatus,
+    Leader, MemberChange, MemberError, OutboxStreamStatus, PendingReply, ProposeError, ReadError,
     ReplicaHealth, Role, View,
 };
 pub use log::{Fsync, FsyncDurations};

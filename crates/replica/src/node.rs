@@ -30,8 +30,8 @@ use crate::disk_health::DiskHealth;
 use crate::disk_monitor::{DiskMonitor, data_dir_probe};
 use crate::errors::StartError;
 use crate::group::{
-    ExportStream, Group, GroupControl, GroupSetup, GroupStatus, Leader, MemberChange, MemberError,
-    OutboxSink, Role,
+    ExportStream, Group, GroupControl, GroupError, GroupSetup, GroupStatus, Leader, MemberChange,
+    MemberError, OutboxSink, Role,
 };
 use crate::identity::{IdentityFile, NodeMetadata};
 use crate::log::{Fsync, FsyncHistogram, GroupLog, LogEngine, SegmentLog};
@@ -122,9 +122,9 @@ pub struct RaftNode {
 struct Groups(RwLock<BTreeMap<GroupId, Arc<dyn GroupControl>>>);
 
 impl Groups {
-    fn find(&self, id: GroupId) -> Result<Arc<dyn GroupControl>, String> {
+    fn find(&self, id: GroupId) -> Result<Arc<dyn GroupControl>, GroupError> {
         let group = self.0.read().get(&id).map(Arc::clone);
-        group.ok_or_else(|| format!("group {} is not open on this node", id.0))
+        group.ok_or(GroupError::NotOpen(id))
     }
 
     fn all(&self) -> Vec<Arc<dyn GroupControl>> {
@@ -137,7 +137,7 @@ impl OutboxSink for Groups {
         &self,
         target: GroupId,
         deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, String>> {
+    ) -> BoxFuture<'_, Result<DeliveryReply, GroupError>> {
         Box::pin(async move { self.find(target)?.deliver(target, deliver).await })
     }
 
@@ -431,13 +431,13 @@ impl RaftNode {
     }
 
     /// The applied index of a group, and the hash of all its rows at that index.
-    pub fn state_hash(&self, id: GroupId) -> Result<(u64, Bytes), String> {
+    pub fn state_hash(&self, id: GroupId) -> Result<(u64, Bytes), GroupError> {
         self.groups.find(id)?.state_hash()
     }
 
     /// Transfers the leadership of a group to `to`, or to the voter with the longest log among
     /// those that answer and are not drained.
-    pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), String> {
+    pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), GroupError> {
         self.groups.find(id)?.transfer_leader(to).await
     }
 
@@ -447,7 +447,8 @@ impl RaftNode {
         id: GroupId,
         change: MemberChange,
     ) -> Result<(), MemberError> {
-        let group = self.groups.find(id).map_err(MemberError::Invalid)?;
+        let group =
+            self.groups.find(id).map_err(|error| MemberError::Invalid(error.to_string()))?;
         group.change_member(change).await
     }
 
@@ -460,10 +461,9 @@ impl RaftNode {
     }
 
     /// Makes a recovered group writable again, durably.
-    pub fn clear_read_only(&self, id: GroupId) -> Result<(), String> {
+    pub fn clear_read_only(&self, id: GroupId) -> Result<(), GroupError> {
         let group = self.groups.find(id)?;
-        remove_marker(&self.config.data_dir, &read_only_marker(id))
-            .map_err(|error| error.to_string())?;
+        remove_marker(&self.config.data_dir, &read_only_marker(id))?;
         group.clear_read_only();
         Ok(())
     }
@@ -505,24 +505,24 @@ impl RaftNode {
         id: GroupId,
         at: Option<u64>,
         known_chunks: Vec<Bytes>,
-    ) -> Result<ExportStream, String> {
+    ) -> Result<ExportStream, GroupError> {
         Ok(self.groups.find(id)?.export(at, known_chunks))
     }
 
     /// As [`Self::export`], without the files: the last part has the hash of all rows.
-    pub fn export_hash(&self, id: GroupId, at: Option<u64>) -> Result<ExportStream, String> {
+    pub fn export_hash(&self, id: GroupId, at: Option<u64>) -> Result<ExportStream, GroupError> {
         Ok(self.groups.find(id)?.export_hash(at))
     }
 
     /// Pauses the writes of a group that this node leads, until [`Self::resume_writes`] or for
     /// `at_most`. Returns the group's last index.
-    pub async fn pause_writes(&self, id: GroupId, at_most: Duration) -> Result<u64, String> {
+    pub async fn pause_writes(&self, id: GroupId, at_most: Duration) -> Result<u64, GroupError> {
         self.groups.find(id)?.pause_writes(at_most).await
     }
 
     /// Ends a write pause, and returns the group's last index before that. The pause was
     /// uninterrupted only if this is the index that [`Self::pause_writes`] returned.
-    pub async fn resume_writes(&self, id: GroupId) -> Result<u64, String> {
+    pub async fn resume_writes(&self, id: GroupId) -> Result<u64, GroupError> {
         self.groups.find(id)?.resume_writes().await
     }
 
@@ -554,7 +554,7 @@ impl RaftNode {
 
     /// Flushes the rows of a group and purges its log, except for the newest `kept_entries`. This
     /// also happens automatically. A follower that needs older entries gets a snapshot.
-    pub async fn flush(&self, id: GroupId, kept_entries: u64) -> Result<(), String> {
+    pub async fn flush(&self, id: GroupId, kept_entries: u64) -> Result<(), GroupError> {
         self.groups.find(id)?.flush(kept_entries).await
     }
 

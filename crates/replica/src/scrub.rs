@@ -162,7 +162,7 @@ impl ScrubTask {
                 let step = run_blocking(move || store.scrub_store(from, SCRUB_STEP_BYTES)).await?;
                 let step = step.unwrap_or_else(|error| {
                     let id = group.status().group.0;
-                    tracing::error!(group = id, error, "a stored body is damaged");
+                    tracing::error!(group = id, %error, "a stored body is damaged");
                     self.stats.lock().damaged += 1;
                     StoreScrubStep::default()
                 });
@@ -184,7 +184,7 @@ impl ScrubTask {
             let id = group.status().group;
             let Some(entries) = by_group.remove(&id) else { continue };
             if let Err(error) = run_blocking(move || group.on_damaged_entries(&entries)).await? {
-                tracing::error!(group = id.0, error, "bodies in damaged entries cannot be checked");
+                tracing::error!(group = id.0, %error, "bodies in damaged entries cannot be checked");
             }
         }
         Ok(())

@@ -26,10 +26,9 @@
 //! called remembers another store id.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -95,7 +94,7 @@ fn format_file(own: StoreIdentity, peers: &PeerStores) -> String {
 /// Returns this node's identity and those of its peers, or `None` if the file is damaged.
 fn parse_file(text: &str) -> Option<(StoreIdentity, PeerStores)> {
     let mut stores = text.lines().map(StoreIdentity::parse);
-    let own = stores.next()??;
+    let own = stores.next().flatten()?;
     let peers = stores.map(|peer| peer.map(|peer| (peer.node, peer))).collect::<Option<_>>()?;
     Some((own, peers))
 }

@@ -267,6 +267,13 @@ impl From<ReadError> for ServiceError {
     }
 }
 
+/// The result of a read of rows. Both the read and the rows can fail.
+pub(super) fn flatten<T, E: Into<ServiceError>>(
+    read: Result<Result<T, E>, ReadError>,
+) -> ServiceResult<T> {
+    read?.map_err(Into::into)
+}
+
 impl From<StoreFailure> for ServiceError {
     fn from(failure: StoreFailure) -> Self {
         Self::not_applied(failure)

@@ -219,7 +219,7 @@ impl QueueService {
         match applied.reply {
             Reply::Published { ids, .. } => Ok(PublishReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
-                durability: Some(durability(applied.receipt)),
+                durability: Some(durability(applied.commit)),
             }),
             other => Err(other.into()),
         }

@@ -16,7 +16,7 @@
 //! lost, repeated or forged message cannot change what was paid.
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, Layout, LoadError, Tagged, TimestampMs, prefix_end};
+use tercet_machine::{Count as _, GroupId, Layout, LoadError, Tagged, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
@@ -178,9 +178,9 @@ impl Transaction<'_> {
     fn delete_paid_packet(&mut self, packet: PacketId, payer: AccountId) {
         self.delete(rows::paid_packet(packet));
         self.update_customer(payer, |customer| {
-            customer.packets = customer.packets.saturating_sub(1);
+            customer.packets.decrease(1);
         });
-        self.state.counts.packets = self.state.counts.packets.saturating_sub(1);
+        self.state.counts.packets.decrease(1);
     }
 }
 

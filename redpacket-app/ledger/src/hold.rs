@@ -10,7 +10,7 @@
 //! until a `Tick` command from the leader deletes the hold. So a late tick keeps money reserved for
 //! longer, but it never allows the money to be spent twice.
 
-use tercet_machine::{GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey};
 use crate::command::DueHold;
@@ -209,7 +209,7 @@ impl Transaction<'_> {
         self.delete(rows::deadline(active.deadline, hold));
         let money = active.money;
         self.state.add_held(money.currency, i128::from(money.amount.0).saturating_neg());
-        self.state.counts.holds = self.state.counts.holds.saturating_sub(1);
+        self.state.counts.holds.decrease(1);
     }
 }
 
@@ -218,10 +218,10 @@ impl Transaction<'_> {
 fn release_reservation(active: &ActiveHold, payer: &mut Account, payee: &mut Account) {
     if let Some(customer) = payer.customer_mut() {
         customer.held = Fen(customer.held.0.saturating_sub(active.money.amount.0));
-        customer.holds = customer.holds.saturating_sub(1);
+        customer.holds.decrease(1);
     }
     if let Some(customer) = payee.customer_mut() {
         customer.incoming = Fen(customer.incoming.0.saturating_sub(active.money.amount.0));
-        customer.holds = customer.holds.saturating_sub(1);
+        customer.holds.decrease(1);
     }
 }

@@ -5,7 +5,7 @@
 //! The index moves no money. An entry is removed when its credit is booked, even if the account
 //! cannot take the money and it goes to the suspense account instead.
 
-use tercet_machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, Tagged, TimestampMs};
 
 use crate::idempotency::IdempotencyKey;
 use crate::ids::PendingCreditKey;
@@ -72,10 +72,10 @@ impl Transaction<'_> {
         if self.get::<PendingCredit>(rows::pending_credit(key)).is_some() {
             self.delete(rows::pending_credit(key));
             self.update_customer(key.account, |customer| {
-                customer.pending_credits = customer.pending_credits.saturating_sub(1);
+                customer.pending_credits.decrease(1);
             });
             let count = &mut self.state.counts.pending_credits;
-            *count = count.saturating_sub(1);
+            count.decrease(1);
         }
         Effect::PendingCreditRemoved
     }

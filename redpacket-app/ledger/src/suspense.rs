@@ -5,7 +5,7 @@
 //! ledger's own account for such money. It stays there as a [`SuspenseItem`] until an operator
 //! retries the credit. This is rare, because an account with pending credits cannot be closed.
 
-use tercet_machine::{GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, GroupId, Layout, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey, Customer};
 use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
@@ -153,7 +153,7 @@ impl Transaction<'_> {
         };
         self.delete(rows::suspense_item(number));
         let items = &mut self.state.counts.suspense_items;
-        *items = items.saturating_sub(1);
+        items.decrease(1);
         Ok(effect)
     }
 }

@@ -14,7 +14,7 @@ use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
 use crate::limits::{MAX_DROP_PACKETS, MAX_NAME_BYTES, MAX_SHARES, MAX_TICK_PACKETS};
 use crate::login::Login;
-use crate::packet::{PacketPasswordHash, PacketTerms, PacketType};
+use crate::packet::{PacketPassphraseHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;
 use crate::retention::SettledPacket;
 use crate::rows;
@@ -30,8 +30,8 @@ pub struct OpenPacket {
     /// that it reads before it is applied, and the key of the user's membership row contains the
     /// chat.
     pub chat: Option<ChatId>,
-    /// The hash of the password that the user entered.
-    pub password: Option<PacketPasswordHash>,
+    /// The hash of the passphrase that the user entered.
+    pub passphrase: Option<PacketPassphraseHash>,
 }
 
 /// A payment without a packet: the record that would have created the packet was lost.
@@ -102,7 +102,7 @@ pub enum Command {
         fence: u64,
     },
     /// Claims a share of the packet's money. A user that already has a share gets it again.
-    /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassword`, `SoldOut`,
+    /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassphrase`, `SoldOut`,
     /// `Expired`.
     #[bilrost(5)]
     OpenPacket(OpenPacket),

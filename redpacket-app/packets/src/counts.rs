@@ -3,7 +3,7 @@
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
 
-use tercet_machine::Tagged;
+use tercet_machine::{Count as _, Tagged};
 
 use crate::claim::{CreditState, Share};
 use crate::fen::Fen;
@@ -78,7 +78,7 @@ impl PacketCounts {
 
     /// Counts a claimed share that the ledger has paid to its user.
     pub(crate) fn credit(&mut self, share: &Share) {
-        self.uncredited = self.uncredited.saturating_sub(1);
+        self.uncredited.decrease(1);
         self.fen.uncredited = self.fen.uncredited.minus(share.fen);
         let was_queued = share.state == CreditState::CreditedFromQueue;
         self.credited_from_queue = self.credited_from_queue.saturating_add(u64::from(was_queued));
@@ -86,13 +86,13 @@ impl PacketCounts {
     }
 
     /// Counts a packet that has sold out: all its shares are claimed.
-    pub(crate) const fn sell_out(&mut self) {
-        self.live = self.live.saturating_sub(1);
+    pub(crate) fn sell_out(&mut self) {
+        self.live.decrease(1);
     }
 
     /// Counts a packet that was closed. Its unclaimed money becomes a pending refund.
     pub(crate) fn close(&mut self, refund: Fen) {
-        self.live = self.live.saturating_sub(1);
+        self.live.decrease(1);
         self.refunds = self.refunds.saturating_add(1);
         self.fen.left = self.fen.left.minus(refund);
         self.fen.refunding = self.fen.refunding.plus(refund);
@@ -100,18 +100,18 @@ impl PacketCounts {
 
     /// Counts a pending refund that the ledger has booked.
     pub(crate) fn refund(&mut self, fen: Fen) {
-        self.refunds = self.refunds.saturating_sub(1);
+        self.refunds.decrease(1);
         self.fen.refunding = self.fen.refunding.minus(fen);
         self.fen.refunded = self.fen.refunded.plus(fen);
     }
 
     /// Counts a packet that has become settled.
-    pub(crate) const fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.settled = self.settled.saturating_add(1);
     }
 
     /// Counts a packet that was dropped.
-    pub(crate) const fn drop_packet(&mut self) {
+    pub(crate) fn drop_packet(&mut self) {
         self.dropped = self.dropped.saturating_add(1);
     }
 

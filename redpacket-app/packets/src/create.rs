@@ -187,7 +187,7 @@ pub(crate) fn refund_orphaned_payment(
         shares: 1,
         greeting: String::new(),
         cover: String::new(),
-        password: None,
+        passphrase: None,
         // A lifetime of zero marks the packet as orphaned: see `PacketTerms::is_orphaned`.
         lifetime_ms: 0,
     };

@@ -62,8 +62,8 @@ pub use ids::{
 pub use login::{Login, LoginSession, Passkey};
 pub use machine::PacketsMachine;
 pub use packet::{
-    LargestShare, Packet, PacketPasswordHash, PacketPhase, PacketProgress, PacketTerms, PacketType,
-    Settled,
+    LargestShare, Packet, PacketPassphraseHash, PacketPhase, PacketProgress, PacketTerms,
+    PacketType, Settled,
 };
 pub use refusal::Refusal;
 pub use result_cache::{CachedResult, ResultCache};

@@ -21,7 +21,7 @@ use crate::user::{User, year_of};
 
 /// Opens a packet. A user that already has a share gets the same share again.
 ///
-/// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassword`, `SoldOut`, `Expired`.
+/// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassphrase`, `SoldOut`, `Expired`.
 pub(crate) fn open(
     context: &mut CommandContext<'_>,
     command: &OpenPacket,
@@ -41,8 +41,8 @@ pub(crate) fn open(
     if !packet.terms.kind.is_recipient(command.user, is_member) {
         return Err(Refusal::NotRecipient);
     }
-    if packet.terms.password.is_some() && packet.terms.password != command.password {
-        return Err(Refusal::WrongPassword);
+    if packet.terms.passphrase.is_some() && packet.terms.passphrase != command.passphrase {
+        return Err(Refusal::WrongPassphrase);
     }
     let mut progress = read_progress(context, command.packet)?;
     progress.check_available(&packet, context.now())?;

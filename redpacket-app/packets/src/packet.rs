@@ -79,11 +79,11 @@ impl PacketType {
     }
 }
 
-/// The SHA-256 digest of a packet's password, calculated by the server.
+/// The SHA-256 digest of a packet's passphrase, calculated by the server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PacketPasswordHash(pub [u8; 32]);
+pub struct PacketPassphraseHash(pub [u8; 32]);
 
-tercet_machine::newtype!(PacketPasswordHash([u8; 32]));
+tercet_machine::newtype!(PacketPassphraseHash([u8; 32]));
 
 /// The terms of a packet: everything that is fixed when it is sent. A repeated `CreatePacket` must
 /// have the same terms.
@@ -105,8 +105,8 @@ pub struct PacketTerms {
     pub greeting: String,
     /// The name of the cover picture; empty for the default.
     pub cover: String,
-    /// The password that is needed to open the packet.
-    pub password: Option<PacketPasswordHash>,
+    /// The passphrase that is needed to open the packet.
+    pub passphrase: Option<PacketPassphraseHash>,
     /// Time from creation to expiry.
     pub lifetime_ms: u64,
 }

@@ -28,8 +28,8 @@ pub enum GrabResult {
         chat: Option<ChatId>,
         /// Number of unclaimed shares.
         shares: u16,
-        /// Whether a password is needed.
-        needs_password: bool,
+        /// Whether a passphrase is needed.
+        needs_passphrase: bool,
     },
     /// The user already has this share.
     Claimed(Credit),
@@ -110,7 +110,7 @@ pub fn grab(
         return Ok(GrabResult::Refused(refusal));
     }
     let shares = progress.shares_left(&packet);
-    Ok(GrabResult::Available { chat, shares, needs_password: packet.terms.password.is_some() })
+    Ok(GrabResult::Available { chat, shares, needs_passphrase: packet.terms.passphrase.is_some() })
 }
 
 /// A packet with its claimed shares.

@@ -43,8 +43,8 @@ tercet_machine::refusals! {
     ChatFull = 17, "the chat is full";
     /// The user is not a recipient of the packet.
     NotRecipient = 18, "the packet is for other users";
-    /// The password is missing or wrong.
-    WrongPassword = 19, "the password is wrong";
+    /// The passphrase is missing or wrong.
+    WrongPassphrase = 19, "the passphrase is wrong";
     /// All shares are claimed. A retry gets the same refusal.
     SoldOut = 20, "all shares are claimed";
     /// The packet expired with shares left. A retry gets the same refusal.

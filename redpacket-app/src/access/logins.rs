@@ -49,7 +49,7 @@ impl Logins {
     /// The current login of a user; an empty one if there is none.
     pub(crate) async fn get(&self, user: UserId) -> Result<Login, Failure> {
         let read = self.shards.directory().read_linearizable(|state| read::login(state.rows, user));
-        Ok(read.await??.unwrap_or_default())
+        Ok(read.await?.unwrap_or_default())
     }
 
     /// The user and login with this username.
@@ -58,7 +58,7 @@ impl Logins {
             let Some(user) = read::user_named(state.rows, username)? else { return Ok(None) };
             Ok::<_, LoadError>(read::login(state.rows, user)?.map(|login| (user, login)))
         });
-        Ok(read.await??)
+        read.await
     }
 
     /// Changes a login. If another write comes first, the login is read again and `change` is
@@ -71,10 +71,11 @@ impl Logins {
     ) -> Result<(), Failure> {
         let shard = self.shards.directory();
         for _ in 0..MAX_LOGIN_WRITE_ATTEMPTS {
-            let read = shard
-                .read_linearizable_with_time(|state| (read::login(state.rows, user), state.now));
+            let read = shard.read_linearizable_with_time(|state| {
+                read::login(state.rows, user).map(|login| (login, state.now))
+            });
             let (stored, now) = read.await?;
-            let stored = stored?.unwrap_or_default();
+            let stored = stored.unwrap_or_default();
             let mut login = stored.clone();
             login.sessions.retain(|session| now < session.ends);
             change(&mut login, now)?;
@@ -87,7 +88,7 @@ impl Logins {
             match applied.reply {
                 // The next request to this node must see the change.
                 Reply::Done => {
-                    return shard.wait_applied(applied.receipt.index).await.map_err(after_commit);
+                    return shard.wait_applied(applied.commit.index).await.map_err(after_commit);
                 }
                 Reply::Refused(Refusal::LoginChanged) => {}
                 Reply::Refused(refusal) => return Err(refusal.into()),
@@ -136,7 +137,7 @@ impl Logins {
             return Ok(true);
         }
         let directory = self.shards.directory();
-        let login = directory.read_local(|state| read::login(state.rows, session.user))??;
+        let login = directory.read_local(|state| read::login(state.rows, session.user))?;
         let is_active =
             login.is_some_and(|login| login.sessions.iter().any(|stored| stored.id == session.id));
         if is_active {

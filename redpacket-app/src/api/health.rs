@@ -10,7 +10,7 @@ use tercet_net::TlsIdentity;
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::{GroupKind, StatusReply};
 use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
-use tercet_replica::{ForwardedCallHandler, Leader, RaftNode};
+use tercet_replica::{ForwardedCallHandler, GroupError, Leader, RaftNode};
 
 use crate::limits::PACKET_GROUPS_BASE;
 
@@ -55,10 +55,9 @@ struct StatusHandler {
 }
 
 impl ForwardedCallHandler for StatusHandler {
-    fn run(&self, _: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+    fn run(&self, _: Bytes) -> BoxFuture<'_, Result<Bytes, GroupError>> {
         Box::pin(async {
-            let replica =
-                self.replica.upgrade().ok_or_else(|| "the node has stopped".to_owned())?;
+            let replica = self.replica.upgrade().ok_or(GroupError::Stopping)?;
             Ok(status(&replica, &self.identity).encode_to_vec().into())
         })
     }

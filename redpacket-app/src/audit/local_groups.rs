@@ -128,10 +128,10 @@ impl AuditedGroups for LocalGroups<'_> {
         let read =
             |rows: &dyn RowSource| read(&CountedRows { rows, groups: self, may_pause: false });
         let result = match self.auditor.shards.ledger_by_group(group) {
-            Some(shard) => shard.read_local(|state| read(state.rows)),
+            Some(shard) => shard.read_machine(|state| read(state.rows)),
             None => self
                 .packet_shard(group)
-                .and_then(|shard| shard.read_local(|state| read(state.rows))),
+                .and_then(|shard| shard.read_machine(|state| read(state.rows))),
         };
         result.map_err(to_load_error)?
     }

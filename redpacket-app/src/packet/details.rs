@@ -28,11 +28,11 @@ pub(crate) async fn read_details(
 ) -> Result<PacketDetails, Failure> {
     let shard = shards.packet_for(packet);
     let read = || shard.read_linearizable(move |state| load_details(state.rows, packet, user));
-    match read().await?? {
+    match read().await? {
         Err(Refusal::NotRecipient) => {
             // The packet's group may lack its copy of the user's chat membership.
             repair_copies_for_packet(shards, packet, user).await?;
-            Ok(read().await???)
+            read().await?.map_err(Failure::from)
         }
         details => Ok(details?),
     }

@@ -53,7 +53,7 @@ impl Directory {
     /// The displayed name of a user; empty if there is none.
     pub(crate) async fn name_of(&self, user: UserId) -> Result<String, Failure> {
         let read = self.shards.directory().read_linearizable(|state| read::user(state.rows, user));
-        Ok(read.await??.map(|user| user.name).unwrap_or_default())
+        Ok(read.await?.map(|user| user.name).unwrap_or_default())
     }
 
     /// Commits a change in the directory, then tries to copy it to the other groups. Returns the
@@ -71,7 +71,7 @@ impl Directory {
 async fn propose(shard: &PacketShard, command: &Command) -> Result<u64, Failure> {
     let applied = shard.propose(command, COMMAND_TIMEOUT).await?;
     match applied.reply {
-        Reply::Done => Ok(applied.receipt.index),
+        Reply::Done => Ok(applied.commit.index),
         Reply::Refused(refusal) => Err(refusal.into()),
         other => Err(unexpected(&other)),
     }
@@ -87,8 +87,8 @@ pub(crate) async fn repair_copies(
 ) -> Result<(), Failure> {
     let directory = shards.directory();
     let in_directory =
-        directory.read_linearizable(|state| commands_for(state.rows, chat, users)).await??;
-    let in_shard = shard.read_local(|state| commands_for(state.rows, chat, users))??;
+        directory.read_linearizable(|state| commands_for(state.rows, chat, users)).await?;
+    let in_shard = shard.read_local(|state| commands_for(state.rows, chat, users))?;
     for command in in_directory.iter().filter(|command| !in_shard.contains(command)) {
         propose(shard, command).await?;
     }
@@ -102,7 +102,7 @@ pub(crate) async fn repair_copies_for_packet(
     user: UserId,
 ) -> Result<(), Failure> {
     let shard = shards.packet_for(packet);
-    let terms = shard.read_local(|state| read::terms(state.rows, packet))??;
+    let terms = shard.read_local(|state| read::terms(state.rows, packet))?;
     repair_copies(shards, shard, terms.and_then(|terms| terms.kind.chat()), &[user]).await
 }
 

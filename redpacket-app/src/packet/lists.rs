@@ -70,8 +70,8 @@ pub(crate) async fn check_member(
     user: UserId,
 ) -> Result<(), Failure> {
     let directory = shards.directory();
-    if directory.read_local(|state| is_member(state.rows, chat, user))??
-        || directory.read_linearizable(|state| is_member(state.rows, chat, user)).await??
+    if directory.read_local(|state| is_member(state.rows, chat, user))?
+        || directory.read_linearizable(|state| is_member(state.rows, chat, user)).await?
     {
         Ok(())
     } else {
@@ -107,7 +107,7 @@ pub(crate) fn chats(
         }
         Ok::<_, LoadError>(chats)
     });
-    Ok(chats??)
+    chats
 }
 
 /// A page of a chat's members with their names, ordered by id. It begins after the user `after`.
@@ -124,14 +124,14 @@ pub(crate) fn members(
         let names = users.into_iter().map(|user| user.map(|user| user.name).unwrap_or_default());
         Ok::<_, LoadError>(members.into_iter().zip(names).collect())
     });
-    Ok(members??)
+    members
 }
 
 /// A user's totals by year, the newest first.
 pub(crate) fn years(shards: &Arc<ShardMap>, user: UserId) -> Result<Vec<(u16, YearView)>, Failure> {
     let mut years: BTreeMap<u16, YearView> = BTreeMap::new();
     for shard in shards.packet_shards() {
-        for (year, view) in shard.read_local(|state| years_of(state.rows, user))?? {
+        for (year, view) in shard.read_local(|state| years_of(state.rows, user))? {
             let sum = years.entry(year).or_default();
             sum.totals = sum.totals.plus(view.totals);
             sum.luckiest = sum.luckiest.saturating_add(view.luckiest);
@@ -150,8 +150,7 @@ fn merge_pages<T>(
     page: PageRequest,
     list: impl Fn(&dyn RowSource) -> Result<ListPage<T>, LoadError>,
 ) -> Result<ListPage<T>, Failure> {
-    let pages =
-        shards.packet_shards().map(|shard| Ok(shard.read_local(|state| list(state.rows))??));
+    let pages = shards.packet_shards().map(|shard| shard.read_local(|state| list(state.rows)));
     Ok(ListPage::merge(pages.collect::<Result<_, Failure>>()?, page.limit))
 }
 

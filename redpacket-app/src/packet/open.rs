@@ -16,8 +16,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use redpacket_packets::read::{GrabResult, grab};
 use redpacket_packets::{
-    CachedResult, Command, Credit, CreditState, OpenPacket, PacketId, PacketPasswordHash, Refusal,
-    Reply, ResultCache, UserId, read,
+    CachedResult, Command, Credit, CreditState, OpenPacket, PacketId, PacketPassphraseHash,
+    Refusal, Reply, ResultCache, UserId, read,
 };
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ pub(crate) enum Grabbed {
     Available {
         /// Shares left at this moment.
         shares: u16,
-        needs_password: bool,
+        needs_passphrase: bool,
     },
     /// The user already has this share.
     Claimed(Credit),
@@ -86,8 +86,8 @@ impl PacketOpener {
         }
         self.shards.packet_for(packet).downstream.check(level, Instant::now())?;
         match self.read_grab(packet, user).await? {
-            GrabResult::Available { shares, needs_password, .. } => {
-                Ok(Grabbed::Available { shares, needs_password })
+            GrabResult::Available { shares, needs_passphrase, .. } => {
+                Ok(Grabbed::Available { shares, needs_passphrase })
             }
             GrabResult::Claimed(credit) => Ok(Grabbed::Claimed(credit)),
             GrabResult::Refused(refusal) => Err(refusal.into()),
@@ -99,7 +99,7 @@ impl PacketOpener {
     pub(crate) async fn open(
         &self,
         attempt: OpenAttempt,
-        password: Option<PacketPasswordHash>,
+        passphrase: Option<PacketPassphraseHash>,
     ) -> Result<OpenedShare, Failure> {
         let OpenAttempt { packet, user, level } = attempt;
         match self.cached_result(packet, user) {
@@ -114,7 +114,7 @@ impl PacketOpener {
             GrabResult::Refused(refusal) => return Err(refusal.into()),
             GrabResult::Available { chat, .. } => chat,
         };
-        let open = Command::OpenPacket(OpenPacket { packet, user, chat, password });
+        let open = Command::OpenPacket(OpenPacket { packet, user, chat, passphrase });
         match shard.propose_with_level(level, &open, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
                 self.results.lock().insert_claim(&credit);
@@ -140,7 +140,7 @@ impl PacketOpener {
     /// refusals are confirmed by a linearizable read.
     async fn read_grab(&self, packet: PacketId, user: UserId) -> Result<GrabResult, Failure> {
         let shard = self.shards.packet_for(packet);
-        let answer = shard.read_local(|state| grab(state.rows, packet, user, state.now))??;
+        let answer = shard.read_local(|state| grab(state.rows, packet, user, state.now))?;
         match answer {
             GrabResult::Available { .. } | GrabResult::Claimed(_) => Ok(answer),
             GrabResult::Refused(Refusal::SoldOut) => {
@@ -153,7 +153,7 @@ impl PacketOpener {
 
     /// Caches that a packet is sold out, once this node has applied all of its claims.
     fn cache_sold_out(&self, shard: &PacketShard, packet: PacketId) -> Result<(), Failure> {
-        let view = shard.read_local(|state| read::packet(state.rows, packet))??;
+        let view = shard.read_local(|state| read::packet(state.rows, packet))?;
         if let Some(view) =
             view.filter(|view| view.shares.len() == usize::from(view.packet.terms.shares))
         {
@@ -166,7 +166,7 @@ impl PacketOpener {
     /// neither booked nor queued, this call tries again to book it.
     async fn existing_share(&self, credit: Credit) -> Result<OpenedShare, Failure> {
         let shard = self.shards.packet_for(credit.packet);
-        let view = shard.read_local(|state| read::packet(state.rows, credit.packet))??;
+        let view = shard.read_local(|state| read::packet(state.rows, credit.packet))?;
         let index = usize::from(credit.share).saturating_sub(1);
         let share = view.and_then(|view| view.shares.get(index).copied());
         let status = match share.map(|share| share.state) {
@@ -187,10 +187,10 @@ pub(super) async fn read_grab_linearizable(
 ) -> Result<GrabResult, Failure> {
     let shard = shards.packet_for(packet);
     let read = || shard.read_linearizable(move |state| grab(state.rows, packet, user, state.now));
-    match read().await?? {
+    match read().await? {
         GrabResult::Refused(Refusal::UserUnknown | Refusal::NotRecipient) => {
             repair_copies_for_packet(shards, packet, user).await?;
-            Ok(read().await??)
+            read().await
         }
         result => Ok(result),
     }

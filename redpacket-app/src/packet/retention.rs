@@ -45,7 +45,7 @@ async fn drop_due(
     while shard.group.is_active_leader() {
         let command = shard.read_local(|state| {
             retention::drop_command(state.rows, state.now.minus(retention_ms), settled, &audited)
-        })??;
+        })?;
         // The same command again means that the last one has dropped nothing.
         let Some(command) = command.filter(|command| previous.as_ref() != Some(command)) else {
             break;

@@ -116,7 +116,7 @@ impl ClaimSweep {
             0 => Ok(T::default()),
             _ => find(state.rows, state.now.minus(min_age_ms)),
         });
-        Ok(page??)
+        page
     }
 
     /// Queues credits, then marks them as queued.

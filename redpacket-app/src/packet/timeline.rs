@@ -50,7 +50,7 @@ pub(crate) fn read_timeline(
             let luckiest = luckiest.map(|user| (user, item.progress.ended));
             let luckiest = add_names(state.rows, luckiest.into_iter().collect())?.pop();
             Ok::<_, LoadError>((add_names(state.rows, claims)?, luckiest))
-        })??;
+        })?;
         items.push((cursor, TimelineItem { item, sender_name, claims, luckiest }));
     }
     Ok(ListPage { items, next: page.next })

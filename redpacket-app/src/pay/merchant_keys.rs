@@ -60,8 +60,7 @@ impl MerchantKeys {
     /// The generation as this node has applied it.
     fn local_generation(&self, merchant: AccountId) -> Result<KeyGeneration, Failure> {
         let shard = self.shards.ledger_for(merchant);
-        let row =
-            shard.read_local(|state| LedgerView::over(state.rows).password_hash(merchant))??;
+        let row = shard.read_local(|state| LedgerView::over(state.rows).password_hash(merchant))?;
         Ok(KeyGeneration::of(row.as_ref()))
     }
 
@@ -72,7 +71,7 @@ impl MerchantKeys {
         let shard = self.shards.ledger_for(merchant);
         let read =
             shard.read_linearizable(|state| LedgerView::over(state.rows).password_hash(merchant));
-        Ok(read.await??)
+        read.await
     }
 
     /// Returns the current generation. If `renew` is true, it is increased first. Concurrent

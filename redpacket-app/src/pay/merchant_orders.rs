@@ -131,7 +131,7 @@ impl MerchantOrders {
         let shard = self.shards.ledger_for(merchant);
         let read = shard
             .read_linearizable_with_time(|state| order_view(state.rows, state.now, order))
-            .await??;
+            .await?;
         let view = read.ok_or(Refusal::OrderUnknown)?;
         if view.order.merchant == merchant {
             Ok(view)
@@ -158,7 +158,7 @@ impl MerchantOrders {
                 orders.into_iter().map(|(id, order)| OrderView { id, order, now: state.now });
             Ok::<_, LoadError>(views.collect())
         });
-        Ok(read.await??)
+        read.await
     }
 
     /// Finds an order without its merchant, by searching all shards. The local replicas are
@@ -168,14 +168,14 @@ impl MerchantOrders {
         for shard in self.shards.ledger_shards() {
             // A shard that cannot be read locally is read again below.
             let local = shard.read_local(|state| order_view(state.rows, state.now, order));
-            if let Ok(Ok(Some(view))) = local {
+            if let Ok(Some(view)) = local {
                 return self.get(view.order.merchant, order).await;
             }
         }
         for shard in self.shards.ledger_shards() {
             let read =
                 shard.read_linearizable_with_time(|state| order_view(state.rows, state.now, order));
-            if let Some(view) = read.await?? {
+            if let Some(view) = read.await? {
                 return Ok(view);
             }
         }
@@ -219,7 +219,7 @@ impl MerchantOrders {
                 stored.map(|_| was_returned()).transpose()
             })
         });
-        let id = match read.await?? {
+        let id = match read.await? {
             NextAttempt::Repeat(id) => id,
             NextAttempt::New(id) => {
                 match view.state() {
@@ -255,13 +255,12 @@ impl MerchantOrders {
         let target = self.shards.ledger_for(pay.merchant);
         let key = IdempotencyKey::IncomingTransfer(source.group.id(), pay.id);
         let check = || {
-            let stored =
-                target.read_local(|state| LedgerView::over(state.rows).transfer(key))??;
+            let stored = target.read_local(|state| LedgerView::over(state.rows).transfer(key))?;
             match stored.map(|stored| stored.effect) {
                 Some(Effect::Booked(_)) => Ok(Some(Ok(SettlementState::Settled))),
                 Some(_) => {
                     let reason = source
-                        .read_local(|state| return_reason(state.rows, pay.to_group, pay.id))??;
+                        .read_local(|state| return_reason(state.rows, pay.to_group, pay.id))?;
                     Ok(reason.map(Err))
                 }
                 None => Ok(None),

@@ -109,7 +109,7 @@ impl MerchantOrders {
             let entry = journal_number.map(|number| view.journal_entry(number)).transpose()?;
             Ok::<_, tercet_machine::LoadError>(effect.zip(entry.flatten()))
         });
-        let (effect, entry) = read.await??.ok_or(RequestError::RefundUnknown)?;
+        let (effect, entry) = read.await?.ok_or(RequestError::RefundUnknown)?;
         let view = |state| RefundView { money: entry.money, state, at: entry.at };
         // The payer's shard stores the credit under this key.
         let key = match effect {
@@ -119,7 +119,7 @@ impl MerchantOrders {
             other => return Err(unexpected(&other)),
         };
         let target = self.shards.ledger_for(payment.payer);
-        let check = || Ok(target.read_local(|state| settlement_state(state.rows, key))??);
+        let check = || Ok(target.read_local(|state| settlement_state(state.rows, key))?);
         let state = wait_for_settlement((target, target), deadline, check).await?;
         Ok(view(state.unwrap_or(SettlementState::InTransit)))
     }

@@ -90,7 +90,7 @@ impl OrphanSearch {
             let (payments, page_end) = self.shard.read_local(|state| {
                 let until = state.now.minus(self.payments.after_ms);
                 LedgerView::over(state.rows).paid_packets(after, until, ORPHAN_SEARCH_ROWS)
-            })??;
+            })?;
             let pause = start.elapsed() * ORPHAN_SEARCH_PAUSE_FACTOR;
             stuck += self.close_all(payments).await;
             if page_end.is_none() || timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok()

@@ -112,17 +112,16 @@ impl PacketCreator {
         let shard = self.shards.packet_for(packet);
         // If the other path (direct or queued) ran first, the packet is usually in the local rows.
         let local_fence = self.fence(packet)?;
-        let mut existing = shard.read_local(|state| read::packet(state.rows, packet))??;
+        let mut existing = shard.read_local(|state| read::packet(state.rows, packet))?;
         let mut empty_escrow = None;
         if existing.is_none() && fence.is_none() {
             let ledger = self.shards.ledger_for(ledger_account(payer));
-            let escrow =
-                ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await??;
+            let escrow = ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await?;
             empty_escrow = escrow.filter(|escrow| escrow.balance.0 == 0);
         }
         if empty_escrow.is_some() {
             // An empty escrow had a packet. If that is missing now, it was dropped.
-            existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await??;
+            existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await?;
         }
         match (existing.map(|view| view.packet), empty_escrow) {
             (Some(existing), _) if is_same(&existing.terms) => {
@@ -169,7 +168,7 @@ impl PacketCreator {
         fen: Fen,
     ) -> Result<(), Failure> {
         let shard = self.shards.packet_for(packet);
-        let existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await??;
+        let existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await?;
         match existing.map(|view| view.packet) {
             Some(existing) if existing.terms.payer != payer => {
                 let refund = Refund { packet, payer, fen, ended: TimestampMs(0), is_undone: true };
@@ -193,11 +192,11 @@ impl PacketCreator {
         packet: redpacket_ledger::PacketId,
     ) -> Result<Option<PaidPacket>, Failure> {
         let Some(shard) = self.shards.ledger_by_group(group) else { return Ok(None) };
-        match shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))?? {
+        match shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))? {
             None => {
                 let read = shard
                     .read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
-                Ok(shard.unless_stalled(read).await??)
+                shard.unless_stalled(read).await
             }
             payment => Ok(payment),
         }

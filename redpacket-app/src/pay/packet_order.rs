@@ -56,11 +56,11 @@ pub(crate) async fn find(
     let payer = wallet_of(sender);
     let shard = shards.ledger_for(payer);
     let read = shard.read_linearizable(|state| ledger_status(state.rows, order, payer));
-    let mut status = read.await??;
+    let mut status = read.await?;
     if let (PacketOrderState::Paid, Some(packet)) = (status.state, status.packet) {
         let shard = shards.packet_for(packet);
-        if shard.read_local(|state| was_created_for(state.rows, packet, payer))??
-            || shard.read_linearizable(|state| was_created_for(state.rows, packet, payer)).await??
+        if shard.read_local(|state| was_created_for(state.rows, packet, payer))?
+            || shard.read_linearizable(|state| was_created_for(state.rows, packet, payer)).await?
         {
             status.state = PacketOrderState::Sent;
         }

@@ -116,12 +116,14 @@ impl PacketSender {
         terms: &PacketTerms,
     ) -> Result<(), Failure> {
         let shard = self.shards.packet_for(packet);
-        if shard.read_local(|state| validate_participants(state.rows, terms))??.is_ok() {
+        if shard.read_local(|state| validate_participants(state.rows, terms))?.is_ok() {
             return Ok(());
         }
         // The packet's group may lack its copies of the users or the chat.
         repair_copies(&self.shards, shard, terms.kind.chat(), &users_of(terms)).await?;
-        shard.read_linearizable(|state| validate_participants(state.rows, terms)).await???;
+        let valid =
+            shard.read_linearizable(|state| validate_participants(state.rows, terms)).await?;
+        valid?;
         Ok(())
     }
 
@@ -226,7 +228,7 @@ mod tests {
                 shares,
                 greeting: String::new(),
                 cover: String::new(),
-                password: None,
+                passphrase: None,
                 lifetime_ms: 1,
             };
             assert_eq!(limits.check(&terms), expected, "{total} fen in {shares} shares");

@@ -126,7 +126,7 @@ impl PaymentPasswords {
         let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
             LedgerView::over(state.rows).password_hash(account)
         });
-        Ok(read.await??)
+        read.await
     }
 }
 

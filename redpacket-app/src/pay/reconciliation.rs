@@ -34,7 +34,7 @@ pub(crate) async fn reconciliation_file(
         let balances = (view.balance_at(merchant, from)?, view.balance_at(merchant, before)?);
         Ok::<_, LoadError>((before, balances))
     });
-    let (before, (opening, closing)) = read.await??;
+    let (before, (opening, closing)) = read.await?;
     if before < from {
         return Err(RequestError::DayInvalid.into());
     }
@@ -73,7 +73,7 @@ fn read_page(
 ) -> Result<(String, Option<StatementQuery>), Failure> {
     let shard = shards.ledger_for(merchant);
     let page =
-        shard.read_local(|state| LedgerView::over(state.rows).statement(merchant, &query))??;
+        shard.read_local(|state| LedgerView::over(state.rows).statement(merchant, &query))?;
     let mut rows = String::new();
     for line in &page.lines {
         let StatementLine { number, change, balance, entry, .. } = line;

@@ -25,6 +25,7 @@ use tercet_client::Error;
 use tercet_machine::TimestampMs;
 
 use crate::access::keys::HmacKey;
+use crate::failure::Failure;
 use crate::ids::derive_id;
 use crate::limits::MAX_WEBHOOKS_IN_FLIGHT;
 use crate::pay::merchant_keys::MerchantKeys;
@@ -75,15 +76,14 @@ impl WebhookPublisher {
         &self,
         records: Vec<LedgerRecord>,
         now: TimestampMs,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let events: Vec<WebhookEvent> = records.iter().filter_map(event_from_record).collect();
         let publications = events.into_iter().map(|event| async move {
             let merchant = event.merchant;
-            let keys = self.keys.webhook_keys(merchant).map_err(|error| error.to_string())?;
+            let keys = self.keys.webhook_keys(merchant)?;
             let (key, body) = (routing_key(merchant), signed_body(&event, now, &keys));
             let published = self.queues.publish(&topic(merchant), &key, vec![body]).await;
-            handle_publish_result(&event, published, &self.dropped)
-                .map_err(|error| error.to_string())
+            handle_publish_result(&event, published, &self.dropped).map_err(Failure::from)
         });
         futures::stream::iter(publications)
             .buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT)

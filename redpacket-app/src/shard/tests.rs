@@ -105,7 +105,7 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
             .propose(&tick(), DEADLINE)
             .await
             .expect("the leader replies")
-            .receipt
+            .commit
             .index;
         follower.catch_up().await.expect("the follower catches up");
         assert!(applied() >= acknowledged, "the follower has applied the acknowledged entry");
@@ -120,7 +120,7 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     // The time advances even without commands.
     let time = async || {
         follower
-            .read_linearizable_with_time(|state| state.now)
+            .read_linearizable_with_time(|state| Ok::<_, Failure>(state.now))
             .await
             .expect("the follower catches up")
     };

@@ -106,7 +106,7 @@ impl Accounts {
                 state.machine.journal_end().0,
             ))
         });
-        let (row, pending_credits, journal) = read.await??;
+        let (row, pending_credits, journal) = read.await?;
         let account = row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
         Ok(AccountView { account, balance: balance(&account, &pending_credits), journal })
     }
@@ -122,7 +122,7 @@ impl Accounts {
             let Some(row) = view.account(AccountKey::Customer(account))? else { return Ok(None) };
             Ok::<_, tercet_machine::LoadError>(Some(balance(&row, &view.pending_credits(account)?)))
         });
-        Ok(read??)
+        read
     }
 
     /// A page of an account's statement, from a state that is at most `max_age` old. Refuses:
@@ -138,7 +138,7 @@ impl Accounts {
             let exists = view.account(AccountKey::Customer(account))?.is_some();
             Ok::<_, tercet_machine::LoadError>((exists, view.statement(account, query)?))
         });
-        match read.await?? {
+        match read.await? {
             (true, page) => Ok(page),
             (false, _) => Err(redpacket_ledger::Refusal::AccountUnknown.into()),
         }

@@ -181,7 +181,7 @@ async fn propose(
     let items = batch.iter_mut().flat_map(|request| std::mem::take(&mut request.items)).collect();
     let applied = shard.propose(&Command::Batch(items), COMMAND_TIMEOUT).await;
     drop(permits);
-    let replies = applied.and_then(|applied| split(applied.reply, applied.receipt.index, &counts));
+    let replies = applied.and_then(|applied| split(applied.reply, applied.commit.index, &counts));
     let replies: Vec<Result<LedgerReply, Failure>> = match replies {
         Ok(replies) => replies.into_iter().map(Ok).collect(),
         Err(failure) => batch.iter().map(|_| Err(failure.clone())).collect(),

@@ -40,11 +40,11 @@ impl CreditStatusUpdater {
         let Ok(number) = u16::try_from(share.share) else { return Ok(None) };
         let packet = PacketId::new(share.packet.0);
         let shard = self.shards.packet_for(packet);
-        match shard.read_local(|state| read::credit(state.rows, packet, number))?? {
+        match shard.read_local(|state| read::credit(state.rows, packet, number))? {
             None => {
                 let read =
                     shard.read_linearizable(|state| read::credit(state.rows, packet, number));
-                Ok(shard.unless_stalled(read).await??)
+                shard.unless_stalled(read).await
             }
             local_result => Ok(local_result),
         }

@@ -42,7 +42,7 @@ impl JournalCursor {
         let (page, journal_end) = self.shard.read_local(|state| {
             let page = LedgerView::over(state.rows).journal(next, limit);
             page.map(|page| (page, state.machine.journal_end().0))
-        })??;
+        })?;
         if let Some((number, _)) = page.entries.last() {
             self.next = number.next();
         }
@@ -53,7 +53,7 @@ impl JournalCursor {
     async fn wait_for_posting(&mut self) -> Result<(), Failure> {
         loop {
             self.applied.mark_unchanged();
-            if self.shard.read_local(|state| state.machine.journal_end().0)? >= self.next {
+            if self.shard.read_machine(|state| state.machine.journal_end().0)? >= self.next {
                 return Ok(());
             }
             let stopping = |_| Failure::NotApplied("the node is stopping".to_owned());
@@ -79,7 +79,7 @@ pub(crate) async fn next_statement_lines(
     let (page, journal_end) = shard.read_local(|state| {
         let page = LedgerView::over(state.rows).statement(account, &query);
         page.map(|page| (page, state.machine.journal_end().0))
-    })??;
+    })?;
     cursor.next = page.next.unwrap_or_else(|| journal_end.next());
     Ok(page)
 }

@@ -18,6 +18,7 @@ use tercet_machine::LoadError;
 use tokio::sync::watch;
 
 use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};
+use crate::failure::Failure;
 use crate::limits::{
     COMMAND_TIMEOUT, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
 };
@@ -59,7 +60,7 @@ impl JournalPublisher {
                     Ok(false) => break,
                     Err(reason) => {
                         let group = self.shard.group.id().0;
-                        tracing::debug!(group, reason, "cannot publish the journal; retrying");
+                        tracing::debug!(group, %reason, "cannot publish the journal; retrying");
                         has_failed = true;
                         has_topic = false;
                         break;
@@ -70,26 +71,25 @@ impl JournalPublisher {
     }
 
     /// Publishes the next messages. Returns false if there are none.
-    async fn publish_next(&self) -> Result<bool, String> {
+    async fn publish_next(&self) -> Result<bool, Failure> {
         let read = self.shard.read_local(|state| {
             let (published, journal_end) =
                 (state.machine.published(), state.machine.journal_end().0);
             next_pages(&LedgerView::over(state.rows), published, journal_end)
         });
-        let (pages, journal_end) =
-            read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let (pages, journal_end) = read?;
         let Some((page_end, _)) = pages.last().and_then(|page| page.entries.last()) else {
             return Ok(false);
         };
         let bodies = pages.iter().map(|page| (self.encode)(page, journal_end)).collect();
         let key = routing_key(self.shard.group.id().0);
-        self.queues.publish(&self.topic, &key, bodies).await.map_err(|error| error.to_string())?;
+        self.queues.publish(&self.topic, &key, bodies).await?;
         // Once the publisher has caught up, storing the position is not urgent, so it can share a
         // log entry with a later command.
         let level = if *page_end == journal_end { BACKGROUND_LEVEL } else { NEVER_SHED_LEVEL };
         let command = Command::Published(*page_end);
         let stored = self.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await;
-        stored.map(|_| true).map_err(|failure| failure.to_string())
+        stored.map(|_| true)
     }
 }
 

@@ -139,7 +139,7 @@ impl LedgerWriter {
             Effect::Booked(_) => Ok(SettlementState::Settled),
             Effect::InSuspense(_) => {
                 let key = IdempotencyKey::Credit(operation.share);
-                let state = shard.read_local(|state| settlement_state(state.rows, key))??;
+                let state = shard.read_local(|state| settlement_state(state.rows, key))?;
                 // `None` means that this node has not applied the entry yet. Then the credit was
                 // suspended only a moment ago, and is reported as suspended.
                 Ok(state.unwrap_or(SettlementState::Suspended))
@@ -198,7 +198,7 @@ impl LedgerWriter {
         let batcher = self.batchers.get(&group).ok_or(RequestError::GroupUnknown)?;
         let shard = self.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
         if items.iter().any(|item| is_new_business(&item.operation)) {
-            shard.group.check_disk_space().map_err(Failure::NotApplied)?;
+            shard.group.check_disk_space()?;
         }
         self.wait_for(shard, batcher.execute(items, timeout)).await
     }
@@ -212,7 +212,7 @@ impl LedgerWriter {
     ) -> Result<SettlementState, Failure> {
         let shard = self.shards.ledger_for(operation.account);
         let key = IdempotencyKey::IncomingShare(source, operation.share);
-        let check = || Ok(shard.read_local(|state| settlement_state(state.rows, key))??);
+        let check = || shard.read_local(|state| settlement_state(state.rows, key));
         let state =
             self.wait_for(shard, wait_for_settlement((shard, shard), deadline, check)).await?;
         Ok(state.unwrap_or(SettlementState::InTransit))

@@ -16,6 +16,7 @@ use redpacket_ledger::LedgerRecord;
 use tercet_machine::{Layout as _, OutboxStream};
 use tokio::sync::watch;
 
+use crate::failure::Failure;
 use crate::pay::WebhookPublisher;
 use crate::queues::Queues;
 use crate::shard_map::LedgerShard;
@@ -41,7 +42,7 @@ pub(crate) async fn relay(
                 Ok(false) => break,
                 Err(reason) => {
                     let (group, stream) = (shard.group.id().0, stream.0);
-                    tracing::warn!(group, stream, reason, "cannot relay the outbox; retrying");
+                    tracing::warn!(group, stream, %reason, "cannot relay the outbox; retrying");
                     break;
                 }
             }
@@ -55,8 +56,8 @@ async fn relay_next(
     stream: OutboxStream,
     queues: &Queues,
     webhooks: &WebhookPublisher,
-) -> Result<bool, String> {
-    let records = shard.group.outside_records(stream).map_err(|error| error.to_string())?;
+) -> Result<bool, Failure> {
+    let records = shard.group.outside_records(stream)?;
     let Some(last_sequence) = records.last().map(|record| record.sequence) else {
         return Ok(false);
     };
@@ -71,13 +72,9 @@ async fn relay_next(
             _ => paid_packets.push(record.bytes),
         }
     }
-    queues.send_paid_packets(paid_packets).await.map_err(|error| error.to_string())?;
-    let now = shard.read_local(|state| state.now).map_err(|error| error.to_string())?;
+    queues.send_paid_packets(paid_packets).await?;
+    let now = shard.read_machine(|state| state.now)?;
     webhooks.publish(order_events, now).await?;
-    shard
-        .group
-        .acknowledge_outside(stream, last_sequence)
-        .await
-        .map_err(|error| error.to_string())?;
+    shard.group.acknowledge_outside(stream, last_sequence).await?;
     Ok(true)
 }

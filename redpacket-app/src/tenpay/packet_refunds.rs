@@ -27,8 +27,8 @@ impl PacketRefunds {
     pub(crate) async fn settle_all(&self, shard: &Arc<PacketShard>) -> Result<(), Failure> {
         let (mut after, mut attempts, mut result) = (None, FuturesUnordered::new(), Ok(()));
         loop {
-            let refunds = shard
-                .read_local(|state| sweep::pending_refunds(state.rows, after, SWEEP_BATCH))??;
+            let refunds =
+                shard.read_local(|state| sweep::pending_refunds(state.rows, after, SWEEP_BATCH))?;
             let Some(last) = refunds.last() else { break };
             after = Some(ListCursor { at: last.ended, packet: last.packet });
             for refund in refunds {

@@ -131,7 +131,7 @@ impl PendingCredits {
         let read = shard.read_bounded_stale(refused_at.elapsed(), |state| {
             LedgerView::over(state.rows).account(key)
         });
-        let available = read.await??.map_or(0, |account| account.available().0);
+        let available = read.await?.map_or(0, |account| account.available().0);
         let missing_fen = fen.saturating_sub(available);
         if missing_fen > 0 {
             self.settle(payer, missing_fen).await?;
@@ -170,7 +170,7 @@ impl PendingCredits {
         let shard = self.shards.ledger_for(account);
         let read =
             shard.read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
-        let claims = read.await??;
+        let claims = read.await?;
         let mut verified = Vec::new();
         for (key, claim) in claims.into_iter().take(MAX_CREDITS_PER_PAYMENT) {
             match self.find_payer(&key, &claim).await {
@@ -192,8 +192,8 @@ impl PendingCredits {
         claim: &PendingCredit,
     ) -> Result<Option<AccountId>, Failure> {
         let shard = self.shards.packet_for(PacketId::new(key.share.packet.0));
-        match shard.read_local(|state| payer_of(state.rows, key, claim))?? {
-            None => Ok(shard.read_linearizable(|state| payer_of(state.rows, key, claim)).await??),
+        match shard.read_local(|state| payer_of(state.rows, key, claim))? {
+            None => shard.read_linearizable(|state| payer_of(state.rows, key, claim)).await,
             payer => Ok(payer),
         }
     }
@@ -255,15 +255,19 @@ mod tests {
             shares: 1,
             greeting: String::new(),
             cover: String::new(),
-            password: None,
+            passphrase: None,
             lifetime_ms: 1000,
         };
         let mut store = MemoryStore::default();
         let mut host: Host<PacketsMachine> =
             store.host(GroupId(101)).expect("an empty store loads");
         let create = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 };
-        let open =
-            Command::OpenPacket(OpenPacket { packet, user: RECIPIENT, chat: None, password: None });
+        let open = Command::OpenPacket(OpenPacket {
+            packet,
+            user: RECIPIENT,
+            chat: None,
+            passphrase: None,
+        });
         for (index, command) in (1..).zip([register(SENDER), register(RECIPIENT), create, open]) {
             store
                 .run(&mut host, LogIndex(index), TimestampMs(1), &command)

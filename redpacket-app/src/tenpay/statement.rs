@@ -72,13 +72,13 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
             sender_name: sender.map(|sender| sender.name).unwrap_or_default(),
         })
     });
-    Ok(subject??)
+    subject
 }
 
 fn order_subject(shards: &ShardMap, order: OrderId) -> Result<LineSubject, Failure> {
     let mut subject = LineSubject { order: Some(order), ..LineSubject::default() };
     for shard in shards.ledger_shards() {
-        if let Some(row) = shard.read_local(|state| LedgerView::over(state.rows).order(order))?? {
+        if let Some(row) = shard.read_local(|state| LedgerView::over(state.rows).order(order))? {
             subject.order_number = String::from_utf8_lossy(&row.number).into_owned();
             subject.title = String::from_utf8_lossy(&row.subject).into_owned();
             break;

@@ -22,7 +22,7 @@ use crate::codes::{
     ACCOUNT_UNKNOWN, AMOUNT_NOT_POSITIVE, AMOUNT_TOO_LARGE, BAD_FIELD, BAD_FORM, BAD_ID, BAD_KIND,
     BAD_TOKEN, BODY_TOO_LARGE, CODE_RESERVED, DEBIT_CLOSED, DEBIT_UNKNOWN, GREETING_TOO_LONG,
     ID_REUSED, INSUFFICIENT_FUNDS, MERCHANT_DIFFERS, NOT_RECIPIENT, ORDER_CLOSED, ORDER_UNKNOWN,
-    ORDER_UNPAID, PACKET_EXPIRED, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, PAY_PASSWORD_COMMON,
+    ORDER_UNPAID, PACKET_EXPIRED, PACKET_PASSPHRASE_WRONG, PACKET_UNKNOWN, PAY_PASSWORD_COMMON,
     PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT,
     SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger,
 };
@@ -37,11 +37,11 @@ const STRANGER: u128 = 3;
 /// A user with a closed account.
 const CLOSED_USER: u128 = 4;
 /// The packets of the fixture. The recipient has opened one of the two shares of `HALF_OPENED`.
-/// `FOR_STRANGER` is a direct packet to the stranger, and `WITH_PASSWORD` needs a password.
+/// `FOR_STRANGER` is a direct packet to the stranger, and `WITH_PASSPHRASE` needs a passphrase.
 const HALF_OPENED: u128 = 0x500;
 const EXPIRED: u128 = 0x600;
 const FOR_STRANGER: u128 = 0x700;
-const WITH_PASSWORD: u128 = 0x800;
+const WITH_PASSPHRASE: u128 = 0x800;
 /// The total amount of the four packets.
 const SENT_FEN: i64 = 400;
 
@@ -79,7 +79,7 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         shares: 1,
         ..packet(FOR_STRANGER)
     };
-    let secret = SendPacketRequest { password: "year".to_owned(), ..packet(WITH_PASSWORD) };
+    let secret = SendPacketRequest { passphrase: "year".to_owned(), ..packet(WITH_PASSPHRASE) };
     for sent in [
         packet(HALF_OPENED),
         SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) },
@@ -89,7 +89,7 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         phone.send_packet(sent).await.expect("sent");
     }
     let open =
-        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
+        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), passphrase: String::new() };
     let share_fen =
         phone.open(open).await.expect("opened").into_inner().claim.expect("a share").fen;
     let close = CloseAccountRequest { account: id(CLOSED_USER) };
@@ -118,8 +118,8 @@ async fn assert_unchanged(channel: &Channel, share_fen: i64) {
 }
 
 /// The body of a request to open or grab a packet.
-fn open_body(user: u128, packet: u128, password: &str) -> Value {
-    json!({ "user": hex_id(user), "packet": hex_id(packet), "password": password })
+fn open_body(user: u128, packet: u128, passphrase: &str) -> Value {
+    json!({ "user": hex_id(user), "packet": hex_id(packet), "passphrase": passphrase })
 }
 
 /// Each row has a name, the path, the body, and the expected HTTP status and error code.
@@ -152,18 +152,18 @@ fn invalid_http_requests() -> [(&'static str, &'static str, Value, u16, u16); 14
         ),
         ("an expired packet", "/api/open", open_body(RECIPIENT, EXPIRED, ""), 409, PACKET_EXPIRED),
         (
-            "a wrong password",
+            "a wrong passphrase",
             "/api/open",
-            open_body(RECIPIENT, WITH_PASSWORD, "guess"),
+            open_body(RECIPIENT, WITH_PASSPHRASE, "guess"),
             403,
-            PACKET_PASSWORD_WRONG,
+            PACKET_PASSPHRASE_WRONG,
         ),
         (
-            "no password",
+            "no passphrase",
             "/api/open",
-            open_body(RECIPIENT, WITH_PASSWORD, ""),
+            open_body(RECIPIENT, WITH_PASSPHRASE, ""),
             403,
-            PACKET_PASSWORD_WRONG,
+            PACKET_PASSPHRASE_WRONG,
         ),
         ("an unknown packet", "/api/open", open_body(RECIPIENT, 0xabc00, ""), 404, PACKET_UNKNOWN),
         (
@@ -248,14 +248,14 @@ async fn invalid_packet_requests_are_refused_without_effect() {
     let table = [
         ("a packet for another user", RECIPIENT, FOR_STRANGER, "", NOT_RECIPIENT),
         ("an expired packet", RECIPIENT, EXPIRED, "", PACKET_EXPIRED),
-        ("a wrong password", RECIPIENT, WITH_PASSWORD, "guess", PACKET_PASSWORD_WRONG),
+        ("a wrong passphrase", RECIPIENT, WITH_PASSPHRASE, "guess", PACKET_PASSPHRASE_WRONG),
         ("a user outside the chat", STRANGER, HALF_OPENED, "", NOT_RECIPIENT),
         ("an unknown user", 77, HALF_OPENED, "", USER_UNKNOWN),
         ("an unknown packet", RECIPIENT, 0xabc00, "", PACKET_UNKNOWN),
     ];
-    for (what, user, packet, password, code) in table {
+    for (what, user, packet, passphrase, code) in table {
         let open =
-            OpenRequest { user: id(user), packet: id(packet), password: password.to_owned() };
+            OpenRequest { user: id(user), packet: id(packet), passphrase: passphrase.to_owned() };
         assert_refused(phone.open(open).await, code, what);
     }
     let valid = packet(0x900);
@@ -300,7 +300,7 @@ async fn invalid_packet_requests_are_refused_without_effect() {
         assert_refused(phone.grab(request).await, BAD_TOKEN, "a forged token, or another user's");
     }
     let open =
-        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), password: String::new() };
+        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), passphrase: String::new() };
     let repeated = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
     assert_eq!(repeated.fen, share_fen, "a repeated open returns the same share");
     let mut state = async |sender: u128| {

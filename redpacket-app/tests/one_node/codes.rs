@@ -37,7 +37,7 @@ pub(crate) const USER_UNKNOWN: u16 = 14;
 pub(crate) const CHAT_UNKNOWN: u16 = 15;
 pub(crate) const NOT_MEMBER: u16 = 16;
 pub(crate) const NOT_RECIPIENT: u16 = 18;
-pub(crate) const PACKET_PASSWORD_WRONG: u16 = 19;
+pub(crate) const PACKET_PASSPHRASE_WRONG: u16 = 19;
 pub(crate) const PACKET_EXPIRED: u16 = 21;
 pub(crate) const USERNAME_TAKEN: u16 = 25;
 

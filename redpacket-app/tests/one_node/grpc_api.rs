@@ -76,7 +76,7 @@ async fn packets_are_sent_opened_and_audited() {
             .expect("a share is left");
         assert!(grab.into_inner().shares_left > 0);
         let open =
-            OpenRequest { user: id(user), packet: sent.packet.clone(), password: String::new() };
+            OpenRequest { user: id(user), packet: sent.packet.clone(), passphrase: String::new() };
         let claim =
             phone.open(open.clone()).await.expect("opened").into_inner().claim.expect("a share");
         assert_eq!(claim.credit(), CreditState::Arrived);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::codes::{
     BAD_FIELD, BAD_FORM, BAD_ID, BAD_TOKEN, BODY_TOO_LARGE, CALL_UNKNOWN, LOCKED_OUT, NOT_MEMBER,
-    NOT_RECIPIENT, PACKET_PASSWORD_WRONG, PACKET_UNKNOWN, USER_UNKNOWN,
+    NOT_RECIPIENT, PACKET_PASSPHRASE_WRONG, PACKET_UNKNOWN, USER_UNKNOWN,
 };
 use crate::grpc_helpers::{assert_refused, degrade};
 use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT, start};
@@ -145,14 +145,15 @@ fn errors_have_one_format_and_no_effect() {
     );
     let packet = json!({
         "user": hex_id(1), "order": hex_id(0x500), "kind": "lucky", "chat": hex_id(9),
-        "total_fen": 100, "shares": 1, "password": "year",
+        "total_fen": 100, "shares": 1, "passphrase": "year",
     });
     let sent = node.post("/api/send", &packet, None);
     assert_eq!(sent.status, 200, "{sent:?}");
 
     let oversized = format!("{{\"user\": \"{}\"}}", "0".repeat(1 << 20));
-    let open = |user: u128, password: &str| {
-        json!({ "user": hex_id(user), "packet": hex_id(0x500), "password": password }).to_string()
+    let open = |user: u128, passphrase: &str| {
+        json!({ "user": hex_id(user), "packet": hex_id(0x500), "passphrase": passphrase })
+            .to_string()
     };
     let table = [
         // Each row has the method, the path, the body, and the expected HTTP status and error code.
@@ -173,7 +174,7 @@ fn errors_have_one_format_and_no_effect() {
         ),
         ("POST", "/api/open".to_owned(), open(9, "year"), 404, USER_UNKNOWN),
         ("POST", "/api/open".to_owned(), open(3, "year"), 403, NOT_RECIPIENT),
-        ("POST", "/api/open".to_owned(), open(2, "no idea"), 403, PACKET_PASSWORD_WRONG),
+        ("POST", "/api/open".to_owned(), open(2, "no idea"), 403, PACKET_PASSPHRASE_WRONG),
         (
             "GET",
             format!("/api/packet?user={}&packet={}", hex_id(3), hex_id(0x500)),
@@ -215,7 +216,7 @@ fn errors_have_one_format_and_no_effect() {
     for _ in 0..4 {
         assert_eq!(
             node.request("POST", "/api/open", &open(2, "guess"), &[]).status_and_code(),
-            (403, PACKET_PASSWORD_WRONG)
+            (403, PACKET_PASSPHRASE_WRONG)
         );
     }
     assert_eq!(

@@ -50,7 +50,7 @@ async fn send_and_open(phone: &mut Phone, order: u128, user: u128) -> CreditStat
         ..SendPacketRequest::default()
     };
     let sent = phone.send_packet(packet).await.expect("sent").into_inner();
-    let request = OpenRequest { user: id(user), packet: sent.packet, password: String::new() };
+    let request = OpenRequest { user: id(user), packet: sent.packet, passphrase: String::new() };
     phone.open(request).await.expect("opened").into_inner().claim.expect("a share").credit()
 }
 

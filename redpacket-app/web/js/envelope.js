@@ -54,12 +54,12 @@ export function Envelope({ packet, onClose }) {
     event.preventDefault();
     if (phase !== "closed") return;
     const user = session.value.user;
-    const password = new FormData(event.target).get("password") ?? "";
+    const passphrase = new FormData(event.target).get("passphrase") ?? "";
     setStatus({ phase: "opening" });
     try {
       const { claim } = await post(
         "/api/open",
-        { packet: packet.packet, password },
+        { packet: packet.packet, passphrase },
         OPEN_TIMEOUT_MS,
       );
       if (session.value?.user !== user) return;
@@ -90,12 +90,12 @@ export function Envelope({ packet, onClose }) {
           html`
             <form ref=${form} onSubmit=${open}>
               ${
-                grab.has_password &&
+                grab.has_passphrase &&
                 html`
                   <input
-                    name="password"
-                    aria-label=${t("packetPassword")}
-                    placeholder=${t("packetPassword")}
+                    name="passphrase"
+                    aria-label=${t("packetPassphrase")}
+                    placeholder=${t("packetPassphrase")}
                     autocomplete="off"
                     required
                   />

@@ -35,13 +35,13 @@ function PacketForm({ chat, members, recipient, next }) {
   const shares = hasRecipients ? chosen.length : Number(count);
   const total = parseYuan(amount) * (isTotal ? 1 : shares);
 
-  function submit({ greeting, password, cover }) {
+  function submit({ greeting, passphrase, cover }) {
     checkTerms(kind, shares, total);
     const fields = {
       kind,
       shares,
       cover,
-      password,
+      passphrase,
       total_fen: total,
       greeting: greeting.trim(),
       chat: recipient ? "" : chat,
@@ -101,11 +101,11 @@ function PacketForm({ chat, members, recipient, next }) {
         placeholder=${t("defaultGreeting")}
       />
       <${Field}
-        label=${t("packetPassword")}
-        name="password"
+        label=${t("packetPassphrase")}
+        name="passphrase"
         maxlength="20"
         placeholder=${t("optional")}
-        hint=${t("packetPasswordHint")}
+        hint=${t("packetPassphraseHint")}
       />
       <fieldset class="covers">
         <legend>${t("cover")}</legend>

@@ -159,8 +159,8 @@ const TEXTS = {
   total: ["Total", "总金额"],
   amountEach: ["Amount each", "单个金额"],
   greeting: ["Greeting", "祝福语"],
-  packetPassword: ["Secret word", "口令"],
-  packetPasswordHint: [
+  packetPassphrase: ["Secret word", "口令"],
+  packetPassphraseHint: [
     "If you set a secret word, only people who type it can open the packet. Tell it to them yourself.",
     "设置口令后，只有输入口令的人才能领取。请自行把口令告诉对方。",
   ],

@@ -42,7 +42,7 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
                 command = Command::System(SystemCommand::Deliver {
                     source,
                     stream: OutboxStream::default(),
-                    epoch: 0,
+                    incarnation: 0,
                     first: index,
                     records: vec![bytes],
                 });

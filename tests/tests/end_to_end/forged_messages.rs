@@ -141,7 +141,7 @@ async fn forged_messages_move_no_money_and_are_dropped() {
     ] {
         assert_eq!(balance(&mut phone, user).await, expected, "user {user}, before the open");
     }
-    let open = OpenRequest { user: id(OWNER), packet, password: String::new() };
+    let open = OpenRequest { user: id(OWNER), packet, passphrase: String::new() };
     phone.open(open).await.expect("open the packet");
     send_forged().await;
     let deadline = Instant::now() + TIMEOUT;

@@ -33,12 +33,12 @@ impl Run<PacketsMachine> {
             shares,
             greeting: String::new(),
             cover: String::new(),
-            password: None,
+            passphrase: None,
             lifetime_ms: 2 * MINUTE_MS,
         };
         let packet = PacketId::of_order(order);
         self.accept("create", &Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 });
-        let open = OpenPacket { packet, user: USER, chat: Some(CHAT), password: None };
+        let open = OpenPacket { packet, user: USER, chat: Some(CHAT), passphrase: None };
         let reply = self.accept("open", &Command::OpenPacket(open));
         let Reply::Opened(credit) = reply else { panic!("{reply:?}") };
         (packet, credit.share)

@@ -67,7 +67,7 @@ impl SessionClient {
                 match run.harness.cluster.propose(node, request, command, CALL_TIMEOUT).await {
                     Ok(applied) => {
                         self.next_sequence += 1;
-                        let to = applied.receipt.index;
+                        let to = applied.commit.index;
                         run.record_reply(to);
                         let at = IndexRange {
                             from: if is_only_attempt { to } else { index_before_call + 1 },

@@ -121,7 +121,7 @@ impl QueueRun {
         replicas.find_map(|replica| {
             let body =
                 replica.read_stale(|view| (view.index >= index).then(|| view.rows.body(id.body())));
-            let body = body.ok()??.ok()??;
+            let body = body.ok().flatten()?.ok().flatten()?;
             body.first_chunk().map(|number| u64::from_be_bytes(*number))
         })
     }

@@ -38,7 +38,7 @@ impl GroupPair {
         let deliver = SystemCommand::Deliver {
             source: SOURCE,
             stream: OutboxStream(0),
-            epoch: host.outbox_epoch(),
+            incarnation: host.outbox_incarnation(),
             first,
             records: records.into_iter().map(|record| record.bytes).collect(),
         };

@@ -20,7 +20,7 @@ fn entries_have_golden_bytes() {
     let deliver = SystemCommand::Deliver {
         source: GroupId(4),
         stream: OutboxStream(0x0203),
-        epoch: 1,
+        incarnation: 1,
         first: 9,
         records: vec![Bytes::from_static(b"r")],
     };
@@ -182,16 +182,18 @@ fn commands() -> impl Strategy<Value = Command> {
             .prop_map(|(target, record)| command(CounterCommand::Post(target, record))),
         (0_u64..3, 0_u64..2)
             .prop_map(|(id, owner)| Command::System(SystemCommand::OpenSession { id, owner })),
-        (0_u16..2, 1_u64..3, 0_u64..4, 0_usize..4).prop_map(|(stream, epoch, first, count)| {
-            let records = (0..count as u64).map(|record| number(record * 4 + 1)).collect();
-            Command::System(SystemCommand::Deliver {
-                source: GroupId(9),
-                stream: OutboxStream(stream),
-                epoch,
-                first,
-                records,
-            })
-        }),
+        (0_u16..2, 1_u64..3, 0_u64..4, 0_usize..4).prop_map(
+            |(stream, incarnation, first, count)| {
+                let records = (0..count as u64).map(|record| number(record * 4 + 1)).collect();
+                Command::System(SystemCommand::Deliver {
+                    source: GroupId(9),
+                    stream: OutboxStream(stream),
+                    incarnation,
+                    first,
+                    records,
+                })
+            }
+        ),
         (destinations(), 0_u64..5).prop_map(|(target, upto)| Command::System(
             SystemCommand::Acknowledge { target, upto }
         )),

@@ -1,6 +1,6 @@
-//! Tests of the outbox and the inbox. Records between groups arrive once and in order. The epoch of
+//! Tests of the outbox and the inbox. Records between groups arrive once and in order. The incarnation of
 //! a source rises when it is restored from a backup, and the target then rejects records of older
-//! epochs.
+//! incarnations.
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -28,18 +28,23 @@ fn waiting(host: &TestHost, target: Destination) -> Vec<(u64, Bytes)> {
     records.into_iter().map(|record| (record.sequence, record.bytes)).collect()
 }
 
-fn deliver(host: &mut TestHost, epoch: u64, first: u64, records: &[u64]) -> (u64, Option<String>) {
-    deliver_on(host, OutboxStream(0), (epoch, first), records)
+fn deliver(
+    host: &mut TestHost,
+    incarnation: u64,
+    first: u64,
+    records: &[u64],
+) -> (u64, Option<String>) {
+    deliver_on(host, OutboxStream(0), (incarnation, first), records)
 }
 
 fn deliver_on(
     host: &mut TestHost,
     stream: OutboxStream,
-    (epoch, first): (u64, u64),
+    (incarnation, first): (u64, u64),
     records: &[u64],
 ) -> (u64, Option<String>) {
     let records = records.iter().map(|record| number(*record)).collect();
-    let deliver = SystemCommand::Deliver { source: SOURCE, stream, epoch, first, records };
+    let deliver = SystemCommand::Deliver { source: SOURCE, stream, incarnation, first, records };
     match host.apply_system(5, deliver) {
         Answer::Reply(reply) => {
             let DeliveryReply { applied, refused } =
@@ -51,12 +56,12 @@ fn deliver_on(
 }
 
 fn outdated() -> Option<String> {
-    Some("the epoch of the source is outdated".to_owned())
+    Some("the incarnation of the source is outdated".to_owned())
 }
 
 #[test]
 fn target_applies_each_record_once_and_in_order() {
-    // Input: the epoch, the first sequence number and the records of a delivery.
+    // Input: the incarnation, the first sequence number and the records of a delivery.
     // Expected: the last applied number, the reason for a rejection, the sum of received records.
     type Case = (u64, u64, &'static [u64], u64, Option<String>, u64);
     let table: [Case; 10] = [
@@ -72,8 +77,14 @@ fn target_applies_each_record_once_and_in_order() {
         (2, 2, &[1000], 2, None, 1161),
     ];
     let mut host = TestHost::new();
-    for (step, (epoch, first, records, applied, refused, sum)) in table.into_iter().enumerate() {
-        assert_eq!(deliver(&mut host, epoch, first, records), (applied, refused), "step {step}");
+    for (step, (incarnation, first, records, applied, refused, sum)) in
+        table.into_iter().enumerate()
+    {
+        assert_eq!(
+            deliver(&mut host, incarnation, first, records),
+            (applied, refused),
+            "step {step}"
+        );
         assert_eq!(host.received(), sum, "step {step}");
         host.reload();
     }
@@ -132,11 +143,15 @@ fn rejected_record_delays_only_its_own_stream() {
         "duplicates are detected per stream"
     );
     assert_eq!(host.received(), 11);
-    assert_eq!(deliver_on(&mut host, third, (2, 1), &[1]), (1, None), "a newer epoch is accepted");
+    assert_eq!(
+        deliver_on(&mut host, third, (2, 1), &[1]),
+        (1, None),
+        "a newer incarnation is accepted"
+    );
     assert_eq!(
         deliver_on(&mut host, second, (1, 3), &[7]),
         (0, outdated()),
-        "the old epoch is rejected on all streams"
+        "the old incarnation is rejected on all streams"
     );
     host.reload();
     assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (0, outdated()), "after a restart");
@@ -164,7 +179,7 @@ fn streams_to_one_group_have_separate_records() {
 }
 
 #[test]
-fn restored_source_sends_waiting_records_again_under_the_next_epoch() {
+fn restored_source_sends_waiting_records_again_under_the_next_incarnation() {
     let mut host = TestHost::new();
     for record in [4, 5, 6] {
         post(&mut host, TARGET.into(), record);
@@ -174,8 +189,8 @@ fn restored_source_sends_waiting_records_again_under_the_next_epoch() {
     host.store.commit(&changes);
     host.reload();
     assert_eq!(waiting(&host, TARGET.into()), [(1, number(5)), (2, number(6))]);
-    assert_eq!(host.host.outbox_epoch(), 2);
-    // A target that applied some of them under the old epoch applies them again.
+    assert_eq!(host.host.outbox_incarnation(), 2);
+    // A target that applied some of them under the old incarnation applies them again.
     let mut target = TestHost::new();
     assert_eq!(deliver(&mut target, 1, 1, &[4, 5]), (2, None));
     assert_eq!(deliver(&mut target, 2, 1, &[5, 6]), (2, None));

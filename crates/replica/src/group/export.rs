@@ -21,6 +21,7 @@ use tercet_machine::{Machine, StoreFailure};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::errors::GroupError;
 use super::handle::Group;
 use crate::limits::{
     EXPORT_PART_BYTES, MAX_BACKUP_CHUNK_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE,
@@ -49,9 +50,9 @@ pub struct ExportPart {
 }
 
 /// The parts of an export. An error ends it.
-pub type ExportStream = mpsc::Receiver<Result<ExportPart, String>>;
+pub type ExportStream = mpsc::Receiver<Result<ExportPart, GroupError>>;
 
-type PartSender = mpsc::Sender<Result<ExportPart, String>>;
+type PartSender = mpsc::Sender<Result<ExportPart, GroupError>>;
 
 impl<M: Machine> Group<M> {
     /// See [`crate::RaftNode::export`].
@@ -71,7 +72,7 @@ impl<M: Machine> Group<M> {
 
     /// See [`crate::RaftNode::pause_writes`]. Fails if this node does not lead the group, or no
     /// majority answers.
-    pub(super) async fn pause_writes(&self, at_most: Duration) -> Result<u64, String> {
+    pub(super) async fn pause_writes(&self, at_most: Duration) -> Result<u64, GroupError> {
         let at_most = at_most.min(MAX_WRITE_PAUSE);
         self.0.in_flight.pause(at_most).await?;
         let index = self.confirmed_index(at_most).await;
@@ -82,37 +83,35 @@ impl<M: Machine> Group<M> {
     }
 
     /// See [`crate::RaftNode::resume_writes`]. The pause also ends if this fails.
-    pub(super) async fn resume_writes(&self) -> Result<u64, String> {
+    pub(super) async fn resume_writes(&self) -> Result<u64, GroupError> {
         let index = self.confirmed_index(MAX_WRITE_PAUSE).await;
         self.0.in_flight.resume();
         index
     }
 
     /// The last index, after a majority has confirmed this node's leadership.
-    async fn confirmed_index(&self, at_most: Duration) -> Result<u64, String> {
+    async fn confirmed_index(&self, at_most: Duration) -> Result<u64, GroupError> {
         let index = timeout(at_most, self.read_index()).await;
-        index
-            .map_err(|_| "no majority answered in time".to_owned())?
-            .map_err(|error| error.to_string())
+        index.map_err(|_| GroupError::NoMajority)?.map_err(GroupError::from)
     }
 
     /// The applied index, and a hash of all rows that is equal on all replicas at that index.
     /// Blocks the caller, but not the apply loop.
-    pub fn state_hash(&self) -> Result<(u64, Bytes), String> {
+    pub fn state_hash(&self) -> Result<(u64, Bytes), GroupError> {
         self.hash_current_rows(|_| Ok(()))
     }
 
     /// Runs `work` once this replica has applied all acknowledged entries.
     fn spawn_export(
         &self,
-        work: impl FnOnce(&Self, &PartSender) -> Result<(), String> + Send + 'static,
+        work: impl FnOnce(&Self, &PartSender) -> Result<(), GroupError> + Send + 'static,
     ) -> ExportStream {
         let (parts, receiver) = mpsc::channel(MAX_EXPORT_PARTS_WAITING);
         let group = self.clone();
         tokio::spawn(async move {
             if let Err(error) = group.read_via_leader(BARRIER_TIMEOUT, |_| ()).await {
                 // Errors of sending are ignored, because they only mean that the receiver is gone.
-                let _ = parts.send(Err(error.to_string())).await;
+                let _ = parts.send(Err(error.into())).await;
                 return;
             }
             // `work` reads files.
@@ -130,8 +129,7 @@ impl<M: Machine> Group<M> {
         at: Option<u64>,
         known_chunks: &BTreeSet<Bytes>,
         parts: &PartSender,
-    ) -> Result<(), String> {
-        let to_text = |error: &dyn std::fmt::Display| error.to_string();
+    ) -> Result<(), GroupError> {
         // The log must not be purged until the message bodies in it are sent.
         let _log_hold = self.0.log.hold();
         let (index, data) = {
@@ -139,21 +137,16 @@ impl<M: Machine> Group<M> {
             let _apply_lock = self.0.state.host.read();
             let index = *self.0.state.applied_index.borrow();
             confirm_index(index, at, parts)?;
-            let (position, data) =
-                self.0.state.rows.checkpoint().map_err(|error| to_text(&error))?;
+            let (position, data) = self.0.state.rows.checkpoint()?;
             let checkpointed = position.applied.map_or(0, |id| id.index);
             if checkpointed != index {
-                return Err(format!(
-                    "the group is at index {index}, but its checkpoint at {checkpointed}"
-                ));
+                return Err(GroupError::WrongIndex { actual: checkpointed, expected: index });
             }
             (index, data)
         };
-        let dir = data.dir().ok_or("the rows are in memory")?;
-        let hash = hash_rows(|visit| visit_checkpoint_rows(dir, visit))
-            .map_err(|error| to_text(&error))?;
-        let export =
-            Checkpoint { index, hash, reader: data.open().map_err(|error| to_text(&error))? };
+        let dir = data.dir().ok_or(GroupError::NotOnDisk)?;
+        let hash = hash_rows(|visit| visit_checkpoint_rows(dir, visit))?;
+        let export = Checkpoint { index, hash, reader: data.open()? };
         // RocksDB's own log files contain no data.
         let mut files = export.reader.files.iter().filter(|file| !file.name.starts_with("LOG"));
         files.try_for_each(|file| export.send_file(file, known_chunks, parts))?;
@@ -164,8 +157,8 @@ impl<M: Machine> Group<M> {
     /// read afterwards.
     fn hash_current_rows(
         &self,
-        on_index: impl FnOnce(u64) -> Result<(), String>,
-    ) -> Result<(u64, Bytes), String> {
+        on_index: impl FnOnce(u64) -> Result<(), GroupError>,
+    ) -> Result<(u64, Bytes), GroupError> {
         let mut apply_lock = Some(self.0.state.host.read());
         let index = *self.0.state.applied_index.borrow();
         on_index(index)?;
@@ -173,17 +166,17 @@ impl<M: Machine> Group<M> {
             let rows = &self.0.state.rows;
             rows.read_snapshot(&mut || drop(apply_lock.take()), &mut |rows| visit_all(rows, visit))
         });
-        Ok((index, hash.map_err(|error| error.to_string())?))
+        Ok((index, hash?))
     }
 }
 
 /// If the receiver requested the export at index `at`, checks that this equals the applied `index`,
 /// and confirms it with a part that has no data.
-fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), String> {
+fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), GroupError> {
     match at {
         None => Ok(()),
         Some(at) if at == index => send(parts, ExportPart { index, ..ExportPart::default() }),
-        Some(at) => Err(format!("the group is at index {index}, not at {at}")),
+        Some(at) => Err(GroupError::WrongIndex { actual: index, expected: at }),
     }
 }
 
@@ -195,7 +188,7 @@ struct Checkpoint {
 }
 
 /// Reads the piece of a chunk that begins at an offset of the file.
-type ReadPiece<'a> = &'a dyn Fn(u64) -> Result<Bytes, String>;
+type ReadPiece<'a> = &'a dyn Fn(u64) -> Result<Bytes, GroupError>;
 
 impl Checkpoint {
     /// Sends a file. The bodies have many chunks. RocksDB's files never change, and are one chunk
@@ -205,10 +198,9 @@ impl Checkpoint {
         file: &SnapshotFile,
         known_chunks: &BTreeSet<Bytes>,
         parts: &PartSender,
-    ) -> Result<(), String> {
-        let read = |offset, count| {
-            self.reader.read(&file.name, offset, count).map_err(|error| error.to_string())
-        };
+    ) -> Result<(), GroupError> {
+        let read =
+            |offset, count| self.reader.read(&file.name, offset, count).map_err(GroupError::from);
         if file.name != BODIES_FILE {
             let read_piece = |offset| read(offset, EXPORT_PART_BYTES);
             return self.send_chunk(file, 0..file.bytes, &read_piece, known_chunks, parts);
@@ -217,7 +209,7 @@ impl Checkpoint {
         while start < file.bytes {
             let chunk = read(start, MAX_BACKUP_CHUNK_BYTES)?;
             let read_piece = |offset: u64| {
-                let from = usize::try_from(offset - start).map_err(|error| error.to_string())?;
+                let from = usize::try_from(offset - start).map_err(std::io::Error::other)?;
                 Ok(chunk.slice(from..chunk.len().min(from + EXPORT_PART_BYTES)))
             };
             let end = start + chunk.len() as u64;
@@ -235,7 +227,7 @@ impl Checkpoint {
         read_piece: ReadPiece<'_>,
         known_chunks: &BTreeSet<Bytes>,
         parts: &PartSender,
-    ) -> Result<(), String> {
+    ) -> Result<(), GroupError> {
         let mut hash = Sha256::new();
         for_each_piece(range.clone(), read_piece, &mut |_, data| {
             hash.update(&data);
@@ -259,8 +251,8 @@ impl Checkpoint {
 fn for_each_piece(
     mut range: Range<u64>,
     read_piece: ReadPiece<'_>,
-    on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), String>,
-) -> Result<(), String> {
+    on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), GroupError>,
+) -> Result<(), GroupError> {
     while !range.is_empty() {
         let (offset, data) = (range.start, read_piece(range.start)?);
         range.start += data.len() as u64;
@@ -269,8 +261,8 @@ fn for_each_piece(
     Ok(())
 }
 
-fn send(parts: &PartSender, part: ExportPart) -> Result<(), String> {
-    parts.blocking_send(Ok(part)).map_err(|_| "the receiver of the export is gone".to_owned())
+fn send(parts: &PartSender, part: ExportPart) -> Result<(), GroupError> {
+    parts.blocking_send(Ok(part)).map_err(|_| GroupError::ReceiverGone)
 }
 
 /// Hashes a sequence of rows. `visit` must call the function that it receives with the key and the

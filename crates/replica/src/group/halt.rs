@@ -16,6 +16,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::{HaltReason, LogIndex, Machine};
 use tokio::time::Instant;
 
+use super::errors::GroupError;
 use super::handle::Group;
 use super::peer_queries::hello_members;
 use super::status::GroupControl as _;
@@ -86,27 +87,27 @@ async fn transfer_halted_leadership<M: Machine>(group: &Group<M>, index: LogInde
     }
 }
 
-async fn request_snapshot<M: Machine>(group: &Group<M>) -> Result<(), String> {
-    let leader = group.leader().ok_or("the group has no leader")?;
+async fn request_snapshot<M: Machine>(group: &Group<M>) -> Result<(), GroupError> {
+    let leader = group.leader().ok_or(GroupError::NoLeader)?;
     let request = Request::FetchSnapshot { node: group.0.node };
     let sent = group.call_peer(ConnectionClass::Control, &leader.address, request, REQUEST_TIMEOUT);
-    sent.await.map(drop).map_err(|error| error.to_string())
+    sent.await.map(drop).map_err(GroupError::from)
 }
 
 impl<M: Machine> Group<M> {
     /// Starts sending a snapshot from this leader to a halted member.
-    pub(super) fn send_snapshot_to_halted(&self, node: u64) -> Result<(), String> {
+    pub(super) fn send_snapshot_to_halted(&self, node: u64) -> Result<(), GroupError> {
         if !self.is_leader() {
-            return Err("this node does not lead the group".to_owned());
+            return Err(GroupError::NotLeader);
         }
         if let Some(reason) = self.halted() {
-            return Err(reason);
+            return Err(GroupError::Halted(reason));
         }
         let member = self.members().into_iter().find(|(member, _)| *member == node);
-        let (_, address) =
-            member.ok_or_else(|| format!("node {node} is not a member of the group"))?;
+        let (_, address) = member.ok_or(GroupError::NotMember(node))?;
         let permit = Arc::clone(&self.0.snapshot_send_permit).try_acquire_owned();
-        let permit = permit.map_err(|_| "a snapshot is already being sent".to_owned())?;
+        let permit =
+            permit.map_err(|_| GroupError::Snapshot("a snapshot is already being sent"))?;
         let group = self.clone();
         tokio::spawn(async move {
             match group.send_checkpoint(&address).await {
@@ -118,7 +119,7 @@ impl<M: Machine> Group<M> {
                     );
                 }
                 Err(reason) => {
-                    tracing::warn!(group = group.0.id.0, node, reason, "cannot send a snapshot");
+                    tracing::warn!(group = group.0.id.0, node, %reason, "cannot send a snapshot");
                 }
             }
             drop(permit);
@@ -126,16 +127,15 @@ impl<M: Machine> Group<M> {
         Ok(())
     }
 
-    async fn send_checkpoint(&self, address: &str) -> Result<(), String> {
+    async fn send_checkpoint(&self, address: &str) -> Result<(), GroupError> {
         let vote = self.0.raft.server_metrics().borrow_watched().vote;
         let rows = Arc::clone(&self.0.state.rows);
         let checkpoint = run_blocking(move || rows.checkpoint()).await;
-        let (position, snapshot) =
-            checkpoint.map_err(|error| error.to_string())?.map_err(|failure| failure.0)?;
+        let (position, snapshot) = checkpoint?.map_err(GroupError::Store)?;
         let snapshot = Snapshot { meta: position.meta(), snapshot };
         let to = SnapshotRecipient { group: self.0.id, transport: &*self.0.transport, address };
         let sent = send_snapshot(&to, vote, snapshot, CHUNK_TIMEOUT).await;
-        sent.map(drop).map_err(|error| error.to_string())
+        sent.map(drop).map_err(|error| GroupError::Raft(error.to_string()))
     }
 
     /// If this replica is halted, replaces its state by the snapshot and resumes. The snapshot is
@@ -143,7 +143,7 @@ impl<M: Machine> Group<M> {
     pub(super) async fn continue_from(
         &self,
         snapshot: Snapshot<SnapshotData>,
-    ) -> Result<(), String> {
+    ) -> Result<(), GroupError> {
         if self.0.state.halted_at().is_none() {
             return Ok(());
         }
@@ -151,6 +151,6 @@ impl<M: Machine> Group<M> {
             .0
             .raft
             .with_state_machine(move |apply_loop| Box::pin(apply_loop.rebuild(snapshot)));
-        rebuilt.await.map_err(|fatal| fatal.to_string())?.map_err(|error| error.to_string())
+        rebuilt.await?.map_err(GroupError::from)
     }
 }

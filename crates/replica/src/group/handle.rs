@@ -50,7 +50,7 @@ pub struct Applied<R> {
     /// The state machine's reply.
     pub reply: R,
     /// The command's position in the log.
-    pub receipt: Receipt,
+    pub commit: Commit,
     /// The load hint of the leader's admission controller; 0 without one.
     pub load_hint: u64,
 }
@@ -61,7 +61,7 @@ pub struct PendingReply(oneshot::Receiver<ProposalResult>);
 
 /// Where a committed command is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Receipt {
+pub struct Commit {
     /// The group.
     pub group: GroupId,
     /// Term of the entry.
@@ -215,13 +215,13 @@ impl<M: Machine> Group<M> {
                     ProposeError::Unknown(format!("the reply does not decode: {error}"))
                 })?;
                 let term = log_id.leader_id.term;
-                let receipt = Receipt {
+                let commit = Commit {
                     group: self.0.id,
                     term,
                     index: log_id.index,
                     replicas: self.majority(),
                 };
-                Ok(Applied { reply, receipt, load_hint })
+                Ok(Applied { reply, commit, load_hint })
             }
         }
     }
@@ -371,7 +371,7 @@ impl<M: Machine> Group<M> {
     /// The reply that this replica has stored for an earlier attempt of the request. Returns `None`
     /// if the request is new, or so old that its reply is no longer stored.
     pub fn cached_reply(&self, request: RequestId) -> Option<M::Reply> {
-        let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok()??;
+        let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok().flatten()?;
         M::Reply::from_bytes(&reply).ok()
     }
 

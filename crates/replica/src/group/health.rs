@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tercet_machine::{GroupId, Layout as _, Machine};
 use tokio::time::{Instant, timeout};
 
-use super::errors::Leader;
+use super::errors::{GroupError, Leader};
 use super::handle::Group;
 use super::membership::check_caught_up;
 use super::status::{GroupStatus, Role};
@@ -158,12 +158,12 @@ impl<M: Machine> Group<M> {
     /// Fails if the group must take no new data, because a full disk would stop a node that the
     /// group needs: the disk of the leader is nearly full, or no majority of the voters has room.
     /// Commands that free space should still be proposed.
-    pub fn check_disk_space(&self) -> Result<(), String> {
+    pub fn check_disk_space(&self) -> Result<(), GroupError> {
         self.0.health.disk.refresh_space();
         self.check_known_space()
     }
 
-    fn check_known_space(&self) -> Result<(), String> {
+    fn check_known_space(&self) -> Result<(), GroupError> {
         let state = &self.0.health;
         let is_full_here = state.disk.space().is_nearly_full();
         if !is_full_here && state.sick_peers.lock().is_empty() {
@@ -187,8 +187,7 @@ impl<M: Machine> Group<M> {
         if full.is_empty() || (has_majority && !is_leader_full) {
             return Ok(());
         }
-        let nodes: Vec<String> = full.iter().map(u64::to_string).collect();
-        Err(format!("the disk is nearly full on node {}; free or add space", nodes.join(", ")))
+        Err(GroupError::DiskFull(full))
     }
 
     /// Completes `status`, in which everything but the health is set.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tercet_machine::{GroupId, Machine};
 
+use super::errors::GroupError;
 use super::handle::Group;
 use super::membership::check_caught_up;
 use super::status::{GroupControl as _, GroupStatus, Role};
@@ -87,11 +88,11 @@ pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
 }
 
 /// Transfers the leadership to `node`, provided that it has caught up.
-pub(super) async fn grant<M: Machine>(group: &Group<M>, node: u64) -> Result<(), String> {
+pub(super) async fn grant<M: Machine>(group: &Group<M>, node: u64) -> Result<(), GroupError> {
     if group.is_read_only() {
-        return Err(super::handle::READ_ONLY.to_owned());
+        return Err(GroupError::ReadOnly);
     }
-    check_caught_up(group, node).map_err(|error| error.to_string())?;
+    check_caught_up(group, node)?;
     tracing::info!(group = group.0.id.0, node, "transferring leadership to the preferred leader");
     group.transfer_leader(Some(node)).await
 }

@@ -33,10 +33,10 @@ mod status;
 mod write_pause;
 
 pub use admission::AdmissionController;
-pub use errors::{Leader, ProposeError, ReadError};
+pub use errors::{GroupError, Leader, ProposeError, ReadError};
 pub(crate) use export::hash_rows;
 pub use export::{ExportPart, ExportStream};
-pub use handle::{Applied, Group, PendingReply, Receipt, View};
+pub use handle::{Applied, Commit, Group, PendingReply, View};
 pub use health::ReplicaHealth;
 pub use membership::{MemberChange, MemberError};
 pub(crate) use open::GroupSetup;

@@ -236,7 +236,7 @@ impl GroupSetup {
                 .map(|(node, addr)| (*node, BasicNode { addr: addr.clone() }))
                 .collect();
             if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch() {
-                tracing::warn!(group = self.id.0, reason, "cannot initialize the group");
+                tracing::warn!(group = self.id.0, %reason, "cannot initialize the group");
                 return;
             }
             match group.0.raft.initialize(members).await {

@@ -26,7 +26,7 @@ use tercet_machine::{
 use tokio::time::{Instant, sleep};
 
 use super::admission::NO_PRIORITY;
-use super::errors::ProposeError;
+use super::errors::{GroupError, ProposeError};
 use super::handle::Group;
 use crate::limits::{MAX_OUTBOX_DELIVERY_BYTES, OUTBOX_STREAMS_AT_ONCE};
 
@@ -62,7 +62,7 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
         &self,
         target: GroupId,
         deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, String>>;
+    ) -> BoxFuture<'_, Result<DeliveryReply, GroupError>>;
 
     /// The current nodes of the cluster: the members of [`GroupId::DIRECTORY`].
     fn nodes(&self) -> BTreeMap<u64, String> {
@@ -147,14 +147,14 @@ async fn deliver_round<M: Machine>(
                 tracing::debug!(
                     source = group.0.id.0,
                     target = target.group.0,
-                    reason,
+                    %reason,
                     "an outbox delivery failed"
                 );
                 group
                     .0
                     .outbox_backoffs
                     .lock()
-                    .insert(target, OutboxBackoff::after(last_pause, reason));
+                    .insert(target, OutboxBackoff::after(last_pause, reason.to_string()));
             }
         }
     };
@@ -169,40 +169,40 @@ async fn deliver_stream<M: Machine>(
     sink: &dyn OutboxSink,
     target: Destination,
     is_retry: bool,
-) -> Result<(), String> {
+) -> Result<(), GroupError> {
     // A limit of 0 bytes selects only the first record.
     let max_bytes = if is_retry { 0 } else { MAX_OUTBOX_DELIVERY_BYTES };
-    let (records, epoch) = group
-        .with_host(|host, rows| {
-            host.outbox_records(target, max_bytes, rows)
-                .map(|records| (records, host.outbox_epoch()))
-        })
-        .map_err(|error| error.to_string())?;
+    let (records, incarnation) = group.with_host(|host, rows| {
+        host.outbox_records(target, max_bytes, rows)
+            .map(|records| (records, host.outbox_incarnation()))
+    })?;
     let Some(first) = records.first().map(|record| record.sequence) else { return Ok(()) };
     let records: Vec<_> = records.into_iter().map(|record| record.bytes).collect();
-    let deliver =
-        SystemCommand::Deliver { source: group.0.id, stream: target.stream, epoch, first, records };
+    let deliver = SystemCommand::Deliver {
+        source: group.0.id,
+        stream: target.stream,
+        incarnation,
+        first,
+        records,
+    };
     let delivery = sink.deliver(target.group, deliver).await?;
     if delivery.applied >= first {
-        group.acknowledge(target, delivery.applied).await.map_err(|error| error.to_string())?;
+        group.acknowledge(target, delivery.applied).await?;
     }
-    delivery.refused.map_or(Ok(()), Err)
+    delivery.refused.map_or(Ok(()), |text| Err(GroupError::Refused(text)))
 }
 
 /// Proposes a delivery to a group of this process, through its leader.
 pub(super) async fn deliver_to<M: Machine>(
     group: &Group<M>,
     deliver: SystemCommand,
-) -> Result<DeliveryReply, String> {
-    let to_text = |error: ProposeError| error.to_string();
+) -> Result<DeliveryReply, GroupError> {
     let answer = group
         .submit_via_leader(NO_PRIORITY, RequestId::NONE, Command::System(deliver), DELIVER_TIMEOUT)
         .await;
-    match answer.map_err(to_text)?.0 {
-        Answer::Reply(reply) => {
-            DeliveryReply::from_bytes(&reply).map_err(|error| error.to_string())
-        }
-        Answer::Refused(refusal) => Err(refusal.to_string()),
+    match answer?.0 {
+        Answer::Reply(reply) => DeliveryReply::from_bytes(&reply).map_err(GroupError::from),
+        Answer::Refused(refusal) => Err(ProposeError::Refused(refusal).into()),
     }
 }
 

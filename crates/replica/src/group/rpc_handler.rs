@@ -18,7 +18,7 @@ use tercet_machine::{Command, Layout as _, Machine, SystemCommand};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::errors::ProposeError;
+use super::errors::{GroupError, ProposeError};
 use super::handle::Group;
 use super::leader_balance;
 use super::leadership::Leadership;
@@ -36,7 +36,6 @@ const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The refusal of a snapshot that does not fit is delayed by this time, because the sender retries
 /// at once.
 const NO_ROOM_DELAY: Duration = Duration::from_secs(2);
-const NO_ROOM: &str = "the disk has no room for the snapshot";
 
 pub(super) struct RpcHandler<M: Machine> {
     group: Group<M>,
@@ -51,11 +50,15 @@ impl<M: Machine> RpcHandler<M> {
         Self { group, incoming: Arc::default(), install_permit: Arc::new(Semaphore::new(1)) }
     }
 
-    async fn handle_request(&self, peer: PeerIdentity, request: Request) -> Result<Bytes, String> {
+    async fn handle_request(
+        &self,
+        peer: PeerIdentity,
+        request: Request,
+    ) -> Result<Bytes, GroupError> {
         let raft = &self.group.0.raft;
         match request {
             Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer) => {
-                Err("this node is drained, or its disk is sick".to_owned())
+                Err(GroupError::MayNotLead)
             }
             Request::Vote(_) | Request::PreVote(_) | Request::TransferLeader(_) => {
                 call_raft(raft, request).await
@@ -63,7 +66,7 @@ impl<M: Machine> RpcHandler<M> {
             Request::Append(heartbeat) => {
                 let result = self.append(futures::stream::iter([heartbeat]).boxed()).next().await;
                 result
-                    .ok_or("the heartbeat was not answered")?
+                    .ok_or(GroupError::Protocol("the heartbeat was not answered"))?
                     .map(|result| write_append_result(&result))
             }
             Request::SnapshotOffer { id, files } => {
@@ -71,7 +74,7 @@ impl<M: Machine> RpcHandler<M> {
                     Some(progress) => Ok(progress),
                     None => {
                         sleep(NO_ROOM_DELAY).await;
-                        Err(NO_ROOM.to_owned())
+                        Err(GroupError::NoRoom)
                     }
                 }
             }
@@ -83,7 +86,7 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::Propose { request, priority, is_system, command } => {
                 let command = if is_system {
-                    Command::System(SystemCommand::from_bytes(&command).map_err(error_text)?)
+                    Command::System(SystemCommand::from_bytes(&command)?)
                 } else {
                     Command::Machine(command)
                 };
@@ -92,7 +95,7 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
             Request::Health { node, disk } => Ok(self.group.exchange_health(node, disk).to_bytes()),
-            Request::ReadIndex => Ok(self.group.read_index().await.map_err(error_text)?.to_bytes()),
+            Request::ReadIndex => Ok(self.group.read_index().await?.to_bytes()),
             Request::Body { body } => {
                 // If the body is damaged on this replica too, the response reports it as missing.
                 Ok(self.group.read_bodies(|rows| rows.body(body)).ok().flatten().to_bytes())
@@ -110,14 +113,16 @@ impl<M: Machine> RpcHandler<M> {
                 .group
                 .membership_info()
                 .map(|info| info.to_bytes())
-                .ok_or("this node is not a member".to_owned()),
+                .ok_or(GroupError::NonMember),
             Request::FetchSnapshot { node } => {
                 self.group.send_snapshot_to_halted(node).map(|()| Bytes::new())
             }
             Request::ClaimLeadership { node } => {
                 leader_balance::grant(&self.group, node).await.map(|()| Bytes::new())
             }
-            Request::ForwardedCall { .. } => Err("a forwarded call is not for a group".to_owned()),
+            Request::ForwardedCall { .. } => {
+                Err(GroupError::Protocol("a forwarded call is not for a group"))
+            }
         }
     }
 
@@ -134,11 +139,11 @@ impl<M: Machine> RpcHandler<M> {
         from: PeerIdentity,
         id: u64,
         files: Vec<SnapshotFile>,
-    ) -> Result<Option<Bytes>, String> {
+    ) -> Result<Option<Bytes>, GroupError> {
         let leader = self.group.leader().map(|leader| leader.node);
         let mut incoming = self.incoming.lock();
         if self.install_permit.available_permits() == 0 {
-            return Err("a snapshot is being installed".to_owned());
+            return Err(GroupError::Snapshot("a snapshot is being installed"));
         }
         if let Some(transfer) = incoming.as_ref()
             && OfferDecision::of(transfer.key(), (from, id), leader)? == OfferDecision::Resume
@@ -149,10 +154,10 @@ impl<M: Machine> RpcHandler<M> {
         if !self.has_room(files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)) {
             return Ok(None);
         }
-        let mut writer = self.group.0.state.rows.receive().map_err(error_text)?;
+        let mut writer = self.group.0.state.rows.receive()?;
         // No chunk is sent for an empty file.
         for file in files.iter().filter(|file| file.bytes == 0) {
-            writer.append(&file.name, &[]).map_err(error_text)?;
+            writer.append(&file.name, &[])?;
         }
         let transfer = incoming.insert(IncomingSnapshot { from, id, files, writer });
         tokio::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
@@ -164,7 +169,7 @@ impl<M: Machine> RpcHandler<M> {
         let room_bytes = self.group.0.state.metadata.volume.space().snapshot_room();
         if needed_bytes > room_bytes {
             let group = self.group.0.id.0;
-            tracing::error!(group, needed_bytes, room_bytes, "{NO_ROOM}; add space");
+            tracing::error!(group, needed_bytes, room_bytes, "{}; add space", GroupError::NoRoom);
         }
         needed_bytes <= room_bytes
     }
@@ -175,23 +180,23 @@ impl<M: Machine> RpcHandler<M> {
         name: &str,
         offset: u64,
         chunk: &Bytes,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, GroupError> {
         let mut incoming = self.incoming.lock();
         let Some(transfer) = incoming.as_mut().filter(|transfer| transfer.key() == key) else {
-            return Err("no such snapshot transfer".to_owned());
+            return Err(GroupError::Snapshot("no such snapshot transfer"));
         };
         if !transfer.files.iter().any(|file| contains_chunk(file, name, offset, chunk)) {
-            return Err("the chunk lies outside the offered files".to_owned());
+            return Err(GroupError::Snapshot("the chunk lies outside the offered files"));
         }
         if transfer.writer.received(name) != offset {
-            return Err("a snapshot chunk is out of order".to_owned());
+            return Err(GroupError::Snapshot("a snapshot chunk is out of order"));
         }
         let written = match self.has_room(chunk.len() as u64) {
-            true => transfer.writer.append(name, chunk).map_err(error_text),
-            false => Err(NO_ROOM.to_owned()),
+            true => transfer.writer.append(name, chunk).map_err(GroupError::from),
+            false => Err(GroupError::NoRoom),
         };
         if let Err(reason) = &written {
-            tracing::warn!(group = self.group.0.id.0, reason, "a partial snapshot is deleted");
+            tracing::warn!(group = self.group.0.id.0, %reason, "a partial snapshot is deleted");
             *incoming = None;
         }
         written.map(|()| Bytes::new())
@@ -202,21 +207,25 @@ impl<M: Machine> RpcHandler<M> {
         key: (PeerIdentity, u64),
         vote: Vote,
         meta: SnapshotMeta,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, GroupError> {
         if !self.group.0.log.agrees_with_leader(&vote, meta.last_log_id.into_iter()) {
-            return Err("the snapshot conflicts with committed entries".to_owned());
+            return Err(GroupError::Snapshot("the snapshot conflicts with committed entries"));
         }
-        let permit = Arc::clone(&self.install_permit).try_acquire_owned().map_err(error_text)?;
+        let permit = Arc::clone(&self.install_permit)
+            .try_acquire_owned()
+            .map_err(|_| GroupError::Snapshot("a snapshot is being installed"))?;
         let finished_transfer = self.incoming.lock().take_if(|transfer| transfer.key() == key);
-        let transfer = finished_transfer.ok_or("no such snapshot transfer")?;
+        let transfer =
+            finished_transfer.ok_or(GroupError::Snapshot("no such snapshot transfer"))?;
         let group = self.group.clone();
         // The installation runs in its own task, so that it finishes even if the sender gives up.
         let installed = tokio::spawn(async move {
-            let data = run_blocking(move || transfer.finish()).await.map_err(error_text)??;
+            let finished = run_blocking(move || transfer.finish()).await?;
+            let data = finished?;
             let last = meta.last_log_id;
             let snapshot = Snapshot { meta, snapshot: data };
             let installed = group.0.raft.install_full_snapshot(vote, snapshot.clone());
-            let response = installed.await.map_err(error_text)?;
+            let response = installed.await?;
             // Raft answers with another vote if it does not accept the sender as its leader.
             if response.vote == vote {
                 // Raft ignores a snapshot that is not ahead of its log. A halted replica needs the
@@ -230,10 +239,9 @@ impl<M: Machine> RpcHandler<M> {
                 wait_for_log(&group, last.index).await?;
             }
             drop(permit);
-            Ok::<_, String>(response)
+            Ok::<_, GroupError>(response)
         });
-        let response = installed.await.map_err(error_text)??;
-        Ok(write_install_response(&response.vote))
+        installed.await?.map(|response| write_install_response(&response.vote))
     }
 
     fn hello(&self, node: u64) -> Hello {
@@ -255,14 +263,18 @@ impl<M: Machine> RpcHandler<M> {
 }
 
 impl<M: Machine> GroupRpc for RpcHandler<M> {
-    fn handle(&self, peer: PeerIdentity, request: Request) -> BoxFuture<'_, Result<Bytes, String>> {
+    fn handle(
+        &self,
+        peer: PeerIdentity,
+        request: Request,
+    ) -> BoxFuture<'_, Result<Bytes, GroupError>> {
         Box::pin(self.handle_request(peer, request))
     }
 
     fn append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Config>>,
-    ) -> BoxStream<'static, Result<AppendResult, String>> {
+    ) -> BoxStream<'static, Result<AppendResult, GroupError>> {
         let log = self.group.0.log.clone();
         let requests = requests.take_while(move |request| {
             let entries = request.entries.iter().map(|entry| entry.log_id);
@@ -296,21 +308,22 @@ async fn delete_when_idle(
 }
 
 /// Passes a vote or a leader transfer to Raft.
-async fn call_raft(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, String> {
+async fn call_raft(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, GroupError> {
     match request {
         Request::Vote(vote) => {
-            raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(error_text)
+            raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(GroupError::from)
         }
-        Request::PreVote(vote) => {
-            raft.pre_vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(error_text)
-        }
+        Request::PreVote(vote) => raft
+            .pre_vote(vote)
+            .await
+            .map(|vote| write_vote_response(&vote))
+            .map_err(GroupError::from),
         Request::TransferLeader(transfer) => raft
             .handle_transfer_leader(transfer)
-            .await
-            .map_err(error_text)?
+            .await?
             .map(|()| Bytes::new())
-            .map_err(error_text),
-        _ => Err("not a request for Raft".to_owned()),
+            .map_err(|error| GroupError::Raft(error.to_string())),
+        _ => Err(GroupError::Protocol("not a request for Raft")),
     }
 }
 
@@ -318,13 +331,13 @@ fn append(
     raft: &Raft<Config, ApplyLoop>,
     leadership: Arc<Leadership>,
     requests: BoxStream<'static, AppendEntriesRequest<Config>>,
-) -> BoxStream<'static, Result<AppendResult, String>> {
+) -> BoxStream<'static, Result<AppendResult, GroupError>> {
     let results = raft.stream_append(requests).map(move |result| {
         // Raft has accepted the sender as its leader, and restarted its election timeout.
         if matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
             leadership.set_leader_heard();
         }
-        result.map_err(error_text)
+        result.map_err(GroupError::from)
     });
     // openraft's stream panics if it is polled after its end, which the transport may do.
     results.fuse().boxed()
@@ -333,11 +346,11 @@ fn append(
 /// Waits until the log has durably reached index `last`, the end of an installed snapshot. Raft
 /// reports the installation earlier. If the node acknowledged the snapshot then and crashed, its
 /// log would end before an acknowledged index, and it would fail the rejoin check.
-async fn wait_for_log<M: Machine>(group: &Group<M>, last: u64) -> Result<(), String> {
+async fn wait_for_log<M: Machine>(group: &Group<M>, last: u64) -> Result<(), GroupError> {
     let mut closed = group.0.closed.subscribe();
     tokio::select! {
-        reached = group.0.log.wait_synced(last) => reached.map_err(error_text),
-        _ = closed.wait_for(|closed| *closed) => Err("the replica is stopping".to_owned()),
+        reached = group.0.log.wait_synced(last) => reached.map_err(GroupError::from),
+        _ = closed.wait_for(|closed| *closed) => Err(GroupError::Stopping),
     }
 }
 
@@ -362,10 +375,6 @@ fn propose_response<M: Machine>(
         Err(ProposeError::NotApplied(reason)) => ProposeResponse::NotApplied(reason),
         Err(ProposeError::Refused(refusal)) => ProposeResponse::NotApplied(refusal.to_string()),
     }
-}
-
-fn error_text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::{DeliveryReply, GroupId, Machine, SystemCommand};
 use tokio::time::Instant;
 
+use super::errors::GroupError;
 use super::export::ExportStream;
 use super::handle::Group;
 use super::health::ReplicaHealth;
@@ -97,21 +98,21 @@ pub struct GroupStatus {
 /// its groups in one map. Most methods are documented at [`crate::RaftNode`].
 pub(crate) trait GroupControl: OutboxSink {
     fn status(&self) -> GroupStatus;
-    fn state_hash(&self) -> Result<(u64, Bytes), String>;
-    fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), String>>;
+    fn state_hash(&self) -> Result<(u64, Bytes), GroupError>;
+    fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), GroupError>>;
     fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>>;
     fn drain(&self, is_drained: bool);
     fn reclaim_leadership(&self);
     fn clear_read_only(&self);
-    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), String>>;
+    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), GroupError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
-    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String>;
+    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), GroupError>;
     /// Checks the stored bodies from id `from` on, up to `max_bytes`.
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, String>;
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, GroupError>;
     fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream;
     fn export_hash(&self, at: Option<u64>) -> ExportStream;
-    fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, String>>;
-    fn resume_writes(&self) -> BoxFuture<'_, Result<u64, String>>;
+    fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, GroupError>>;
+    fn resume_writes(&self) -> BoxFuture<'_, Result<u64, GroupError>>;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -217,7 +218,7 @@ impl<M: Machine> OutboxSink for Group<M> {
         &self,
         _target: GroupId,
         deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, String>> {
+    ) -> BoxFuture<'_, Result<DeliveryReply, GroupError>> {
         Box::pin(deliver_to(self, deliver))
     }
 }
@@ -227,29 +228,27 @@ impl<M: Machine> GroupControl for Group<M> {
         Self::status(self)
     }
 
-    fn state_hash(&self) -> Result<(u64, Bytes), String> {
+    fn state_hash(&self) -> Result<(u64, Bytes), GroupError> {
         Self::state_hash(self)
     }
 
-    fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), String>> {
+    fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             let status = Self::status(self);
             if status.role != Role::Leader {
-                return Err("this node does not lead the group".to_owned());
+                return Err(GroupError::NotLeader);
             }
             let to = match to {
                 Some(to) => to,
-                None => membership::best_successor(self)
-                    .await
-                    .ok_or("the group has no other voter that answers and is not drained")?,
+                None => membership::best_successor(self).await.ok_or(GroupError::NoSuccessor)?,
             };
             if !status.voters.contains(&to) {
-                return Err(format!("node {to} is not a voter of the group"));
+                return Err(GroupError::NotVoter(to));
             }
             if self.0.health.of_peer(to) > self.0.health.own() {
-                return Err(format!("the disk of node {to} hangs, is slow or is nearly full"));
+                return Err(GroupError::SickDisk(to));
             }
-            self.0.raft.trigger().transfer_leader(to).await.map_err(|error| error.to_string())
+            self.0.raft.trigger().transfer_leader(to).await.map_err(GroupError::from)
         })
     }
 
@@ -274,7 +273,7 @@ impl<M: Machine> GroupControl for Group<M> {
         self.0.leadership.set_read_only(false);
     }
 
-    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), String>> {
+    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             let (raft, state) = (&self.0.raft, &self.0.state);
             let applied = Self::status(self).applied;
@@ -284,26 +283,26 @@ impl<M: Machine> GroupControl for Group<M> {
                 || Self::status(self).snapshot < applied
             {
                 if Instant::now() > until {
-                    return Err("the rows could not be flushed in time".to_owned());
+                    return Err(GroupError::FlushTimeout);
                 }
                 // A flush that was already running may have missed this request, so it is repeated.
                 state.max_unrelocated.store(kept_entries, Ordering::Relaxed);
-                raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
+                raft.trigger().snapshot().await?;
                 tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
             }
-            raft.trigger().purge_log(upto).await.map_err(|error| error.to_string())
+            raft.trigger().purge_log(upto).await.map_err(GroupError::from)
         })
     }
 
-    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String> {
+    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), GroupError> {
         if let Some(last) = entries.last() {
             self.0.log.record_damage(*last);
         }
-        self.0.state.rows.scrub_entries(entries).map_err(|failure| failure.0)
+        self.0.state.rows.scrub_entries(entries).map_err(GroupError::from)
     }
 
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, String> {
-        self.0.state.rows.scrub_store(from, max_bytes).map_err(|failure| failure.0)
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, GroupError> {
+        self.0.state.rows.scrub_store(from, max_bytes).map_err(GroupError::from)
     }
 
     fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream {
@@ -314,11 +313,11 @@ impl<M: Machine> GroupControl for Group<M> {
         Self::export_hash(self, at)
     }
 
-    fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, String>> {
+    fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, GroupError>> {
         Box::pin(Self::pause_writes(self, at_most))
     }
 
-    fn resume_writes(&self) -> BoxFuture<'_, Result<u64, String>> {
+    fn resume_writes(&self) -> BoxFuture<'_, Result<u64, GroupError>> {
         Box::pin(Self::resume_writes(self))
     }
 

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::errors::GroupError;
 use crate::limits::MAX_ENTRIES_IN_FLIGHT;
 
 /// One slot for each entry that may be in flight.
@@ -59,13 +60,10 @@ impl InFlightSlots {
 
     /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
     /// pause.
-    pub(super) async fn pause(&self, at_most: Duration) -> Result<(), String> {
+    pub(super) async fn pause(&self, at_most: Duration) -> Result<(), GroupError> {
         let slot_count = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
         let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(slot_count)).await;
-        let permits = permits
-            .ok()
-            .and_then(Result::ok)
-            .ok_or("the entries in flight did not finish in time")?;
+        let permits = permits.ok().and_then(Result::ok).ok_or(GroupError::Busy)?;
         let number = {
             let mut state = self.state.lock();
             state.number += 1;

@@ -70,7 +70,7 @@ impl HeartbeatSender {
         let message = Request::Append(heartbeat).encode_vectored(self.group);
         let outcome = timeout(self.time_limit, self.exchange(message)).await;
         let (body, stream) =
-            outcome.map_err(|_| self.broken_error("no response to a heartbeat"))??;
+            outcome.unwrap_or_else(|_| Err(self.broken_error("no response to a heartbeat")))?;
         let result = read_append_result(body).map_err(|error| self.broken_error(error))?;
         // Raft ends a stream when it rejects a request.
         if result.is_ok() && Instant::now() < stream.expires_at {
@@ -160,7 +160,7 @@ mod tests {
                 }
                 Stall => sleep(2 * HEARTBEAT_TIMEOUT).map(|()| Ok(None)).await,
             };
-            Ok(write_response(Ok(write_append_result(&result))))
+            Ok(write_response(Ok::<_, &str>(write_append_result(&result))))
         }
     }
 

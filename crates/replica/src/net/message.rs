@@ -6,6 +6,8 @@
 //! ```
 //! Decoding never panics. An invalid request is answered with an error.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -477,16 +479,16 @@ pub(crate) fn read_install_response(body: Bytes) -> Result<Vote, DecodeError> {
 }
 
 /// Encodes a response.
-pub(crate) fn write_response(response: Result<Bytes, String>) -> Bytes {
+pub(crate) fn write_response(response: Result<Bytes, impl Display>) -> Bytes {
     let mut out = Writer::default();
     match response {
         Ok(body) => {
             out.u8(0);
             out.raw(&body);
         }
-        Err(text) => {
+        Err(error) => {
             out.u8(1);
-            out.raw(text.as_bytes());
+            out.raw(error.to_string().as_bytes());
         }
     }
     out.finish()

@@ -358,7 +358,7 @@ mod tests {
             _: &str,
             requests: BoxStream<'static, VectoredMessage>,
         ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
-            let accept = |_| Ok(write_response(Ok(write_append_result(&Ok(None)))));
+            let accept = |_| Ok(write_response(Ok::<_, &str>(write_append_result(&Ok(None)))));
             ready(Ok(requests.map(accept).boxed())).boxed()
         }
 

@@ -5,6 +5,7 @@
 //! with the node id in the certificate.
 
 use super::message::Request;
+use crate::group::GroupError;
 
 /// The peer of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +31,7 @@ impl PeerIdentity {
     }
 
     /// Fails if the request claims to come from another node.
-    pub(crate) fn authorize(self, request: &Request) -> Result<(), String> {
+    pub(crate) fn authorize(self, request: &Request) -> Result<(), GroupError> {
         let (Self::Node(node), Some(claimed)) = (self, claimed_sender(request)) else {
             return Ok(());
         };
@@ -38,7 +39,7 @@ impl PeerIdentity {
             return Ok(());
         }
         tracing::warn!(node, claimed, "refused a message in the name of another node");
-        Err(format!("the certificate is for node {node}, but the message is from node {claimed}"))
+        Err(GroupError::WrongSender { node, claimed })
     }
 }
 

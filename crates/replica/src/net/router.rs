@@ -21,29 +21,33 @@ use tokio::time::sleep;
 use super::message::{AppendResult, Request, write_append_result, write_response};
 use super::peer_identity::PeerIdentity;
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
+use crate::group::GroupError;
 use crate::raft_types::Config;
 
 /// Refusals are delayed by this time. The sender retries at once, and would otherwise spin.
 const REFUSAL_DELAY: Duration = Duration::from_millis(200);
-const STORE_MISMATCH: &str = "node identity mismatch: a data directory was replaced";
 
 /// The requests that a group serves, without the type of its state machine.
 pub(crate) trait GroupRpc: Send + Sync + 'static {
     /// Handles a single request that `peer` is authorized to send.
-    fn handle(&self, peer: PeerIdentity, request: Request) -> BoxFuture<'_, Result<Bytes, String>>;
+    fn handle(
+        &self,
+        peer: PeerIdentity,
+        request: Request,
+    ) -> BoxFuture<'_, Result<Bytes, GroupError>>;
 
     /// Handles append requests in order.
     fn append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Config>>,
-    ) -> BoxStream<'static, Result<AppendResult, String>>;
+    ) -> BoxStream<'static, Result<AppendResult, GroupError>>;
 }
 
 /// Runs calls that other nodes forward to this process.
 pub trait ForwardedCallHandler: Send + Sync + 'static {
     /// Runs a call. `payload` and the response are opaque to this crate. The future is dropped if
     /// the caller gives up.
-    fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
+    fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, GroupError>>;
 }
 
 /// The sender of a message.
@@ -126,9 +130,9 @@ impl GroupRouter {
         &self.epoch_guard
     }
 
-    fn find(&self, group: GroupId) -> Result<Arc<dyn GroupRpc>, String> {
+    fn find(&self, group: GroupId) -> Result<Arc<dyn GroupRpc>, GroupError> {
         let handler = self.groups.read().get(&group).map(Arc::clone);
-        handler.ok_or_else(|| format!("group {} is not open on this node", group.0))
+        handler.ok_or(GroupError::NotOpen(group))
     }
 
     /// As [`Self::call_from`], for an anonymous sender.
@@ -139,19 +143,19 @@ impl GroupRouter {
     /// Handles one message. After an error the request may still have had an effect.
     pub(crate) async fn call_from(&self, sender: Sender, message: Bytes) -> Bytes {
         let response = self.while_open(self.handle(sender, message)).await;
-        write_response(response.unwrap_or_else(|| Err("the node has stopped".to_owned())))
+        write_response(response.unwrap_or_else(|| Err(GroupError::Stopping)))
     }
 
-    async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, String> {
-        let (group, request) = Request::decode(message).map_err(|error| error.to_string())?;
+    async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, GroupError> {
+        let (group, request) = Request::decode(message)?;
         if let Request::ForwardedCall { payload } = request {
-            let writes = false;
-            self.epoch_guard.admit(sender.cluster_epoch, writes)?;
+            // A blank node does not adopt the epoch of a forwarded call.
+            self.epoch_guard.admit(sender.cluster_epoch, false)?;
             let forwarded_calls = self
                 .forwarded_calls
                 .read()
                 .clone()
-                .ok_or("this node accepts no forwarded calls")?;
+                .ok_or(GroupError::Protocol("this node accepts no forwarded calls"))?;
             return forwarded_calls.run(payload).await;
         }
         let handler = self.find(group)?;
@@ -161,7 +165,7 @@ impl GroupRouter {
 
     /// Checks the sender's certificate, store id and cluster epoch. For `Hello` only the
     /// certificate is checked.
-    async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), String> {
+    async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), GroupError> {
         sender.peer.authorize(request)?;
         if matches!(request, Request::Hello { .. }) {
             return Ok(());
@@ -172,8 +176,8 @@ impl GroupRouter {
         let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
         let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
         let admitted = match sender.stores_match {
-            true => self.epoch_guard.admit(sender.cluster_epoch, writes),
-            false => Err(STORE_MISMATCH.to_owned()),
+            true => self.epoch_guard.admit(sender.cluster_epoch, writes).map_err(GroupError::from),
+            false => Err(GroupError::StoreMismatch),
         };
         if admitted.is_err() {
             sleep(REFUSAL_DELAY).await;
@@ -203,14 +207,16 @@ impl GroupRouter {
                 Ok(handler) => {
                     self.authorize(sender, &request).await.map(|()| (handler, group, request))
                 }
-                Err(text) => Err(text),
+                Err(error) => Err(error),
             },
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         let (handler, group, first) = match opened {
             Ok((handler, group, Request::Append(first))) => (handler, group, first),
-            Ok(_) => return error_stream("a stream carries append requests only".to_owned()),
-            Err(text) => return error_stream(text),
+            Ok(_) => {
+                return error_stream(GroupError::Protocol("a stream carries append requests only"));
+            }
+            Err(error) => return error_stream(error),
         };
         // A message that does not decode ends the stream: the leader opens a new one.
         let rest = messages.scan((), move |(), message| {
@@ -234,8 +240,8 @@ impl GroupRouter {
     }
 }
 
-fn error_stream(text: String) -> BoxStream<'static, Bytes> {
-    async move { write_response(Err(text)) }.into_stream().boxed()
+fn error_stream(error: GroupError) -> BoxStream<'static, Bytes> {
+    async move { write_response(Err(error)) }.into_stream().boxed()
 }
 
 #[cfg(test)]
@@ -257,14 +263,14 @@ mod tests {
             &self,
             _peer: PeerIdentity,
             _request: Request,
-        ) -> BoxFuture<'_, Result<Bytes, String>> {
+        ) -> BoxFuture<'_, Result<Bytes, GroupError>> {
             pending().boxed()
         }
 
         fn append(
             &self,
             _requests: BoxStream<'static, AppendEntriesRequest<Config>>,
-        ) -> BoxStream<'static, Result<AppendResult, String>> {
+        ) -> BoxStream<'static, Result<AppendResult, GroupError>> {
             futures::stream::pending().boxed()
         }
     }

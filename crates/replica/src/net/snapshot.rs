@@ -18,6 +18,7 @@ use super::message::{
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::blocking::{run_blocking, run_in_place};
+use crate::group::GroupError;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
@@ -51,13 +52,13 @@ impl OfferDecision {
         current: (PeerIdentity, u64),
         offered: (PeerIdentity, u64),
         leader: Option<u64>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, GroupError> {
         if current == offered {
             return Ok(Self::Resume);
         }
         let is_from_leader = leader.is_some_and(|leader| current.0 == PeerIdentity::Node(leader));
         if current.0 != offered.0 && is_from_leader {
-            return Err("a snapshot transfer from the leader is in progress".to_owned());
+            return Err(GroupError::Snapshot("a snapshot transfer from the leader is in progress"));
         }
         Ok(Self::Replace)
     }
@@ -77,10 +78,10 @@ impl IncomingSnapshot {
     }
 
     /// Syncs and returns the snapshot. Fails if it is not complete. This blocks the thread.
-    pub(crate) fn finish(self) -> Result<SnapshotData, String> {
+    pub(crate) fn finish(self) -> Result<SnapshotData, GroupError> {
         match self.files.iter().find(|file| self.writer.received(&file.name) != file.bytes) {
-            Some(file) => Err(format!("snapshot file {} is not complete", file.name)),
-            None => self.writer.finish().map_err(|error| error.to_string()),
+            Some(file) => Err(GroupError::IncompleteFile(file.name.clone())),
+            None => self.writer.finish().map_err(GroupError::from),
         }
     }
 }
@@ -253,7 +254,7 @@ mod tests {
                 Request::SnapshotInstall { vote, .. } => Ok(write_install_response(&vote)),
                 _ => Ok(Bytes::new()),
             };
-            Box::pin(std::future::ready(response.map(|body| write_response(Ok(body)))))
+            Box::pin(std::future::ready(response.map(|body| write_response(Ok::<_, &str>(body)))))
         }
 
         fn stream(

@@ -18,8 +18,8 @@ use crate::clock::WallClock;
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::group::{
-    Applied, Group, GroupControl as _, GroupSetup, MemberChange, MemberError, OutboxSink,
-    ProposeError, ReadError, View,
+    Applied, Group, GroupControl as _, GroupError, GroupSetup, MemberChange, MemberError,
+    OutboxSink, ProposeError, ReadError, View,
 };
 use crate::identity::NodeMetadata;
 use crate::log::{GroupLog, MemoryDisk, MemoryLog, RowsFile};
@@ -370,14 +370,14 @@ impl<M: Machine> SimulatedCluster<M> {
     }
 
     /// Transfers leadership away from `node`.
-    pub async fn transfer_leader(&self, node: u64) -> Result<(), String> {
-        self.group(node).ok_or("the node is down")?.transfer_leader(None).await
+    pub async fn transfer_leader(&self, node: u64) -> Result<(), GroupError> {
+        self.group(node).ok_or(GroupError::Stopping)?.transfer_leader(None).await
     }
 
     /// Flushes a node's rows and purges all but the newest `retained` log entries. Followers that
     /// need older entries get a snapshot.
-    pub async fn flush(&self, node: u64, retained: u64) -> Result<(), String> {
-        self.group(node).ok_or("the node is down")?.flush(retained).await
+    pub async fn flush(&self, node: u64, retained: u64) -> Result<(), GroupError> {
+        self.group(node).ok_or(GroupError::Stopping)?.flush(retained).await
     }
 
     /// Submits a membership change to the current leader.

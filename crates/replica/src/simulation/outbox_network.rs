@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{DeliveryReply, GroupId, SystemCommand};
 
-use crate::group::OutboxSink;
+use crate::group::{GroupError, OutboxSink};
 
 /// Connects the running members of several groups.
 pub struct OutboxNetwork(Mutex<OutboxRoutes>);
@@ -71,16 +71,16 @@ impl OutboxSink for OutboxNetwork {
         &self,
         target: GroupId,
         deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, String>> {
+    ) -> BoxFuture<'_, Result<DeliveryReply, GroupError>> {
         Box::pin(async move {
             let Some(plan) = self.plan_delivery(target) else {
-                return Err(format!("no member of group {} is running", target.0));
+                return Err(GroupError::NoLeader);
             };
             if plan.is_lost {
-                return Err("the records were lost".to_owned());
+                return Err(GroupError::Protocol("the records were lost"));
             }
             let reply = plan.member.deliver(target, deliver).await;
-            if plan.is_reply_lost { Err("the reply was lost".to_owned()) } else { reply }
+            if plan.is_reply_lost { Err(GroupError::Protocol("the reply was lost")) } else { reply }
         })
     }
 }

@@ -83,7 +83,7 @@ async fn concurrent_commands_share_an_entry() {
     let applied = applied.into_iter().map(|applied| {
         applied.expect("the client does not panic").expect("the proposal is applied")
     });
-    let entries: BTreeSet<u64> = applied.map(|applied| applied.receipt.index).collect();
+    let entries: BTreeSet<u64> = applied.map(|applied| applied.commit.index).collect();
     // The runtime polls its timers from time to time, which can start an entry early.
     assert!(entries.len() <= 4, "{CLIENTS} commands took {} entries", entries.len());
     cluster.kill(1).await;
@@ -110,12 +110,7 @@ async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
     for number in 1..=RECORDS {
         let post = Command::Post { target: GroupId(2), number };
         entries.push(
-            group
-                .propose(RequestId::NONE, &post)
-                .await
-                .expect("the record is posted")
-                .receipt
-                .index,
+            group.propose(RequestId::NONE, &post).await.expect("the record is posted").commit.index,
         );
         // Longer than the delivery of a record, shorter than the linger of its acknowledgement.
         sleep(BACKGROUND_LINGER * 4 / 5).await;
@@ -181,8 +176,8 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
         };
         let (background, urgent) = tokio::join!(background, urgent);
         let (background, urgent) = (
-            background.expect("the proposal is applied").receipt,
-            urgent.expect("the proposal is applied").receipt,
+            background.expect("the proposal is applied").commit,
+            urgent.expect("the proposal is applied").commit,
         );
         assert_eq!(background.index, urgent.index, "both commands share an entry");
         let started = Instant::now();

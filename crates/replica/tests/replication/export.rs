@@ -28,7 +28,7 @@ fn write_with_body(number: u64) -> Command {
 async fn collect_parts(mut export: ExportStream) -> Result<Vec<ExportPart>, String> {
     let mut parts = Vec::new();
     while let Some(part) = export.recv().await {
-        parts.push(part?);
+        parts.push(part.map_err(|error| error.to_string())?);
     }
     Ok(parts)
 }
@@ -69,10 +69,14 @@ async fn paused_group_is_exported_at_its_index_and_resumes() {
     let first = export.recv().await.expect("a first part").expect("the replica is at the index");
     assert_eq!(first, ExportPart { index, ..ExportPart::default() });
     assert!(!delayed_write.is_finished(), "a proposal waits during the pause");
-    assert_eq!(leader.resume_writes(GROUP).await, Ok(index), "no entry was added during the pause");
+    assert_eq!(
+        leader.resume_writes(GROUP).await.ok(),
+        Some(index),
+        "no entry was added during the pause"
+    );
     let applied =
         delayed_write.await.expect("the task does not panic").expect("applied after the pause");
-    assert!(applied.receipt.index > index);
+    assert!(applied.commit.index > index);
 
     let parts = collect_parts(export).await.expect("the export completes");
     let last = parts.last().expect("there is a last part");
@@ -111,12 +115,12 @@ async fn replicas_under_load_report_equal_hashes_at_one_index() {
             let mut export =
                 node.replica.export_hash(GROUP, Some(index)).expect("the node has the group");
             let first = export.recv().await.expect("the export has a first part");
-            assert_eq!(first, Ok(ExportPart { index, ..ExportPart::default() }));
+            assert_eq!(first.ok(), Some(ExportPart { index, ..ExportPart::default() }));
             streams.push(export);
         }
         assert_eq!(
-            leader.resume_writes(GROUP).await,
-            Ok(index),
+            leader.resume_writes(GROUP).await.ok(),
+            Some(index),
             "no entry was added during the pause"
         );
         let mut hashes = BTreeSet::new();

@@ -39,7 +39,7 @@ async fn halted_at(cluster: &LoopbackCluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn panic_in_apply_halts_only_its_group() {
     let mut cluster = start().await;
-    let before = cluster.nodes[&1].replica.state_hash(GROUP);
+    let before = cluster.nodes[&1].replica.state_hash(GROUP).expect("the rows are hashed");
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();
     let (panics, following) = (Command::Panics { nodes: ALL_NODES }, write(1, 2));
@@ -53,7 +53,7 @@ async fn panic_in_apply_halts_only_its_group() {
     cluster.propose(OTHER_GROUP, &write(1, 2)).await.expect("the other group serves");
     for node in 1..=3 {
         assert_eq!(
-            cluster.nodes[&node].replica.state_hash(GROUP),
+            cluster.nodes[&node].replica.state_hash(GROUP).expect("the rows are hashed"),
             before,
             "the rows of node {node}"
         );

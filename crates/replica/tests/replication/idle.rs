@@ -64,7 +64,10 @@ async fn leaders_spread_out_again_after_a_restart_and_an_undrain() {
     cluster.nodes[&1].replica.drain(true).await.expect("drained");
     wait_for("node 2 leads group 1", || leads(2, 1).then_some(())).await;
     let transferred = cluster.nodes[&2].replica.transfer_leader(GroupId(1), None).await;
-    assert!(transferred.as_ref().is_err_and(|error| error.contains("drained")), "{transferred:?}");
+    assert!(
+        transferred.as_ref().is_err_and(|error| error.to_string().contains("drained")),
+        "{transferred:?}"
+    );
 
     replica.drain(false).await.expect("undrained");
     wait_for("node 3 leads its group again", || leads(3, 2).then_some(())).await;

@@ -74,7 +74,7 @@ async fn sick_leader_hands_over_and_does_not_lead_again_until_it_recovers() {
             let leader = cluster.leader().expect("a leader is elected");
             assert_ne!(leader, sick, "{what} {seed}");
             assert_eq!(not_ready(&cluster), [sick], "{what} {seed}");
-            assert_eq!(group(&cluster, leader).check_disk_space(), Ok(()), "{what} {seed}");
+            assert!(group(&cluster, leader).check_disk_space().is_ok(), "{what} {seed}");
             assert!(commits(&cluster, sick).await, "{what} {seed}: a call through the sick node");
 
             for _ in 0..4 {

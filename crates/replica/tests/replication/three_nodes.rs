@@ -23,7 +23,7 @@ async fn read_returns_the_last_acknowledged_write() {
             .propose(RequestId::NONE, &write(7, number))
             .await
             .expect("the leader accepts proposals");
-        assert_eq!((applied.reply.index, applied.receipt.replicas), (applied.receipt.index, 2));
+        assert_eq!((applied.reply.index, applied.commit.replicas), (applied.commit.index, 2));
         let register = group
             .read(|view| view.rows.get(&register_key(7)).map(|row| decode_number(row.as_ref())))
             .await
@@ -78,7 +78,7 @@ async fn follower_redirects_or_forwards_to_the_leader() {
     let applied =
         group.propose_via_leader(RequestId::NONE, &write(1, 2), DEADLINE).await.expect("forwarded");
     wait_for("the follower applies too", || {
-        (*group.applied_index().borrow() >= applied.receipt.index).then_some(())
+        (*group.applied_index().borrow() >= applied.commit.index).then_some(())
     })
     .await;
     let apply_count = |number| {

@@ -197,7 +197,7 @@ async fn command_of_a_newer_release_halts_the_group_until_the_upgrade() {
         assert!(halted.contains("needs feature level 2, this build supports up to 1"), "{halted}");
         assert_eq!(
             node.groups[&GROUP].status().applied,
-            before.receipt.index,
+            before.commit.index,
             "all replicas halt at the same entry"
         );
     }

@@ -288,7 +288,7 @@ impl Queue for Fake {
             if call.into_inner().queue.contains('.') { 1 } else { *self.state.partitions.lock() };
         Ok(Response::new(LocateReply {
             group,
-            epoch: group.into(),
+            revision: group.into(),
             leader: String::new(),
             partitions,
         }))

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use tercet_machine::Count as _;
+
 use crate::collections::packed_block::{Block, Entry, MAX_PLAIN_ENTRIES};
 
 /// A larger block is split.
@@ -124,7 +126,7 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
         let Ok(index) = block.search(&key) else { return };
         block.remove(index);
         let is_small = block.len() < MIN_BLOCK_ENTRIES;
-        self.len = self.len.saturating_sub(1);
+        self.len.decrease(1);
         if is_small {
             self.merge_block_of(&key);
         }

@@ -2,9 +2,10 @@
 //!
 //! Invariant: adjacent ranges are merged, so sets with the same numbers compare equal.
 
+use tercet_machine::Count as _;
+
 use crate::collections::packed_map::PackedMap;
-use crate::model::ids::join_position;
-use crate::model::ids::split_position;
+use crate::model::ids::{join_position, split_position};
 
 /// A set of `u64`. `ranges` maps the start of each range to its length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,7 +158,7 @@ impl RangeSet {
         if end < range_end {
             self.put(end, range_end);
         }
-        self.len = self.len.saturating_sub(end.saturating_sub(start));
+        self.len.decrease(end.saturating_sub(start));
     }
 }
 

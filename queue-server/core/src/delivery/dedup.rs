@@ -23,7 +23,7 @@
 use std::collections::BTreeMap;
 
 use tercet_machine::{
-    Destination, Key, Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs,
+    Count as _, Destination, Key, Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs,
 };
 
 use crate::commands::command::NewMessage;
@@ -248,7 +248,7 @@ impl Queue {
         let summary = &mut self.counters.dedup_ids;
         if let Some(previous) = read_lookup_row(&key, rows) {
             rows.delete(keys::dedup_window(self.id, previous.window));
-            summary.count = summary.count.saturating_sub(1);
+            summary.count.decrease(1);
         }
         rows.put(keys::dedup_window(self.id, window), entry.to_bytes());
         rows.put(key, DedupKeyRow { window, result: entry.result }.to_bytes());
@@ -290,7 +290,7 @@ impl Queue {
         }
         summary.next_expiry = until;
         if has_ended {
-            summary.count = summary.count.saturating_sub(1);
+            summary.count.decrease(1);
             rows.delete(key);
             if let Some(key) = entry.key.row_key(self.id) {
                 rows.delete(key);

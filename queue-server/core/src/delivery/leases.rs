@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use tercet_machine::{DecodeError, Layout, Rows, TimestampMs};
+use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, QueueId};
@@ -118,7 +118,7 @@ impl Leases {
 
     fn unindex(&mut self, delivery: DeliveryNumber, lease: &Lease) {
         self.by_deadline.remove(&(lease.deadline, delivery));
-        self.parked = self.parked.saturating_sub(u64::from(lease.is_parked));
+        self.parked.decrease(u64::from(lease.is_parked));
     }
 
     /// Writes the changed packs.

@@ -181,7 +181,7 @@ impl Queue {
 
     /// Stores a message that becomes visible at `row.enqueued`.
     pub(crate) fn add_delayed(&mut self, row: &MessageRow, rows: &mut Rows) {
-        let key = keys::delayed(self.id, self.counters.delay_epoch, row.enqueued, row.id);
+        let key = keys::delayed(self.id, self.counters.delay_generation, row.enqueued, row.id);
         rows.put(key, row.to_bytes());
         self.delays.add(row.enqueued);
         let lane = self.get_or_create_lane_for(row);

@@ -27,7 +27,7 @@ pub struct QueueLocation {
     pub group: GroupId,
     /// The version of this location. It grows with each migration of the queue, so that the
     /// directory can ignore an outdated update.
-    pub epoch: u64,
+    pub revision: u64,
 }
 
 /// The permission to create a queue or topic.

@@ -41,7 +41,7 @@ const DIRECTORY_ROW: u8 = 0x24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct NameRow {
     location: QueueLocation,
-    /// The token of the first assignment. Lower epochs belong to an earlier queue with this name.
+    /// The token of the first assignment. Lower revisions belong to an earlier queue with this name.
     first_token: u64,
     /// The token of the latest assignment.
     token: u64,
@@ -54,8 +54,8 @@ impl Tagged for NameRow {}
 /// The row of the directory itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct DirectoryRow {
-    /// The greatest token or epoch that the directory has seen.
-    last_epoch: u64,
+    /// The greatest token or revision that the directory has seen.
+    last_revision: u64,
     /// The groups that have had a name. Any of them may have a redirect.
     groups: Vec<GroupId>,
 }
@@ -152,10 +152,10 @@ impl DirectoryMachine {
         if !is_storable_name(&command.name) {
             return Err(DirectoryRefusal::NameInvalid);
         }
-        let token = self.row.last_epoch.saturating_add(1).max(now.0);
+        let token = self.row.last_revision.saturating_add(1).max(now.0);
         let (location, first_token) = match self.name(command.kind, &command.name) {
             Some(row) => (row.location, row.first_token),
-            None => (QueueLocation { group: self.choose_group(command)?, epoch: token }, token),
+            None => (QueueLocation { group: self.choose_group(command)?, revision: token }, token),
         };
         self.observe(location.group, token, rows);
         let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
@@ -176,9 +176,9 @@ impl DirectoryMachine {
         }
     }
 
-    /// Records that a group has a name with this token or epoch.
-    fn observe(&mut self, group: GroupId, epoch: u64, rows: &mut Rows) {
-        self.row.last_epoch = self.row.last_epoch.max(epoch);
+    /// Records that a group has a name with this token or revision.
+    fn observe(&mut self, group: GroupId, revision: u64, rows: &mut Rows) {
+        self.row.last_revision = self.row.last_revision.max(revision);
         if !self.row.groups.contains(&group) {
             self.row.groups.push(group);
         }
@@ -239,17 +239,17 @@ impl DirectoryMachine {
         location: QueueLocation,
         rows: &mut Rows,
     ) {
-        self.observe(location.group, location.epoch, rows);
+        self.observe(location.group, location.revision, rows);
         match self.name(NameKind::Queue, name) {
-            Some(row) if row.location.epoch < location.epoch => {
+            Some(row) if row.location.revision < location.revision => {
                 self.put_name(NameKind::Queue, name, NameRow { location, ..row }, rows);
             }
-            Some(row) if row.first_token <= location.epoch => {}
+            Some(row) if row.first_token <= location.revision => {}
             // The queue has moved on, and its name was freed before this report arrived. The group
             // may have been unknown then, and its redirect may have failed a check since.
             row => {
-                let epoch = row.map_or(self.row.last_epoch, |row| row.first_token);
-                FromDirectory::Freed { name: name.to_owned(), token: 0, epoch }
+                let revision = row.map_or(self.row.last_revision, |row| row.first_token);
+                FromDirectory::Freed { name: name.to_owned(), token: 0, revision }
                     .post(location.group, rows);
                 self.check_later(now, NameKind::Queue, name, rows);
             }
@@ -261,9 +261,9 @@ impl DirectoryMachine {
         self.remove(kind, name);
         if kind == NameKind::Queue {
             self.partitions.set(&SetPartitions { name: name.to_owned(), partitions: 0 }, rows);
-            let (token, epoch) = (row.token, row.location.epoch);
+            let (token, revision) = (row.token, row.location.revision);
             for group in self.row.groups.iter().filter(|group| **group != row.location.group) {
-                FromDirectory::Freed { name: name.to_owned(), token, epoch }.post(*group, rows);
+                FromDirectory::Freed { name: name.to_owned(), token, revision }.post(*group, rows);
             }
         }
     }
@@ -558,7 +558,7 @@ mod tests {
         let replies = [
             (
                 DirectoryReply::Location(Ok(Assignment {
-                    location: QueueLocation { group: GroupId(3), epoch: 1 },
+                    location: QueueLocation { group: GroupId(3), revision: 1 },
                     token: 2,
                 })),
                 "050a01080504040304010402",

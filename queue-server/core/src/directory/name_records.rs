@@ -13,7 +13,7 @@
 //! Every assignment returns a new *fencing token*. A name is freed only after its group has fenced
 //! the latest one, so a create that is still on its way cannot succeed there afterwards.
 //!
-//! Tokens and the epochs of locations come from one Lamport clock: each is the current time, but
+//! Tokens and the revisions of locations come from one Lamport clock: each is the current time, but
 //! greater than all that its group has seen. So they are ordered whatever the groups' clocks say.
 
 use tercet_machine::{Destination, GroupId, Layout, OutboxStream, Rows, Tagged};
@@ -28,7 +28,7 @@ const STREAM: OutboxStream = OutboxStream(0);
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum ToDirectory {
     /// A queue has migrated. If it migrates twice, the later report may arrive first, so the
-    /// directory keeps the location with the greater epoch.
+    /// directory keeps the location with the greater revision.
     #[bilrost(tag(1), message)]
     Migrated { name: String, location: QueueLocation },
     /// A queue or topic was deleted.
@@ -52,9 +52,9 @@ pub(crate) enum FromDirectory {
     /// Asks whether the name is unused. The group answers only if it is.
     #[bilrost(tag(1), message)]
     Check { kind: NameKind, name: String, token: u64 },
-    /// The name of a queue in another group is free. `token` and `epoch` were its last ones.
+    /// The name of a queue in another group is free. `token` and `revision` were its last ones.
     #[bilrost(tag(2), message)]
-    Freed { name: String, token: u64, epoch: u64 },
+    Freed { name: String, token: u64, revision: u64 },
     /// The answer to `Locate`, if the name belongs to another group.
     #[bilrost(tag(3), message)]
     Located { name: String, group: GroupId },

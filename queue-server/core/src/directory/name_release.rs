@@ -32,9 +32,9 @@ impl QueueMachine {
         Refusal::TokenFenced.unless(token >= self.row.min_token)
     }
 
-    /// Advances the Lamport clock to a token or an epoch.
-    pub(crate) fn observe_epoch(&mut self, epoch: u64, rows: &mut Rows) {
-        self.change_row(rows, |row| row.last_epoch = row.last_epoch.max(epoch));
+    /// Advances the Lamport clock to a token or a revision.
+    pub(crate) fn observe_revision(&mut self, revision: u64, rows: &mut Rows) {
+        self.change_row(rows, |row| row.last_revision = row.last_revision.max(revision));
     }
 
     fn fence(&mut self, token: u64, rows: &mut Rows) {
@@ -55,12 +55,12 @@ impl QueueMachine {
     pub(crate) fn handle_directory_record(&mut self, record: FromDirectory, rows: &mut Rows) {
         match record {
             FromDirectory::Check { kind, name, token } => self.check_name(kind, name, token, rows),
-            FromDirectory::Freed { name, token, epoch } => {
+            FromDirectory::Freed { name, token, revision } => {
                 // The redirect may be all that has refused a late create here.
                 self.fence(token, rows);
                 self.forget_located(&name, rows);
-                // A migration with a later epoch belongs to a new queue with this name.
-                if self.outgoing.get(&name).is_some_and(|migration| migration.epoch < epoch) {
+                // A migration with a later revision belongs to a new queue with this name.
+                if self.outgoing.get(&name).is_some_and(|migration| migration.revision < revision) {
                     self.forget_outgoing(&name, rows);
                 }
             }

@@ -12,8 +12,7 @@ use crate::history::search::MessageState;
 use crate::limits::MAX_SEARCH_ROWS;
 use crate::model::address::BlockedReason;
 use crate::model::event::QueueEvent;
-use crate::model::ids::is_pooled;
-use crate::model::ids::{MessageId, QueueId};
+use crate::model::ids::{MessageId, QueueId, is_pooled};
 use crate::model::partition::has_prefix;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
@@ -100,7 +99,7 @@ impl QueueMachine {
         };
         let mut remaining_rows = MAX_SEARCH_ROWS;
         for queue in queues.filter(may_have_message) {
-            let from = keys::delayed_epoch(queue.id, queue.counters.delay_epoch);
+            let from = keys::delayed_generation(queue.id, queue.counters.delay_generation);
             let delayed = read_delayed_from(rows, queue, &from, remaining_rows)?;
             remaining_rows = remaining_rows.saturating_sub(delayed.len());
             if let Some(message) = delayed.into_iter().find(|delayed| delayed.message.id == id) {

@@ -80,7 +80,7 @@ pub(crate) fn read_delayed_from(
     from: &[u8],
     count: usize,
 ) -> Result<Vec<MessageView>, StoreFailure> {
-    let to = keys::delayed_epoch(queue.id, queue.counters.delay_epoch.saturating_add(1));
+    let to = keys::delayed_generation(queue.id, queue.counters.delay_generation.saturating_add(1));
     let (mut delayed, mut failure) = (Vec::new(), None);
     rows.scan(from, &to, &mut |key, value| {
         if delayed.len() >= count {

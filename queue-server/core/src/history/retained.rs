@@ -11,12 +11,12 @@
 //! tracked for each *lane*, an ordered list of messages (see `lanes`). Each lane has a *floor*, a
 //! position below which its retained messages count as deleted. Disabling the rewind, a purge and
 //! the age limit drop any number of them at once by raising the floor. The messages below it are
-//! *stale*, and are erased later in small steps. To drop those of all lanes, a new epoch starts, as
+//! *stale*, and are erased later in small steps. To drop those of all lanes, a new generation starts, as
 //! in `lane_table`.
 
 use std::collections::BTreeSet;
 
-use tercet_machine::{DecodeError, Layout, Rows, Tagged, TimestampMs};
+use tercet_machine::{Count as _, DecodeError, Layout, Rows, Tagged, TimestampMs};
 
 use crate::collections::packed_map::{PackedMap, PackedSet, narrow};
 use crate::collections::range_set::RangeSet;
@@ -36,8 +36,8 @@ pub(crate) struct RetainedLane {
     /// A lower bound for the position and the enqueue time of the messages that can be restored.
     /// The time is 0 until the next tick has read it from the row of the message.
     oldest: OldestMessage,
-    /// The epoch in which the lane was last changed.
-    epoch: u32,
+    /// The generation in which the lane was last changed.
+    generation: u32,
     /// Messages that can be restored.
     #[bilrost(ignore)]
     len: u64,
@@ -62,8 +62,8 @@ pub(crate) struct RetainedMessages {
     by_age: PackedSet<2>,
     stale_lanes: RangeSet,
     stale: u64,
-    /// The messages of a lane from an earlier epoch are all dropped.
-    pub(crate) epoch: u32,
+    /// The messages of a lane from an earlier generation are all dropped.
+    pub(crate) generation: u32,
     dirty_pages: BTreeSet<u64>,
     dirty_lanes: BTreeSet<u32>,
 }
@@ -99,25 +99,31 @@ impl RetainedMessages {
         self.restorable.within(lane.into(), u64::MAX).flat_map(|(from, to)| from..to).map(narrow)
     }
 
-    /// A lane as it was last changed, without the effect of later epochs.
+    /// A lane as it was last changed, without the effect of later generations.
     fn get_as_stored(&self, lane: u32) -> Option<RetainedLane> {
-        let [floor, oldest, enqueued, epoch, len, stale] = self.lanes.get([lane.into()])?;
+        let [floor, oldest, enqueued, generation, len, stale] = self.lanes.get([lane.into()])?;
         let position = |number: u64| number.saturating_add(lane_start(lane));
         let oldest = OldestMessage { seq: position(oldest), enqueued: TimestampMs(enqueued) };
-        Some(RetainedLane { floor: position(floor), oldest, epoch: narrow(epoch), len, stale })
+        Some(RetainedLane {
+            floor: position(floor),
+            oldest,
+            generation: narrow(generation),
+            len,
+            stale,
+        })
     }
 
     fn put(&mut self, lane: u32, state: RetainedLane) {
-        let RetainedLane { floor, oldest, epoch, len, stale } = state;
+        let RetainedLane { floor, oldest, generation, len, stale } = state;
         let number = |seq: u64| seq.saturating_sub(lane_start(lane));
         let columns =
-            [number(floor), number(oldest.seq), oldest.enqueued.0, epoch.into(), len, stale];
+            [number(floor), number(oldest.seq), oldest.enqueued.0, generation.into(), len, stale];
         self.lanes.insert([lane.into()], columns);
     }
 
     fn get(&self, lane: u32) -> Option<RetainedLane> {
         let state = self.get_as_stored(lane)?;
-        if state.epoch == self.epoch {
+        if state.generation == self.generation {
             return Some(state);
         }
         // The floor rises only above the last retained message, not to the end of the lane, so that
@@ -127,9 +133,9 @@ impl RetainedMessages {
         Some(RetainedLane { floor: state.floor.max(end), len: 0, stale, ..state })
     }
 
-    /// Moves a lane to the current epoch. Call it before its positions change.
-    fn update_epoch(&mut self, lane: u32) {
-        if self.get_as_stored(lane).is_some_and(|state| state.epoch != self.epoch) {
+    /// Moves a lane to the current generation. Call it before its positions change.
+    fn update_generation(&mut self, lane: u32) {
+        if self.get_as_stored(lane).is_some_and(|state| state.generation != self.generation) {
             self.change(lane, |_| {});
         }
     }
@@ -167,9 +173,12 @@ impl RetainedMessages {
         let oldest = OldestMessage { seq, enqueued: TimestampMs(0) };
         if !self.numbers.contains(lane.into()) {
             self.numbers.update(lane, false, true);
-            self.put(lane, RetainedLane { floor, oldest, epoch: self.epoch, len: 0, stale: 0 });
+            self.put(
+                lane,
+                RetainedLane { floor, oldest, generation: self.generation, len: 0, stale: 0 },
+            );
         }
-        self.update_epoch(lane);
+        self.update_generation(lane);
         self.positions.insert(seq, seq.saturating_add(1));
         self.dirty_pages.insert(page_of(seq));
         self.change(lane, |lane| {
@@ -184,14 +193,14 @@ impl RetainedMessages {
     /// Removes all messages of a lane from `seq` on that can be restored. Returns their ranges.
     pub(crate) fn take(&mut self, seq: u64) -> Vec<(u64, u64)> {
         let lane = lane_of(seq);
-        self.update_epoch(lane);
+        self.update_generation(lane);
         let ranges = self.positions.take_ranges(seq.max(self.floor(lane)), lane_end(lane));
         let mut count: u64 = 0;
         for (start, end) in &ranges {
             self.dirty_pages.extend(page_of(*start)..=page_of(end.saturating_sub(1)));
             count = count.saturating_add(end.saturating_sub(*start));
         }
-        self.change(lane, |lane| lane.len = lane.len.saturating_sub(count));
+        self.change(lane, |lane| lane.len.decrease(count));
         ranges
     }
 
@@ -201,12 +210,12 @@ impl RetainedMessages {
         for _ in 0..MAX_LANES_PER_STEP {
             let first = self.stale_lanes.first_from(0).filter(|_| seqs.len() < count);
             let Some(lane) = first.map(narrow) else { break };
-            self.update_epoch(lane);
+            self.update_generation(lane);
             let remaining = count.saturating_sub(seqs.len());
             let stale = self.positions.take(lane_start(lane), self.floor(lane), remaining);
             self.dirty_pages.extend(stale.iter().map(|seq| page_of(*seq)));
             let removed = u64::try_from(stale.len()).unwrap_or(u64::MAX);
-            self.change(lane, |lane| lane.stale = lane.stale.saturating_sub(removed));
+            self.change(lane, |lane| lane.stale.decrease(removed));
             seqs.extend(stale);
         }
         seqs
@@ -222,7 +231,7 @@ impl RetainedMessages {
         let dropped = self.positions.count_within(self.floor(lane), floor);
         self.change(lane, |lane| {
             lane.floor = lane.floor.max(floor);
-            lane.len = lane.len.saturating_sub(dropped);
+            lane.len.decrease(dropped);
             lane.stale = lane.stale.saturating_add(dropped);
         });
     }
@@ -230,7 +239,7 @@ impl RetainedMessages {
     /// Drops all messages.
     pub(crate) fn drop_all(&mut self) {
         if self.len() > 0 {
-            self.epoch = self.epoch.wrapping_add(1);
+            self.generation = self.generation.wrapping_add(1);
             (self.restorable, self.by_age) = Default::default();
             (self.stale_lanes, self.stale) = (self.numbers.clone(), self.positions.len());
         }
@@ -239,7 +248,7 @@ impl RetainedMessages {
     /// Changes a lane, and updates sums and indexes.
     fn change(&mut self, lane: u32, change: impl FnOnce(&mut RetainedLane)) {
         let Some(before) = self.get(lane) else { return };
-        let mut after = RetainedLane { epoch: self.epoch, ..before };
+        let mut after = RetainedLane { generation: self.generation, ..before };
         change(&mut after);
         self.update_indexes(lane, before, after);
         let is_removed = after.len == 0 && after.stale == 0;
@@ -250,7 +259,7 @@ impl RetainedMessages {
             self.put(lane, after);
         }
         let is_row_changed = (before.floor, before.oldest) != (after.floor, after.oldest);
-        // A lane of an earlier epoch has no message that can be restored.
+        // A lane of an earlier generation has no message that can be restored.
         if is_row_changed || is_removed || before.len == 0 {
             self.dirty_lanes.insert(lane);
         }

@@ -248,14 +248,14 @@ impl QueueMachine {
         after: Option<SearchCursor>,
         max_rows: usize,
     ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
-        let epoch = queue.counters.delay_epoch;
+        let generation = queue.counters.delay_generation;
         let (parked, from) = match after {
             Some(SearchCursor::Delayed { due, id }) => {
-                (Vec::new(), keys::delayed(queue.id, epoch, due, id.plus(1)))
+                (Vec::new(), keys::delayed(queue.id, generation, due, id.plus(1)))
             }
             _ => (
                 list_leases(queue, after, |lease| lease.is_parked, max_rows),
-                keys::delayed_epoch(queue.id, epoch),
+                keys::delayed_generation(queue.id, generation),
             ),
         };
         let mut messages = self.read_views(rows, queue.id, parked)?;

@@ -49,9 +49,9 @@ pub enum MigratingMessage {
     /// A delayed message.
     #[bilrost(tag(2), message)]
     Delayed {
-        /// The queue's delay epoch when the message was sent. A purge starts a new epoch, so a
-        /// message of an older epoch was purged.
-        epoch: u32,
+        /// The queue's delay generation when the message was sent. A purge starts a new generation, so a
+        /// message of an older generation was purged.
+        generation: u32,
         /// When its delay ends.
         due: TimestampMs,
         /// Its id.
@@ -88,8 +88,8 @@ impl MigratingMessage {
             Self::Ready { seq, .. } | Self::Leased { seq, .. } => {
                 keys::prefetch_message(queue, *seq, prefetch);
             }
-            Self::Delayed { epoch, due, id, .. } => {
-                prefetch.push(keys::delayed(queue, *epoch, *due, *id));
+            Self::Delayed { generation, due, id, .. } => {
+                prefetch.push(keys::delayed(queue, *generation, *due, *id));
             }
             Self::Half { id, .. } => prefetch.push(keys::half(queue, *id)),
         }
@@ -254,9 +254,9 @@ impl WorkFinder<'_> {
         if queue.lanes.visible() > 0 {
             return Ok(());
         }
-        let epoch = queue.counters.delay_epoch;
-        for (due, id) in self.list_delayed(queue, epoch)? {
-            let message = |body| MigratingMessage::Delayed { epoch, due, id, body };
+        let generation = queue.counters.delay_generation;
+        for (due, id) in self.list_delayed(queue, generation)? {
+            let message = |body| MigratingMessage::Delayed { generation, due, id, body };
             if !self.add_message(id, batch, message)? {
                 break;
             }
@@ -267,10 +267,10 @@ impl WorkFinder<'_> {
     fn list_delayed(
         &self,
         queue: &Queue,
-        epoch: u32,
+        generation: u32,
     ) -> Result<Vec<(TimestampMs, MessageId)>, StoreFailure> {
-        let from = keys::delayed_epoch(queue.id, epoch);
-        let to = keys::delayed_epoch(queue.id, epoch.saturating_add(1));
+        let from = keys::delayed_generation(queue.id, generation);
+        let to = keys::delayed_generation(queue.id, generation.saturating_add(1));
         let (mut delayed, mut failure) = (Vec::new(), None);
         self.rows.scan(&from, &to, &mut |key, _| match keys::read_delayed(key) {
             Ok((_, due, id)) => {

@@ -64,8 +64,8 @@ pub(crate) struct NewQueueRequest {
     pub(crate) name: String,
     pub(crate) attributes: Attributes,
     pub(crate) created: TimestampMs,
-    /// See [`crate::OutgoingMigration::epoch`].
-    pub(crate) epoch: u64,
+    /// See [`crate::OutgoingMigration::revision`].
+    pub(crate) revision: u64,
     /// The number of lanes (see `lanes`) that the target must have capacity for.
     pub(crate) lanes: u64,
     /// The number of unacked deliveries and half messages that the target must have capacity for.

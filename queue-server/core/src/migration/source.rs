@@ -70,7 +70,7 @@ impl QueueMachine {
             number: self.next_migration_number(context),
             step: 0,
             cursor: (TimestampMs(0), 0),
-            epoch: self.row.last_epoch.max(context.now.0),
+            revision: self.row.last_revision.max(context.now.0),
             is_name_freed: false,
         };
         let request = NewQueueRequest {
@@ -78,7 +78,7 @@ impl QueueMachine {
             name: migration.name.clone(),
             attributes,
             created: queue.definition.created,
-            epoch: migration.epoch,
+            revision: migration.revision,
             lanes: queue.lanes.count(),
             unsettled: queue.unsettled(),
         };
@@ -317,8 +317,8 @@ impl Queue {
             MigratingMessage::Ready { seq, .. } | MigratingMessage::Leased { seq, .. } => {
                 self.message(*seq, rows)
             }
-            MigratingMessage::Delayed { epoch, due, id, .. } => {
-                message::read(&keys::delayed(self.id, *epoch, *due, *id), rows)
+            MigratingMessage::Delayed { generation, due, id, .. } => {
+                message::read(&keys::delayed(self.id, *generation, *due, *id), rows)
             }
             MigratingMessage::Half { id, .. } => message::read(&keys::half(self.id, *id), rows),
         }?;
@@ -362,11 +362,11 @@ impl Queue {
                 self.erase(seq, rows);
                 MigratedState::Ready { attempts }
             }
-            MigratingMessage::Delayed { epoch, due, id, .. } => {
-                if epoch < self.counters.delay_epoch {
+            MigratingMessage::Delayed { generation, due, id, .. } => {
+                if generation < self.counters.delay_generation {
                     return None;
                 }
-                rows.delete(keys::delayed(self.id, epoch, due, id));
+                rows.delete(keys::delayed(self.id, generation, due, id));
                 rows.drop_body(id.body());
                 self.delays.remove(due);
                 let lane = self.get_or_create_lane_for(&row);

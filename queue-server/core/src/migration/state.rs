@@ -93,8 +93,8 @@ pub struct OutgoingMigration {
     /// The sort key of the last deduplication id that was sent. The ids are sent in the order in
     /// which they expire.
     pub(crate) cursor: DedupWindow,
-    /// At least the epoch of the queue's location here, and less than that at the target.
-    pub epoch: u64,
+    /// At least the revision of the queue's location here, and less than that at the target.
+    pub revision: u64,
     /// Whether the queue was deleted and its name freed. The row is then deleted when the migration
     /// ends.
     pub(crate) is_name_freed: bool,
@@ -112,8 +112,8 @@ pub struct IncomingMigration {
     pub is_open: bool,
     /// Messages that have not arrived yet. Known once the queue is open.
     pub left: u64,
-    /// See [`OutgoingMigration::epoch`].
-    pub(crate) epoch: u64,
+    /// See [`OutgoingMigration::revision`].
+    pub(crate) revision: u64,
     /// Whether the queue was purged during the migration. If so, messages that still arrive are
     /// dropped, unless they are leased.
     pub(crate) is_purged: bool,

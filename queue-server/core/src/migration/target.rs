@@ -106,9 +106,9 @@ impl QueueMachine {
             rows.put(keys::definition(id), queue.definition.to_bytes());
             queue.lanes.begin_arrival();
         });
-        let epoch = request.epoch;
+        let revision = request.revision;
         let migration =
-            IncomingMigration { from, is_open: false, left: 0, epoch, is_purged: false };
+            IncomingMigration { from, is_open: false, left: 0, revision, is_purged: false };
         self.put_incoming(id, migration, rows);
         Ok(id)
     }
@@ -232,11 +232,11 @@ impl QueueMachine {
         self.names.insert(name.clone(), target);
         self.remove_redirect(&name, rows);
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
-        // The epoch is the version of the location. It must be later than the start of the
+        // The revision is the version of the location. It must be later than the start of the
         // migration, even if the clock of this group is behind that of the source.
-        let epoch = context.now.0.max(migration.epoch.saturating_add(1));
-        self.observe_epoch(epoch, rows);
-        let location = QueueLocation { group: context.group, epoch };
+        let revision = context.now.0.max(migration.revision.saturating_add(1));
+        self.observe_revision(revision, rows);
+        let location = QueueLocation { group: context.group, revision };
         ToDirectory::Migrated { name, location }.post(rows);
     }
 }

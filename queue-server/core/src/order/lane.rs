@@ -134,8 +134,8 @@ pub(crate) struct QueueLane {
     pub(crate) reserved: u64,
     /// When the last delayed message of the lane is due, or 0 if there is none.
     pub(crate) last_due: TimestampMs,
-    /// The epoch in which the lane was last changed, see `lane_table`.
-    pub(crate) epoch: u32,
+    /// The generation in which the lane was last changed, see `lane_table`.
+    pub(crate) generation: u32,
     /// Whether this is a deferred lane that has not been resumed after its migration yet.
     pub(crate) awaits_arrival: bool,
     /// Messages that have a position in the lane: visible, leased, retained or stale.
@@ -187,7 +187,7 @@ impl QueueLane {
             served,
             reserved: 0,
             last_due: TimestampMs(0),
-            epoch: 0,
+            generation: 0,
             awaits_arrival: false,
             stored: 0,
             visible: 0,
@@ -223,8 +223,8 @@ impl QueueLane {
         (self.ready(false) > 0).then_some(self.served.lane)
     }
 
-    /// `epoch` is the current epoch of the queue.
-    pub(crate) fn summary(&self, epoch: u32) -> LaneSummary {
+    /// `generation` is the current generation of the queue.
+    pub(crate) fn summary(&self, generation: u32) -> LaneSummary {
         let oldest = self.watermarks.oldest.filter(|_| self.visible > 0);
         LaneSummary {
             visible: self.visible,
@@ -234,7 +234,7 @@ impl QueueLane {
             ready_in_batches: self.ready(true),
             is_deferred: self.name.is_deferred,
             awaits_arrival: self.awaits_arrival,
-            needs_erasing: self.stale > 0 || self.epoch != epoch || self.is_unused(),
+            needs_erasing: self.stale > 0 || self.generation != generation || self.is_unused(),
         }
     }
 

@@ -1,8 +1,8 @@
 //! The lanes of a queue by number and by name, packed to a few dozen bytes each.
 //!
-//! A purge does not visit the lanes. It starts a new *epoch*, and a lane of an earlier epoch is
+//! A purge does not visit the lanes. It starts a new *generation*, and a lane of an earlier generation is
 //! purged whenever it is read. That gives the same result at any later time, because a lane moves
-//! to the current epoch with its next change.
+//! to the current generation with its next change.
 
 use std::collections::BTreeMap;
 
@@ -25,17 +25,17 @@ pub(crate) struct LaneTable {
     numbers: RangeSet,
     /// [`QueueLane::max_batch`] of the lanes in which it is not 0. Each of them has a lease.
     max_batches: BTreeMap<u32, u64>,
-    epoch: u32,
+    generation: u32,
 }
 
 impl LaneTable {
-    pub(crate) const fn epoch(&self) -> u32 {
-        self.epoch
+    pub(crate) const fn generation(&self) -> u32 {
+        self.generation
     }
 
-    /// Starts an epoch, which purges all lanes of earlier ones.
-    pub(crate) fn start_epoch(&mut self, epoch: u32) {
-        self.epoch = epoch;
+    /// Starts a generation, which purges all lanes of earlier ones.
+    pub(crate) fn start_generation(&mut self, generation: u32) {
+        self.generation = generation;
         self.max_batches.clear();
     }
 
@@ -50,7 +50,7 @@ impl LaneTable {
 
     pub(crate) fn get(&self, lane: u32) -> Option<QueueLane> {
         let mut state = self.get_as_stored(lane)?;
-        if state.epoch != self.epoch {
+        if state.generation != self.generation {
             state.purge();
         }
         state.max_batch = self.max_batches.get(&lane).copied().unwrap_or(0);
@@ -133,7 +133,7 @@ fn to_columns(lane: u32, state: &QueueLane) -> [u64; LANE_COLUMNS] {
         state.served.tenant,
         state.reserved,
         state.last_due.0,
-        state.epoch.into(),
+        state.generation.into(),
         state.awaits_arrival.into(),
         state.stored,
         state.visible,
@@ -147,7 +147,7 @@ fn from_columns(lane: u32, columns: [u64; LANE_COLUMNS]) -> QueueLane {
     let [priority, tenant_high, tenant_low, group_high, group_low, is_deferred, rest @ ..] =
         columns;
     let [next, purged_below, expired_below, oldest, enqueued, rest @ ..] = rest;
-    let [served, tenant_served, reserved, last_due, epoch, awaits_arrival, rest @ ..] = rest;
+    let [served, tenant_served, reserved, last_due, generation, awaits_arrival, rest @ ..] = rest;
     let [stored, visible, stale, leased, is_paused] = rest;
     let next = next.saturating_add(lane_start(lane));
     let oldest = OldestMessage { seq: mirror(oldest, next), enqueued: TimestampMs(enqueued) };
@@ -167,7 +167,7 @@ fn from_columns(lane: u32, columns: [u64; LANE_COLUMNS]) -> QueueLane {
         served: ServiceTime { lane: served, tenant: tenant_served },
         reserved,
         last_due: TimestampMs(last_due),
-        epoch: narrow(epoch),
+        generation: narrow(generation),
         awaits_arrival: awaits_arrival != 0,
         stored,
         visible,

@@ -29,7 +29,7 @@
 
 use std::collections::BTreeSet;
 
-use tercet_machine::{DecodeError, Layout, Rows, TimestampMs};
+use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
 use crate::collections::packed_map::{PackedSet, narrow};
 use crate::collections::range_set::RangeSet;
@@ -225,8 +225,8 @@ impl Lanes {
     }
 
     /// How often the queue was purged, see `lane_table`.
-    pub(crate) const fn epoch(&self) -> u32 {
-        self.table.epoch()
+    pub(crate) const fn generation(&self) -> u32 {
+        self.table.generation()
     }
 
     /// The position below which no message of `lane` is visible.
@@ -275,13 +275,13 @@ impl Lanes {
         let tenant =
             first.map_or(now, |first| if *name < first.name { first.served.tenant } else { 0 });
         let state = QueueLane {
-            epoch: self.epoch(),
+            generation: self.generation(),
             awaits_arrival: name.is_deferred,
             is_paused: name.is_deferred,
             ..QueueLane::new(*name, watermarks, ServiceTime { lane: now, tenant })
         };
         self.table.insert(lane, &state);
-        self.update_indexes(lane, LaneSummary::default(), state.summary(self.epoch()));
+        self.update_indexes(lane, LaneSummary::default(), state.summary(self.generation()));
         self.dirty.insert(lane);
         lane
     }
@@ -305,7 +305,7 @@ impl Lanes {
     pub(crate) fn release_reservation(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| {
-                lane.reserved = lane.reserved.saturating_sub(1);
+                lane.reserved.decrease(1);
                 if lane.reserved == 0 {
                     lane.last_due = TimestampMs(0);
                 }
@@ -328,7 +328,7 @@ impl Lanes {
             if first == lane {
                 state.served.tenant = now;
             }
-            state.visible = state.visible.saturating_sub(count);
+            state.visible.decrease(count);
             state.leased = state.leased.saturating_add(count);
             // The first message of a message group is leased now.
             state.max_batch = 0;
@@ -340,13 +340,13 @@ impl Lanes {
 
     /// Counts the message at `seq` as no longer visible, because it is removed without a lease.
     pub(crate) fn withdraw(&mut self, seq: u64) {
-        self.change(lane_of(seq), |lane| lane.visible = lane.visible.saturating_sub(1));
+        self.change(lane_of(seq), |lane| lane.visible.decrease(1));
     }
 
     /// Counts the visible message at `seq` as leased, although no consumer has received it.
     pub(crate) fn lease_without_delivery(&mut self, seq: u64) {
         self.change(lane_of(seq), |lane| {
-            lane.visible = lane.visible.saturating_sub(1);
+            lane.visible.decrease(1);
             lane.leased = lane.leased.saturating_add(1);
         });
     }
@@ -384,7 +384,7 @@ impl Lanes {
 
     /// Counts the message at `seq` as no longer leased.
     pub(crate) fn end_lease(&mut self, seq: u64) {
-        self.change(lane_of(seq), |lane| lane.leased = lane.leased.saturating_sub(1));
+        self.change(lane_of(seq), |lane| lane.leased.decrease(1));
     }
 
     /// Counts `count` messages of a lane as visible again. The first of them is at `seq`, and
@@ -414,18 +414,18 @@ impl Lanes {
     ) {
         self.change(lane, |lane| {
             raise(&mut lane.watermarks);
-            lane.visible = lane.visible.saturating_sub(dropped);
+            lane.visible.decrease(dropped);
             lane.stale = lane.stale.saturating_add(dropped);
         });
     }
 
     /// Drops every visible message, and releases all reservations for delayed and half messages.
     pub(crate) fn purge(&mut self) {
-        self.table.start_epoch(self.epoch().wrapping_add(1));
+        self.table.start_generation(self.generation().wrapping_add(1));
         self.stale = self.stale.saturating_add(std::mem::take(&mut self.active).visible);
         self.stale_lanes = self.table.numbers().clone();
         // This is the first step; ticks visit the remaining lanes. It includes the default lane,
-        // whose epoch is therefore not stored.
+        // whose generation is therefore not stored.
         for lane in self.stale_lanes.list((0, u64::MAX), MAX_LANES_PER_STEP) {
             self.take_stale(narrow(lane), 0);
         }
@@ -434,14 +434,14 @@ impl Lanes {
     /// Subtracts `count` messages that are being erased from the stale messages of a lane. Removes
     /// the lane if a purge has left nothing in it.
     pub(crate) fn take_stale(&mut self, lane: u32, count: u64) {
-        self.change(lane, |lane| lane.stale = lane.stale.saturating_sub(count));
+        self.change(lane, |lane| lane.stale.decrease(count));
         self.remove_if_empty(lane);
     }
 
     /// Removes the message at `seq`, which is neither ready nor leased.
     pub(crate) fn remove_message(&mut self, seq: u64) {
         let lane = lane_of(seq);
-        self.change(lane, |lane| lane.stored = lane.stored.saturating_sub(1));
+        self.change(lane, |lane| lane.stored.decrease(1));
         self.remove_if_empty(lane);
     }
 
@@ -458,7 +458,7 @@ impl Lanes {
             self.change(successor, |lane| lane.served.tenant = state.served.tenant);
         }
         self.table.remove(lane, &state.name);
-        self.update_indexes(lane, state.summary(self.epoch()), LaneSummary::default());
+        self.update_indexes(lane, state.summary(self.generation()), LaneSummary::default());
         self.new_lane_start =
             self.new_lane_start.max(state.watermarks.next.saturating_sub(lane_start(lane)));
         self.dirty.insert(lane);
@@ -476,8 +476,8 @@ impl Lanes {
         lane: u32,
         change: impl FnOnce(&mut QueueLane) -> R,
     ) -> Option<R> {
-        let (before, epoch) = (self.get(lane)?, self.epoch());
-        let mut after = QueueLane { epoch, ..before };
+        let (before, generation) = (self.get(lane)?, self.generation());
+        let mut after = QueueLane { generation, ..before };
         let result = change(&mut after);
         self.active.scheduler.update(&self.table, lane, &before, &after);
         self.table.put(lane, &after);
@@ -488,7 +488,7 @@ impl Lanes {
         if lane != DEFAULT_LANE {
             self.dirty.insert(lane);
         }
-        self.update_indexes(lane, before.summary(epoch), after.summary(epoch));
+        self.update_indexes(lane, before.summary(generation), after.summary(generation));
         Some(result)
     }
 
@@ -527,8 +527,8 @@ impl Lanes {
     pub(crate) fn load_counters(&mut self, row: &CountersRow) {
         let (watermarks, served) = row.default_lane;
         let default = QueueLane::new(LaneName::default(), watermarks, served);
-        self.table.start_epoch(row.lane_epoch);
-        self.table.put(DEFAULT_LANE, &QueueLane { epoch: row.lane_epoch, ..default });
+        self.table.start_generation(row.lane_generation);
+        self.table.put(DEFAULT_LANE, &QueueLane { generation: row.lane_generation, ..default });
         (self.new_lane_start, self.hash_key) = (row.new_lane_start, row.hash_key);
     }
 
@@ -595,7 +595,7 @@ impl Lanes {
                 self.table.put(lane, &QueueLane { is_paused, ..state });
             }
             let Some(state) = self.get(lane) else { continue };
-            self.update_indexes(lane, LaneSummary::default(), state.summary(self.epoch()));
+            self.update_indexes(lane, LaneSummary::default(), state.summary(self.generation()));
             self.active.scheduler.load_lane(lane, &state);
         }
         let mut last_tenant = None;

@@ -42,7 +42,7 @@ impl QueueMachine {
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
         self.check_token(token)?;
         let id = self.assign_id(rows);
-        self.observe_epoch(token, rows);
+        self.observe_revision(token, rows);
         self.forget_located(&name, rows);
         self.names.insert(name.clone(), id);
         self.add_queue(context, id, name, attributes, rows);

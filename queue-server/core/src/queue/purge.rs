@@ -25,7 +25,7 @@ impl Queue {
         let delayed = self.delays.clear();
         if delayed > 0 {
             self.counters.stale_delays = self.counters.stale_delays.saturating_add(delayed);
-            self.counters.delay_epoch = self.counters.delay_epoch.saturating_add(1);
+            self.counters.delay_generation = self.counters.delay_generation.saturating_add(1);
         }
         let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);

@@ -393,15 +393,15 @@ impl Queue {
             new_lane_start: self.lanes.new_lane_start(),
             counters: self.counters.clone(),
             hash_key: self.lanes.hash_key,
-            lane_epoch: self.lanes.epoch(),
-            retained_epoch: self.retained.epoch,
+            lane_generation: self.lanes.generation(),
+            retained_generation: self.retained.generation,
         };
         rows.put(keys::counters(self.id), row.to_bytes());
         self.lanes.write(self.id, rows);
         self.index.write(self.id, rows);
         self.open_pack.write(self.id, self.next_position(DEFAULT_LANE), rows);
         self.leases.write(self.id, rows);
-        self.delays.write(self.id, self.counters.delay_epoch, rows);
+        self.delays.write(self.id, self.counters.delay_generation, rows);
         self.retained.write(self.id, rows);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A *position* (`seq`) locates a message in its queue. A *page* is 4096 consecutive positions, and
 //! a *pack* is 32 consecutive positions or deliveries that share a row. See `lanes` for lanes,
-//! `delays` for epochs and spans, and `dedup` for windows. Each line shows the first byte of the
+//! `delays` for generations and spans, and `dedup` for windows. Each line shows the first byte of the
 //! key, which is the kind of the row, then the rest of the key, and the contents of the row.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //!  0x11 queue                        definition name, attributes, times
 //!  0x12 queue                        counters   next numbers, watermarks, totals
 //!  0x13 queue seq                    message    visible, leased or retained
-//!  0x14 queue epoch due id           message    delayed
+//!  0x14 queue generation due id           message    delayed
 //!  0x15 queue pack                   leases     of neighbouring deliveries
 //!  0x16 queue seq                    attempts   of a ready message that was received before
 //!  0x17 queue page                   ready      ranges of positions
@@ -38,7 +38,7 @@
 //!  0x2f name                         located    the group of a queue that is not here
 //! ```
 //!
-//! Queue, topic and epoch are u32, all other numbers u64. They are big-endian, so keys sort as
+//! Queue, topic and generation are u32, all other numbers u64. They are big-endian, so keys sort as
 //! their numbers do.
 
 use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer};
@@ -209,22 +209,22 @@ pub(crate) fn prefetch_message(queue: QueueId, seq: u64, prefetch: &mut Vec<Key>
     prefetch.extend([numbered(MESSAGE, queue, seq), pack(queue, pack_of(seq))]);
 }
 
-pub(crate) fn delayed(queue: QueueId, epoch: u32, due: TimestampMs, id: MessageId) -> Key {
+pub(crate) fn delayed(queue: QueueId, generation: u32, due: TimestampMs, id: MessageId) -> Key {
     let mut key = start(DELAYED, queue, 25);
-    key.u32(epoch);
+    key.u32(generation);
     key.u64(due.0);
     key.u64(id.0);
     key.finish()
 }
 
-/// The common prefix of the keys of all delayed messages of `epoch`.
-pub(crate) fn delayed_epoch(queue: QueueId, epoch: u32) -> Key {
+/// The common prefix of the keys of all delayed messages of `generation`.
+pub(crate) fn delayed_generation(queue: QueueId, generation: u32) -> Key {
     let mut key = start(DELAYED, queue, 9);
-    key.u32(epoch);
+    key.u32(generation);
     key.finish()
 }
 
-/// Reads the components of a delayed message's key: epoch, due, id.
+/// Reads the components of a delayed message's key: generation, due, id.
 pub(crate) fn read_delayed(key: &[u8]) -> Result<(u32, TimestampMs, MessageId), DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
     input.raw(PREFIX_BYTES)?;

@@ -51,7 +51,7 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     })?;
     for_each_row(rows, keys::DELAYS, &mut machine, |queue, span, value| {
         let row = DelaySpanRow::from_bytes(value)?;
-        if row.epoch == queue.counters.delay_epoch {
+        if row.generation == queue.counters.delay_generation {
             queue.delays.load(span, row.count);
         }
         Ok(())
@@ -174,7 +174,7 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         let queue = queue_of(machine, &mut key)?;
         let row = CountersRow::from_bytes(value)?;
         queue.lanes.load_counters(&row);
-        queue.retained.epoch = row.retained_epoch;
+        queue.retained.generation = row.retained_generation;
         queue.counters = row.counters;
         key.end()
     })?;

@@ -18,8 +18,8 @@ pub(crate) struct MachineRow {
     pub(crate) last_queue: QueueId,
     /// A create with a lower fencing token is refused, see `name_records`.
     pub(crate) min_token: u64,
-    /// The greatest token or epoch that this group has seen.
-    pub(crate) last_epoch: u64,
+    /// The greatest token or revision that this group has seen.
+    pub(crate) last_revision: u64,
     /// Whether an id that is assigned now may have been that of an earlier queue or topic.
     pub(crate) reuses_ids: bool,
     /// The next block of message ids, see `id_pool`.
@@ -79,9 +79,9 @@ pub(crate) struct CountersRow {
     /// See [`crate::order::lane::NameHash`].
     pub(crate) hash_key: u64,
     /// See `lane_table`.
-    pub(crate) lane_epoch: u32,
+    pub(crate) lane_generation: u32,
     /// See `retained`.
-    pub(crate) retained_epoch: u32,
+    pub(crate) retained_generation: u32,
 }
 
 impl Tagged for CountersRow {}
@@ -97,9 +97,9 @@ pub(crate) struct QueueCounters {
     /// attempt was blocked.
     pub(crate) age_retry_at: TimestampMs,
     /// The number of purges that dropped delayed messages. It is part of the key of a delayed
-    /// message, so a message with a lower epoch was purged.
-    pub(crate) delay_epoch: u32,
-    /// Delayed messages of earlier epochs that have not been erased yet.
+    /// message, so a message with a lower generation was purged.
+    pub(crate) delay_generation: u32,
+    /// Delayed messages of earlier generations that have not been erased yet.
     pub(crate) stale_delays: u64,
     /// Set if the dead-letter queue was missing or full at the last attempt.
     pub(crate) dead_letter_blocked: Option<BlockedReason>,
@@ -117,7 +117,7 @@ impl Default for QueueCounters {
             next_message: 1,
             next_delivery: 1,
             age_retry_at: TimestampMs(0),
-            delay_epoch: 0,
+            delay_generation: 0,
             stale_delays: 0,
             dead_letter_blocked: None,
             dead_letter_blocked_since: TimestampMs(0),

@@ -3,13 +3,13 @@
 //! A delay can last 400 days, and a queue can hold millions of delayed messages. So they stay
 //! on disk, and memory holds only a count for each span: a time bucket of about a second.
 //!
-//! The key of a delayed message contains an *epoch*. A purge drops all delayed messages at once by
-//! starting a new epoch and forgetting the spans. The row of a span from an old epoch is deleted
+//! The key of a delayed message contains an *generation*. A purge drops all delayed messages at once by
+//! starting a new generation and forgetting the spans. The row of a span from an old generation is deleted
 //! when the first of its messages is erased.
 
 use std::collections::BTreeSet;
 
-use tercet_machine::{Layout, Rows, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, Rows, Tagged, TimestampMs};
 
 use crate::collections::packed_map::{PackedMap, narrow};
 use crate::limits::DELAY_SPAN_BITS;
@@ -51,14 +51,14 @@ impl DelayedCounts {
     pub(crate) fn remove(&mut self, due: TimestampMs) {
         let span = due.0 >> DELAY_SPAN_BITS;
         self.dirty.insert(span);
-        self.count = self.count.saturating_sub(1);
+        self.count.decrease(1);
         match self.spans.get([span]) {
             Some([count]) if count > 1 => self.spans.insert([span], [count.saturating_sub(1)]),
             _ => self.spans.remove([span]),
         }
     }
 
-    /// Forgets all spans: a new epoch begins. Returns the number of messages.
+    /// Forgets all spans: a new generation begins. Returns the number of messages.
     pub(crate) fn clear(&mut self) -> u64 {
         self.spans = PackedMap::default();
         std::mem::take(&mut self.count)
@@ -78,21 +78,21 @@ impl DelayedCounts {
     }
 
     /// Writes the changed spans.
-    pub(crate) fn write(&mut self, queue: QueueId, epoch: u32, rows: &mut Rows) {
+    pub(crate) fn write(&mut self, queue: QueueId, generation: u32, rows: &mut Rows) {
         for span in std::mem::take(&mut self.dirty) {
             let key = keys::delays(queue, span);
             match self.spans.get([span]).map(|[count]| narrow(count)) {
-                Some(count) => rows.put(key, DelaySpanRow { epoch, count }.to_bytes()),
+                Some(count) => rows.put(key, DelaySpanRow { generation, count }.to_bytes()),
                 None => rows.delete(key),
             }
         }
     }
 }
 
-/// How many delays end within a span. A row from an old epoch is ignored when loading.
+/// How many delays end within a span. A row from an old generation is ignored when loading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DelaySpanRow {
-    pub(crate) epoch: u32,
+    pub(crate) generation: u32,
     pub(crate) count: u32,
 }
 

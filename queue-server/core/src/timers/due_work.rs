@@ -39,9 +39,9 @@ pub enum DueWork {
     Delay {
         /// The queue.
         queue: QueueId,
-        /// The queue's delay epoch when the message was sent. A purge starts a new epoch, so a
-        /// message of an older epoch was purged.
-        epoch: u32,
+        /// The queue's delay generation when the message was sent. A purge starts a new generation, so a
+        /// message of an older generation was purged.
+        generation: u32,
         /// When the delay ends.
         due: TimestampMs,
         /// The message.
@@ -222,8 +222,8 @@ impl DueWork {
                     .iter()
                     .for_each(|candidate| keys::prefetch_message(*queue, candidate.seq, prefetch));
             }
-            Self::Delay { queue, epoch, due, id } => {
-                prefetch.push(keys::delayed(*queue, *epoch, *due, *id));
+            Self::Delay { queue, generation, due, id } => {
+                prefetch.push(keys::delayed(*queue, *generation, *due, *id));
             }
             Self::DedupWindows { queue, windows } => {
                 prefetch.extend(windows.iter().map(|window| keys::dedup_window(*queue, *window)));

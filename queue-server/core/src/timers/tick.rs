@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tercet_machine::{Context, Rows, TimestampMs};
+use tercet_machine::{Context, Count as _, Rows, TimestampMs};
 
 use crate::commands::reply::Reply;
 use crate::delivery::leases::Lease;
@@ -28,7 +28,7 @@ use crate::transfer::forward::WaitingMessage;
 
 /// A delayed message: its row, and the components of its key.
 struct DelayedMessage {
-    epoch: u32,
+    generation: u32,
     due: TimestampMs,
     row: MessageRow,
 }
@@ -65,8 +65,8 @@ impl QueueMachine {
     fn apply_item(&mut self, context: &Context, item: DueWork, rows: &mut Rows) -> WorkOutcome {
         let now = context.now;
         let row = match &item {
-            DueWork::Delay { queue, epoch, due, id } => {
-                message::read(&keys::delayed(*queue, *epoch, *due, *id), rows)
+            DueWork::Delay { queue, generation, due, id } => {
+                message::read(&keys::delayed(*queue, *generation, *due, *id), rows)
             }
             item => {
                 item.position().and_then(|(queue, seq)| self.queues.get(&queue)?.message(seq, rows))
@@ -85,8 +85,8 @@ impl QueueMachine {
             (DueWork::Forward { queue, seq, body }, Some(row)) => {
                 Some(self.forward(context, queue, WaitingMessage { seq, row, body }, rows))
             }
-            (DueWork::Delay { queue, epoch, due, .. }, Some(row)) => {
-                let message = DelayedMessage { epoch, due, row };
+            (DueWork::Delay { queue, generation, due, .. }, Some(row)) => {
+                let message = DelayedMessage { generation, due, row };
                 let outcome = self.change_queue(queue, |queue| queue.end_delay(message, now, rows));
                 self.forget_if_erased(queue, rows);
                 outcome
@@ -199,11 +199,11 @@ impl Queue {
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let DelayedMessage { epoch, due, row } = message;
-        let key = keys::delayed(self.id, epoch, due, row.id);
-        // A purge starts a new epoch, so a message of an older epoch was purged.
-        if epoch < self.counters.delay_epoch {
-            self.counters.stale_delays = self.counters.stale_delays.saturating_sub(1);
+        let DelayedMessage { generation, due, row } = message;
+        let key = keys::delayed(self.id, generation, due, row.id);
+        // A purge starts a new generation, so a message of an older generation was purged.
+        if generation < self.counters.delay_generation {
+            self.counters.stale_delays.decrease(1);
             self.delays.mark_span_changed(due);
             rows.delete(key);
             rows.drop_body(row.id.body());

@@ -207,8 +207,8 @@ impl WorkFinder<'_> {
         if queue.delays.next_due().is_none_or(|next_due| next_due > self.now) {
             return Ok(());
         }
-        let epoch = queue.counters.delay_epoch;
-        self.scan_delays(queue, (epoch, epoch.saturating_add(1)), self.now)
+        let generation = queue.counters.delay_generation;
+        self.scan_delays(queue, (generation, generation.saturating_add(1)), self.now)
     }
 
     fn add_expired(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
@@ -402,7 +402,7 @@ impl WorkFinder<'_> {
             self.add_dedup_windows(queue)?;
         }
         if queue.counters.stale_delays > 0 {
-            self.scan_delays(queue, (0, queue.counters.delay_epoch), TimestampMs(u64::MAX))?;
+            self.scan_delays(queue, (0, queue.counters.delay_generation), TimestampMs(u64::MAX))?;
         }
         let erases = self.count_items(|item| matches!(item, DueWork::Erase { .. }));
         let has_stale = queue.lanes.first_stale().is_some() || queue.retained.stale() > 0;
@@ -414,21 +414,23 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// Adds the delayed messages that are due by `until`, from the delay epochs
-    /// `epochs.0..epochs.1`. Epochs before the current one contain purged messages (see `delays`).
+    /// Adds the delayed messages that are due by `until`, from the delay generations
+    /// `generations.0..generations.1`. Generations before the current one contain purged messages (see `delays`).
     fn scan_delays(
         &mut self,
         queue: &Queue,
-        epochs: (u32, u32),
+        generations: (u32, u32),
         until: TimestampMs,
     ) -> Result<(), StoreFailure> {
-        let (from, to) =
-            (keys::delayed_epoch(queue.id, epochs.0), keys::delayed_epoch(queue.id, epochs.1));
+        let (from, to) = (
+            keys::delayed_generation(queue.id, generations.0),
+            keys::delayed_generation(queue.id, generations.1),
+        );
         let (mut failure, max_items, mut items) = (None, self.free_items(), Vec::new());
         self.rows.scan(&from, &to, &mut |key, _| {
             match keys::read_delayed(key) {
-                Ok((epoch, due, id)) if due <= until && items.len() < max_items => {
-                    items.push(DueWork::Delay { queue: queue.id, epoch, due, id });
+                Ok((generation, due, id)) if due <= until && items.len() < max_items => {
+                    items.push(DueWork::Delay { queue: queue.id, generation, due, id });
                     return true;
                 }
                 Ok(_) => {}

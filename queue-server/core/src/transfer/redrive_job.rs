@@ -8,15 +8,14 @@
 //! message returns to its origin: blocked messages are skipped, and the job scans the queue again
 //! afterwards.
 
-use tercet_machine::{Context, Layout, Rows, StoreFailure, TimestampMs};
+use tercet_machine::{Context, Count as _, Layout, Rows, StoreFailure, TimestampMs};
 
 use crate::commands::reply::Reply;
 use crate::limits::{
     MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN,
     MAX_TICK_REDRIVES, REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
 };
-use crate::model::address::BlockedReason;
-use crate::model::address::TransferTarget;
+use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::{MessageRow, Origin};
@@ -352,9 +351,9 @@ impl QueueMachine {
             }
             return;
         }
-        job.moved = job.moved.saturating_sub(1);
-        job.matched = job.matched.saturating_sub(1);
-        job.scanned = job.scanned.saturating_sub(1);
+        job.moved.decrease(1);
+        job.matched.decrease(1);
+        job.scanned.decrease(1);
         job.blocked_messages = job.blocked_messages.saturating_add(1);
         job.blocked = Some(reason);
         job.cursor = job.cursor.min(seq);

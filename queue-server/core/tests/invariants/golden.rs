@@ -72,7 +72,7 @@ fn format_of_commands_is_stable() {
     ];
     let items = vec![
         DueWork::Lease { queue, delivery: receipt, seq: 7, body: None },
-        DueWork::Delay { queue, epoch: 1, due: TimestampMs(1_000), id },
+        DueWork::Delay { queue, generation: 1, due: TimestampMs(1_000), id },
         DueWork::Expire { queue, seq: 8 },
         DueWork::Erase { queue },
         DueWork::DedupWindows { queue, windows: vec![(TimestampMs(1_000), id.0)] },
@@ -127,7 +127,7 @@ fn migration_batch() -> MigrationBatch {
     let body = || Bytes::from_static(b"x");
     let messages = vec![
         MigratingMessage::Ready { seq: 7, body: body() },
-        MigratingMessage::Delayed { epoch: 1, due, id, body: body() },
+        MigratingMessage::Delayed { generation: 1, due, id, body: body() },
         MigratingMessage::Leased { delivery, seq: 7, body: body() },
         MigratingMessage::Half { id, body: body() },
     ];

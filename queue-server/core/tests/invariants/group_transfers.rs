@@ -53,8 +53,10 @@ fn deliver_records(
             .outbox_records(target, 1 << 20, &from.store)
             .expect("rows in memory can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
-        let (source, stream, epoch) = (from.group, target.stream, from.host.outbox_epoch());
-        let reply = to.run_system(SystemCommand::Deliver { source, stream, epoch, first, records });
+        let (source, stream, incarnation) =
+            (from.group, target.stream, from.host.outbox_incarnation());
+        let reply =
+            to.run_system(SystemCommand::Deliver { source, stream, incarnation, first, records });
         let delivery = DeliveryReply::from_bytes(&reply).expect("reply is valid");
         if is_acknowledged {
             from.run_system(SystemCommand::Acknowledge { target, upto: delivery.applied });
@@ -486,7 +488,7 @@ fn invalid_outbox_record_is_rejected() {
     let reply = remote.run_system(SystemCommand::Deliver {
         source: GROUP,
         stream: OutboxStream(7),
-        epoch: 1,
+        incarnation: 1,
         first: 1,
         records,
     });

@@ -39,11 +39,12 @@ pub(crate) fn deliver_outbox_with(
             .outbox_records(status.target, max_bytes, &from.store)
             .expect("rows can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
-        let (source, stream, epoch) = (from.group, status.target.stream, from.host.outbox_epoch());
+        let (source, stream, incarnation) =
+            (from.group, status.target.stream, from.host.outbox_incarnation());
         let reply = to.run_system(SystemCommand::Deliver {
             source,
             stream,
-            epoch,
+            incarnation,
             first: status.first,
             records,
         });
@@ -603,8 +604,9 @@ fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
             .outbox_records(status.target, 1 << 20, &test.store)
             .expect("rows can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
-        let (source, stream, epoch) = (test.group, status.target.stream, test.host.outbox_epoch());
-        SystemCommand::Deliver { source, stream, epoch, first: status.first, records }
+        let (source, stream, incarnation) =
+            (test.group, status.target.stream, test.host.outbox_incarnation());
+        SystemCommand::Deliver { source, stream, incarnation, first: status.first, records }
     };
     streams.map(deliver).collect()
 }
@@ -641,7 +643,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
         }
         let location = host.machine().location("orders").expect("it has a location");
         assert_eq!(location.group, expected);
-        assert!(location.epoch > 1, "a migration raises the epoch of the location");
+        assert!(location.revision > 1, "a migration raises the revision of the location");
         let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
         assert_eq!(reloaded.machine(), host.machine());
     }

@@ -79,7 +79,7 @@ impl<M: Machine + PartialEq> AnyMember for Member<M> {
             SystemCommand::Deliver {
                 source: self.id,
                 stream: status.target.stream,
-                epoch: self.host.outbox_epoch(),
+                incarnation: self.host.outbox_incarnation(),
                 first: status.first,
                 records: records.map(|record| record.bytes).collect(),
             }
@@ -154,12 +154,12 @@ impl Cluster {
     /// The group at which a lookup arrives, as in the server's router.
     fn route(&mut self, name: &str) -> Option<GroupId> {
         let location = self.directory.host.machine().location(name)?;
-        let (mut group, mut epoch) = (location.group, location.epoch);
+        let (mut group, mut revision) = (location.group, location.revision);
         loop {
             let machine = self.group(group.0).host.machine();
-            let migration = machine.outgoing_migration(name).filter(|out| out.epoch >= epoch);
+            let migration = machine.outgoing_migration(name).filter(|out| out.revision >= revision);
             match migration.zip(machine.migrated_to(name)) {
-                Some((migration, to)) => (group, epoch) = (to, migration.epoch + 1),
+                Some((migration, to)) => (group, revision) = (to, migration.revision + 1),
                 None => return Some(group),
             }
         }

@@ -40,7 +40,7 @@ pub(super) async fn read(
     let mut head = [0; HEAD_BYTES];
     let bytes_read = timeout(idle, stream.read(&mut head))
         .await
-        .map_err(|_| Error::from(ErrorKind::TimedOut))??;
+        .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))?;
     if bytes_read == 0 {
         return Ok(None);
     }

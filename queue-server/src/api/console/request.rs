@@ -90,6 +90,7 @@ impl ConsoleRequest {
         operation: O,
     ) -> Result<O::Reply, ConsoleError> {
         let reply = timeout(CALL_TIMEOUT, self.service.call(&self.caller, operation)).await;
-        Ok(reply.map_err(|_| ServiceError::unknown("the call timed out"))??)
+        let reply = reply.map_err(|_| ServiceError::unknown("the call timed out"))?;
+        Ok(reply?)
     }
 }

@@ -23,13 +23,12 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tercet_machine::{GroupId, RequestId};
-use tercet_proto::Message;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::{Outcome, failure_of, outcome_of, status_of};
 use tercet_proto::queue::v1::{self as wire, *};
-use tercet_proto::traces;
+use tercet_proto::{Message, traces};
 use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
-use tercet_replica::{Applied, ForwardedCallHandler, Group, Leader, TransportError};
+use tercet_replica::{Applied, ForwardedCallHandler, Group, GroupError, Leader, TransportError};
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
@@ -557,7 +556,7 @@ impl ForwardedCalls {
 }
 
 impl ForwardedCallHandler for ForwardedCalls {
-    fn run(&self, call: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+    fn run(&self, call: Bytes) -> BoxFuture<'_, Result<Bytes, GroupError>> {
         Box::pin(
             async move { Ok(ForwardedReply::from(self.reply(call).await).encode_to_vec().into()) },
         )

@@ -28,7 +28,7 @@ const MAX_REDIRECTS: usize = 8;
 pub(in crate::service) struct Route {
     pub(in crate::service) group: Group<QueueMachine>,
     /// Grows with each migration of the queue.
-    pub(in crate::service) epoch: u64,
+    pub(in crate::service) revision: u64,
     /// The number of partitions. It is 1 for an ordinary queue, a single partition or a topic.
     pub(in crate::service) partitions: u32,
 }
@@ -94,18 +94,18 @@ impl Router {
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
             let group = self.group(location.group)?;
-            // A migration with an earlier epoch is that of an earlier queue with this name.
+            // A migration with an earlier revision is that of an earlier queue with this name.
             let redirect = group.with_machine(|machine| {
-                let epoch = machine.outgoing_migration(name)?.epoch;
+                let revision = machine.outgoing_migration(name)?.revision;
                 let next = QueueLocation {
                     group: machine.migrated_to(name)?,
-                    epoch: epoch.saturating_add(1),
+                    revision: revision.saturating_add(1),
                 };
-                (kind == NameKind::Queue && epoch >= location.epoch).then_some(next)
+                (kind == NameKind::Queue && revision >= location.revision).then_some(next)
             });
             match redirect.ok().flatten() {
                 Some(next) => location = next,
-                None => return Ok(Route { group, epoch: location.epoch, partitions }),
+                None => return Ok(Route { group, revision: location.revision, partitions }),
             }
         }
         Err(ServiceError::Migrated { group: None })

@@ -14,7 +14,7 @@ use tercet_machine::GroupId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::Hint;
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
-use tercet_replica::{Group, Leader, MemberChange, MemberError};
+use tercet_replica::{Group, GroupError, Leader, MemberChange, MemberError};
 use tokio::time::timeout;
 
 use crate::service::QueueService;
@@ -93,10 +93,7 @@ impl QueueService {
         let to =
             Some(call.to.as_str()).filter(|to| !to.is_empty()).map(parse_node_id).transpose()?;
         let (group, replica) = (GroupId(call.group), self.node().replica());
-        replica
-            .transfer_leader(group, to)
-            .await
-            .map_err(|reason| ServiceError::NotApplied { text: reason, hint: Hint::default() })?;
+        replica.transfer_leader(group, to).await.map_err(ServiceError::not_applied)?;
         let status = replica.status().into_iter().find(|status| status.group == group);
         let leader = status.and_then(|status| status.leader);
         Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
@@ -119,7 +116,7 @@ impl QueueService {
                 let (index, hash) = node.replica().state_hash(GroupId(group))?;
                 Ok(GroupHash { group, index, hash })
             };
-            groups.into_iter().map(hash).collect::<Result<Vec<_>, String>>()
+            groups.into_iter().map(hash).collect::<Result<Vec<_>, GroupError>>()
         });
         let hashes = hashes.await.map_err(ServiceError::unknown)?;
         let hashes = hashes.map_err(|reason| ServiceRefusal::GroupNotFound.because(reason))?;

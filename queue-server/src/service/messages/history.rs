@@ -17,11 +17,10 @@ use tercet_queue_core::{
 use tercet_replica::{Group, View};
 use tokio::time::{Instant, timeout_at};
 
-use crate::service::QueueService;
 use crate::service::calls::forwarding::{REWIND_TIMEOUT, propose, propose_change};
-use crate::service::convert;
-use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::queues::partitions::{QueueCall as _, merge_redrive};
+use crate::service::{QueueService, convert};
 
 const DEFAULT_MESSAGES_PER_PAGE: u32 = 20;
 const MAX_MESSAGES_PER_PAGE: u32 = 128;
@@ -82,10 +81,11 @@ impl QueueService {
         // The scan runs in steps, so that it does not delay writes. Log entries can be applied
         // between two steps, and while the bodies are read.
         let first_step = group.read(|view| scan_step(view, &SearchCandidates::default()));
-        let (mut candidates, mut has_more) = first_step.await??;
+        let (mut candidates, mut has_more) = flatten(first_step.await)?;
         while has_more {
             tokio::task::yield_now().await;
-            (candidates, has_more) = group.read_stale(|view| scan_step(view, &candidates))??;
+            (candidates, has_more) =
+                flatten(group.read_stale(|view| scan_step(view, &candidates)))?;
         }
         let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
             let page = candidates.search(rows, &filter, limit)?;
@@ -137,7 +137,7 @@ impl QueueService {
             let events = trace.events.iter().map(|event| convert::event(view.machine, event));
             Ok(ExplainReply { message, events: events.collect(), complete })
         };
-        Ok(group.read(read).await??)
+        flatten(group.read(read).await)
     }
 
     pub(in crate::service) async fn list_events(
@@ -174,7 +174,7 @@ impl QueueService {
             let next = page.next.map_or_else(Bytes::new, |next| next.to_be_bytes().to_vec().into());
             Ok(ListEventsReply { events: events.collect(), next })
         };
-        Ok(group.read(read).await??)
+        flatten(group.read(read).await)
     }
 
     pub(in crate::service) async fn rewind(
@@ -205,9 +205,11 @@ impl QueueService {
         let (mut messages, mut from) = (0_u64, None);
         let rounds = async {
             for _ in 0..MAX_REWIND_ROUNDS {
-                let RewindRound { positions, next } = group
-                    .read(|view| view.machine.rewind_positions(view.rows, queue, to, from))
-                    .await??;
+                let RewindRound { positions, next } = flatten(
+                    group
+                        .read(|view| view.machine.rewind_positions(view.rows, queue, to, from))
+                        .await,
+                )?;
                 let is_last_round = next.is_none();
                 // An id that was used or has expired must be refused before anything is rewound.
                 let round_request = match is_last_round || !group.is_new(request) {

@@ -20,7 +20,7 @@ use tercet_queue_core::{
     SettleAction, partition_address,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
-use tercet_replica::{Applied, Group, ProposeError, ReadError, Receipt, View};
+use tercet_replica::{Applied, Commit, Group, ProposeError, ReadError, View};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{propose, request_id};
 use crate::service::convert::delivered_message;
-use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::messages::spans::record_receives;
 use crate::service::messages::waiters::{
     MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult,
@@ -476,15 +476,9 @@ impl QueueService {
             let leases = collect_leases(group, receives).await;
             drop(reservation);
             match leases? {
-                Some(GrantedLeases { deliveries, log_receipt, began }) => {
+                Some(GrantedLeases { deliveries, commit, began }) => {
                     let messages = read_messages(group, queue, &deliveries).await?;
-                    record_receives(
-                        self.node().replica(),
-                        &call.queue,
-                        &messages,
-                        log_receipt,
-                        began,
-                    );
+                    record_receives(self.node().replica(), &call.queue, &messages, commit, began);
                     return Ok(messages);
                 }
                 // Another receive took the messages first, or the sends added no ready message. A
@@ -512,7 +506,7 @@ impl QueueService {
 struct GrantedLeases {
     deliveries: Vec<LeasedMessage>,
     /// The log entry of the first command that found messages.
-    log_receipt: Receipt,
+    commit: Commit,
     /// When that command was proposed.
     began: std::time::Instant,
 }
@@ -526,8 +520,8 @@ async fn collect_leases(
     let (mut leases, mut failure) = (None, None);
     for ProposedReceive { reply, began } in receives {
         match group.wait_for_reply(reply).await {
-            Ok(Applied { reply: Reply::Received { deliveries }, receipt, .. }) => {
-                let first = GrantedLeases { deliveries: Vec::new(), log_receipt: receipt, began };
+            Ok(Applied { reply: Reply::Received { deliveries }, commit, .. }) => {
+                let first = GrantedLeases { deliveries: Vec::new(), commit, began };
                 leases.get_or_insert(first).deliveries.extend(deliveries);
             }
             Ok(Applied { reply: Reply::Empty, .. }) => {}
@@ -548,7 +542,7 @@ async fn is_repeated_receive(
     queue: QueueId,
     key: &str,
 ) -> ServiceResult<bool> {
-    Ok(group.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await??)
+    flatten(group.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await)
 }
 
 async fn return_messages(

@@ -9,7 +9,7 @@ use tercet_machine::RequestId;
 use tercet_proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
-use tercet_replica::{Group, Receipt};
+use tercet_replica::{Commit, Group};
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{NamedCall, check_refusal, propose};
@@ -136,13 +136,13 @@ impl QueueService {
         spans.end(
             self.node().replica(),
             group.id(),
-            applied.as_ref().ok().map(|applied| applied.receipt),
+            applied.as_ref().ok().map(|applied| applied.commit),
         );
         let applied = applied?;
         match applied.reply {
             Reply::Sent { ids, duplicates, sequences, .. } => Ok(SendReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
-                durability: Some(durability(applied.receipt)),
+                durability: Some(durability(applied.commit)),
                 duplicates,
                 sequences,
             }),
@@ -299,11 +299,11 @@ async fn propose_settle(
 }
 
 /// The proof that a command is on the disks of a majority.
-pub(in crate::service) fn durability(receipt: Receipt) -> Durability {
+pub(in crate::service) fn durability(commit: Commit) -> Durability {
     Durability {
-        group: receipt.group.0,
-        term: receipt.term,
-        index: receipt.index,
-        replicas: receipt.replicas,
+        group: commit.group.0,
+        term: commit.term,
+        index: commit.index,
+        replicas: commit.replicas,
     }
 }

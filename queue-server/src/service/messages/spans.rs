@@ -16,7 +16,7 @@ use tercet_proto::traces::{self, TRACEPARENT};
 use tercet_proto::{remote_span, request_span};
 use tercet_queue_core::limits::MAX_HEADERS;
 use tercet_queue_core::{Header, NewMessage};
-use tercet_replica::{RaftNode, Receipt};
+use tercet_replica::{Commit, RaftNode};
 use tercet_telemetry::{Proposal, is_tracing};
 use tracing::Span;
 
@@ -63,16 +63,16 @@ impl SendSpans {
         Self(Some((Instant::now(), spans)))
     }
 
-    /// Ends the spans. `receipt` identifies the committed log entry, and is `None` if the proposal
+    /// Ends the spans. `commit` identifies the committed log entry, and is `None` if the proposal
     /// failed.
     pub(in crate::service) fn end(
         self,
         replica: &RaftNode,
         group: GroupId,
-        receipt: Option<Receipt>,
+        commit: Option<Commit>,
     ) {
         let Some((began, spans)) = self.0 else { return };
-        let index = receipt.map(|receipt| receipt.index);
+        let index = commit.map(|commit| commit.index);
         let proposal = Proposal { group, index, began, fsyncs: &replica.recent_fsyncs() };
         for span in spans {
             proposal.record_under(&span);
@@ -89,13 +89,13 @@ pub(in crate::service) fn record_receives(
     replica: &RaftNode,
     queue: &str,
     messages: &[Message],
-    receipt: Receipt,
+    commit: Commit,
     began: Instant,
 ) {
     if !is_tracing() {
         return;
     }
-    let (group, index) = (receipt.group, Some(receipt.index));
+    let (group, index) = (commit.group, Some(commit.index));
     let proposal = Proposal { group, index, began, fsyncs: &replica.recent_fsyncs() };
     for message in messages.iter().take(MAX_TRACED_MESSAGES) {
         if let Some(traceparent) = message.headers.get(TRACEPARENT) {

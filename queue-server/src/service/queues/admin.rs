@@ -49,7 +49,7 @@ impl QueueService {
         let route = self.router().resolve(kind, name).await?;
         Ok(LocateReply {
             group: route.group.id().0,
-            epoch: route.epoch,
+            revision: route.revision,
             leader: route.group.leader().map(|leader| leader.address).unwrap_or_default(),
             partitions: route.partitions,
         })

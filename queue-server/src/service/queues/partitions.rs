@@ -446,7 +446,8 @@ async fn wait_in_turn(
         return Some(ready.partition);
     }
     let waiter = local.first().and_then(|first| {
-        let queue = first.group.with_machine(|machine| machine.queue_id(&first.address)).ok()??;
+        let queue =
+            first.group.with_machine(|machine| machine.queue_id(&first.address)).ok().flatten()?;
         Some(waiters.join(first.group.id(), queue))
     });
     let _turn = match &waiter {

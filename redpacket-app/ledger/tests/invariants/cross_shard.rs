@@ -72,7 +72,7 @@ impl ShardPair {
         let reply = self.at(other(source)).system(SystemCommand::Deliver {
             source,
             stream: OutboxStream::default(),
-            epoch: 1,
+            incarnation: 1,
             first,
             records,
         });
@@ -166,7 +166,7 @@ fn a_credit_to_another_shard_is_applied_once() {
 }
 
 #[test]
-fn a_payment_sent_again_in_a_new_epoch_is_not_applied_twice() {
+fn a_payment_sent_again_in_a_new_incarnation_is_not_applied_twice() {
     let mut pair = ShardPair::new();
     pair.send_share(HERE, 1, BEN, 250).expect("sent");
     let (_, records) = pair.outbox(HERE);
@@ -174,7 +174,7 @@ fn a_payment_sent_again_in_a_new_epoch_is_not_applied_twice() {
     let reply = pair.at(THERE).system(SystemCommand::Deliver {
         source: HERE,
         stream: OutboxStream::default(),
-        epoch: 2,
+        incarnation: 2,
         first: 1,
         records,
     });

@@ -11,7 +11,7 @@ use redpacket_packets::{
 use tercet_machine::{GroupId, Layout, Machine as _, TimestampMs};
 
 use crate::group::{
-    CHAT, TestGroup, direct, exclusive, login, lucky, open, orphaned_payment, password, put_login,
+    CHAT, TestGroup, direct, exclusive, login, lucky, open, orphaned_payment, passphrase, put_login,
 };
 
 /// Hexadecimal digits. A run of `n` zero bytes is written as `[n]` if `n` is at least 3.
@@ -41,10 +41,10 @@ fn commands_have_golden_bytes() {
     let (packet, user) = (PacketId::new(0x0a00), UserId(2));
     let all_terms_set = PacketTerms {
         cover: "gold".to_owned(),
-        password: Some(password(0xee)),
+        passphrase: Some(passphrase(0xee)),
         ..lucky(10, 300, 3)
     };
-    let opening = OpenPacket { packet, user, chat: None, password: Some(password(0xdd)) };
+    let opening = OpenPacket { packet, user, chat: None, passphrase: Some(passphrase(0xdd)) };
     let commands = [
         Command::RegisterUser { user, account: AccountId(3), name: "li".to_owned() },
         Command::CreateChat { chat: ChatId(4), owner: user, name: "us".to_owned() },
@@ -196,7 +196,7 @@ fn refusal_numbers_never_change() {
     let golden = "\
         PacketUnknown ClaimUnknown AlreadyExists BadName GreetingTooLong CoverTooLong BadShares \
         TooManyShares ShareBelowOneFen ShareAboveLimit BadTotal BadLifetime SenderIsRecipient \
-        UserUnknown ChatUnknown NotMember ChatFull NotRecipient WrongPassword SoldOut Expired \
+        UserUnknown ChatUnknown NotMember ChatFull NotRecipient WrongPassphrase SoldOut Expired \
         CreationTooLate NothingToRefund LoginChanged UsernameTaken";
     for (number, name) in (1..).zip(golden.split(' ')) {
         let actual = Refusal::from_number(number).map(|refusal| format!("{refusal:?}"));

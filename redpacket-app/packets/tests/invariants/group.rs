@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redpacket_packets::limits::DEFAULT_LIFETIME_MS;
 use redpacket_packets::{
     AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
-    OrphanedPayment, PacketId, PacketPasswordHash, PacketTerms, PacketType, PacketsMachine,
+    OrphanedPayment, PacketId, PacketPassphraseHash, PacketTerms, PacketType, PacketsMachine,
     Passkey, Refusal, Reply, UserId, audit, audit_since, retention,
 };
 use tercet_machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
@@ -140,7 +140,12 @@ pub(crate) fn order(number: u128) -> OrderId {
 }
 
 pub(crate) fn open(packet: PacketId, user: u128) -> Command {
-    Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), password: None })
+    Command::OpenPacket(OpenPacket {
+        packet,
+        user: UserId(user),
+        chat: Some(CHAT),
+        passphrase: None,
+    })
 }
 
 /// The terms of a packet from [`SENDER`].
@@ -154,7 +159,7 @@ pub(crate) fn terms(number: u128, kind: PacketType, total: i64, shares: u16) -> 
         shares,
         greeting: "good luck".to_owned(),
         cover: String::new(),
-        password: None,
+        passphrase: None,
         lifetime_ms: DEFAULT_LIFETIME_MS,
     }
 }
@@ -186,8 +191,8 @@ pub(crate) fn orphaned_payment(number: u128, total: i64) -> OrphanedPayment {
     }
 }
 
-pub(crate) fn password(byte: u8) -> PacketPasswordHash {
-    PacketPasswordHash([byte; 32])
+pub(crate) fn passphrase(byte: u8) -> PacketPassphraseHash {
+    PacketPassphraseHash([byte; 32])
 }
 
 /// A login with one passkey and one session.

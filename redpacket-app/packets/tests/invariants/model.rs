@@ -191,7 +191,7 @@ impl Model {
             shares: 1,
             greeting: String::new(),
             cover: String::new(),
-            password: None,
+            passphrase: None,
             lifetime_ms: 0,
         };
         self.packets.push(ModelPacket {

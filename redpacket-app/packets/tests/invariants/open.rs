@@ -139,7 +139,7 @@ fn a_grab_predicts_the_result_of_an_open_and_changes_nothing() {
     let grab = |group: &TestGroup, user| {
         read::grab(&group.store, packet, UserId(user), group.now).expect("rows")
     };
-    let available = GrabResult::Available { chat: Some(CHAT), shares: 1, needs_password: false };
+    let available = GrabResult::Available { chat: Some(CHAT), shares: 1, needs_passphrase: false };
     assert_eq!((grab(&group, 2), grab(&group, 3)), (available, available));
     assert_eq!(group.store, rows_before);
     let credit = group.open(packet, 2).expect("a share is left");

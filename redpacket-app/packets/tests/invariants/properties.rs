@@ -43,7 +43,7 @@ fn command() -> impl Strategy<Value = Command> {
             Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms), fence: 0 }
         }),
         12 => (packet(), 1..=USERS + 1).prop_map(|(packet, user)| {
-            Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), password: None })
+            Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), passphrase: None })
         }),
         2 => share().prop_map(|(packet, share)| Command::MarkQueued { packet, share }),
         3 => share().prop_map(|(packet, share)| Command::MarkCredited { packet, share }),

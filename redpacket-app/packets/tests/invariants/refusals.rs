@@ -11,11 +11,11 @@ use redpacket_packets::{
 
 use crate::group::{
     CHAT, TestGroup, account, direct, exclusive, login, lucky, open, order, orphaned_payment,
-    password, put_login, register, terms,
+    passphrase, put_login, register, terms,
 };
 
 /// A group with the packets 1 (random shares, still open), 2 (sold out), 3 (expired), 4 (with a
-/// password), 5 (direct to user 2). User 5 is in no chat.
+/// passphrase), 5 (direct to user 2). User 5 is in no chat.
 fn group() -> TestGroup {
     let mut group = TestGroup::with_users(4);
     group.run(&register(UserId(5)));
@@ -24,7 +24,7 @@ fn group() -> TestGroup {
     group.send(lucky(1, 300, 3));
     let sold_out = group.send(lucky(2, 100, 1));
     group.open(sold_out, 2).expect("a share is left");
-    group.send(PacketTerms { password: Some(password(7)), ..lucky(4, 100, 2) });
+    group.send(PacketTerms { passphrase: Some(passphrase(7)), ..lucky(4, 100, 2) });
     group.send(direct(5, 2, 100));
     group.run(&put_login(1, login("ann", 1)));
     group
@@ -54,7 +54,12 @@ fn register_as(user: u128, name: &str) -> Command {
 }
 
 fn open_in(number: u128, user: u128, chat: Option<ChatId>) -> Command {
-    Command::OpenPacket(OpenPacket { packet: id(number), user: UserId(user), chat, password: None })
+    Command::OpenPacket(OpenPacket {
+        packet: id(number),
+        user: UserId(user),
+        chat,
+        passphrase: None,
+    })
 }
 
 /// `CreatePacket` commands that are refused.
@@ -141,7 +146,7 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         (open_in(1, 2, Some(ChatId(9))), Refusal::NotRecipient),
         (open_in(5, 3, None), Refusal::NotRecipient),
         (open_in(5, 1, None), Refusal::NotRecipient),
-        (open(id(4), 2), Refusal::WrongPassword),
+        (open(id(4), 2), Refusal::WrongPassphrase),
         (open(id(2), 3), Refusal::SoldOut),
         (open(id(3), 3), Refusal::Expired),
         (Command::MarkRefunded { packet: id(1) }, Refusal::NothingToRefund),
@@ -238,22 +243,22 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
 #[test]
 fn an_open_returns_the_refusal_with_the_lowest_number() {
     let mut group = group();
-    let mut sold_out = PacketTerms { password: Some(password(1)), ..lucky(20, 100, 1) };
+    let mut sold_out = PacketTerms { passphrase: Some(passphrase(1)), ..lucky(20, 100, 1) };
     sold_out.lifetime_ms = 1;
     let packet = group.send(sold_out);
     let attempt = |user, byte| {
-        let password = Some(password(byte));
-        Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), password })
+        let passphrase = Some(passphrase(byte));
+        Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), passphrase })
     };
     assert!(matches!(group.run(&attempt(2, 1)), Reply::Opened(_)));
     group.advance(1);
     assert_eq!(group.expect_refusal(&attempt(99, 0)), Refusal::UserUnknown);
     assert_eq!(group.expect_refusal(&attempt(5, 0)), Refusal::NotRecipient);
-    assert_eq!(group.expect_refusal(&attempt(3, 0)), Refusal::WrongPassword);
+    assert_eq!(group.expect_refusal(&attempt(3, 0)), Refusal::WrongPassphrase);
     assert_eq!(group.expect_refusal(&attempt(3, 1)), Refusal::SoldOut);
     assert!(
         matches!(group.run(&attempt(2, 0)), Reply::Opened(_)),
-        "a repeated open needs no password"
+        "a repeated open needs no passphrase"
     );
 }
 

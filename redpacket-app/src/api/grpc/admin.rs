@@ -11,6 +11,7 @@ use tercet_proto::admin::v1::{
     TransferLeaderRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
+use tercet_replica::GroupError;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
@@ -38,7 +39,7 @@ impl Admin for ApiService {
         let to = if to.is_empty() { None } else { Some(node_number(&to).ok_or_else(bad_node)?) };
         let group = GroupId(group);
         let transferred = app.replica.transfer_leader(group, to).await;
-        transferred.map_err(|reason| not_applied(&reason, Hint::default()))?;
+        transferred.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
         let leader = wait_for_new_leader(app, group).await?;
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
     }
@@ -62,10 +63,10 @@ impl Admin for ApiService {
                     hash,
                 })
             };
-            groups.into_iter().map(hash).collect::<Result<Vec<_>, String>>()
+            groups.into_iter().map(hash).collect::<Result<Vec<_>, GroupError>>()
         });
-        let hashes = hashes.await.unwrap_or_else(|error| Err(error.to_string()));
-        let hashes = hashes.map_err(|reason| not_applied(&reason, Hint::default()))?;
+        let hashes = hashes.await.unwrap_or_else(|error| Err(error.into()));
+        let hashes = hashes.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
         Ok(Response::new(StateHashReply { hashes }))
     }
 

@@ -12,7 +12,7 @@ use tercet_proto::admin::v1::{
     ResumeWritesRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied};
-use tercet_replica::ExportPart;
+use tercet_replica::{ExportPart, GroupError};
 use tonic::{Request, Response, Status};
 
 use super::service::ApiService;
@@ -35,11 +35,11 @@ impl Backups for ApiService {
         } else {
             replica.export(group_id, at_index, known)
         };
-        let parts = parts.map_err(|reason| to_status(&reason))?;
+        let parts = parts.map_err(|error| to_status(&error))?;
         tracing::info!(group, index, hash_only, "backup of the group requested");
         let parts =
             futures::stream::unfold(parts, async |mut parts| Some((parts.recv().await?, parts)));
-        let parts = parts.map(|part| part.map(encode).map_err(|reason| to_status(&reason)));
+        let parts = parts.map(|part| part.map(encode).map_err(|error| to_status(&error)));
         Ok(Response::new(parts.boxed()))
     }
 
@@ -50,7 +50,7 @@ impl Backups for ApiService {
         let PauseWritesRequest { group, timeout_ms } = request.into_inner();
         let timeout = Duration::from_millis(timeout_ms);
         let paused = self.app()?.replica.pause_writes(GroupId(group), timeout).await;
-        Ok(Response::new(PauseWritesReply { index: paused.map_err(|reason| to_status(&reason))? }))
+        Ok(Response::new(PauseWritesReply { index: paused.map_err(|error| to_status(&error))? }))
     }
 
     async fn resume_writes(
@@ -58,14 +58,12 @@ impl Backups for ApiService {
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesReply>, Status> {
         let resumed = self.app()?.replica.resume_writes(GroupId(request.into_inner().group)).await;
-        Ok(Response::new(ResumeWritesReply {
-            index: resumed.map_err(|reason| to_status(&reason))?,
-        }))
+        Ok(Response::new(ResumeWritesReply { index: resumed.map_err(|error| to_status(&error))? }))
     }
 }
 
-fn to_status(reason: &str) -> Status {
-    not_applied(reason, Hint::default())
+fn to_status(error: &GroupError) -> Status {
+    not_applied(&error.to_string(), Hint::default())
 }
 
 fn encode(part: ExportPart) -> BackupPart {

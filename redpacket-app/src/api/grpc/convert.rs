@@ -87,7 +87,7 @@ fn grpc_code(refusal: Refusal) -> Code {
             Code::NotFound
         }
         Refusal::Packets(P::AlreadyExists | P::UsernameTaken) => Code::AlreadyExists,
-        Refusal::Packets(P::NotMember | P::NotRecipient | P::WrongPassword) => {
+        Refusal::Packets(P::NotMember | P::NotRecipient | P::WrongPassphrase) => {
             Code::PermissionDenied
         }
         Refusal::Packets(P::ChatFull) => Code::ResourceExhausted,

@@ -12,7 +12,7 @@ use redpacket_ledger::{
 };
 use redpacket_packets::lists::ListCursor;
 use redpacket_packets::{
-    ChatId, Fen, PacketId, PacketPasswordHash, PacketTerms, PacketType, UserId,
+    ChatId, Fen, PacketId, PacketPassphraseHash, PacketTerms, PacketType, UserId,
 };
 use redpacket_proto::ledger::v1::{
     self as wire, AccountKind, BatchRequest, BatchTransfer, TransferRequest,
@@ -154,7 +154,7 @@ pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
         shares: u16_field(request.shares)?,
         greeting: request.greeting,
         cover: request.cover,
-        password: password(&request.password),
+        passphrase: passphrase(&request.passphrase),
         lifetime_ms: if request.lifetime_ms == 0 {
             redpacket_packets::limits::DEFAULT_LIFETIME_MS
         } else {
@@ -163,9 +163,9 @@ pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
     })
 }
 
-/// The hash of a packet's password, or `None` if the password is empty.
-pub(crate) fn password(text: &str) -> Option<PacketPasswordHash> {
-    (!text.is_empty()).then(|| PacketPasswordHash(Sha256::digest(text).into()))
+/// The hash of a packet's passphrase, or `None` if the passphrase is empty.
+pub(crate) fn passphrase(text: &str) -> Option<PacketPassphraseHash> {
+    (!text.is_empty()).then(|| PacketPassphraseHash(Sha256::digest(text).into()))
 }
 
 /// Refuses: `BadId`, `BadKind`.

@@ -1,5 +1,5 @@
 //! Encodes packets, claims, orders and statements as protobuf messages. A *claim* is a share that a
-//! user has opened, and its *credit* is the transfer that pays it. Passwords and their hashes are
+//! user has opened, and its *credit* is the transfer that pays it. Passphrases and their hashes are
 //! never encoded.
 
 use bytes::Bytes;
@@ -121,7 +121,7 @@ fn packet(
         shares_left: u32::from(progress.shares_left(packet)),
         greeting: terms.greeting.clone(),
         cover: terms.cover.clone(),
-        has_password: terms.password.is_some(),
+        has_passphrase: terms.passphrase.is_some(),
         state: state.into(),
         created_ms: packet.created.0,
         expires_ms: packet.expires().0,

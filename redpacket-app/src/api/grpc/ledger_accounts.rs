@@ -97,7 +97,7 @@ pub(super) async fn balance_at(
             view.balance_at(account, TimestampMs(request.before_ms))?,
         ))
     });
-    let (row, balance) = read.await??;
+    let (row, balance) = read.await?;
     row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     Ok(BalanceAtReply { balance_fen: balance.0 })
 }

@@ -93,7 +93,7 @@ async fn find_hold(app: &App, hold: TransferId, id: TransferId) -> Result<FoundH
     for shard in app.shards.ledger_shards() {
         // Errors are ignored here: if no local read finds the hold, `find_in_any_shard` reads the
         // shards again and reports them.
-        if let Ok(Ok(Some(stored_hold))) =
+        if let Ok(Some(stored_hold)) =
             shard.read_local(|state| LedgerView::over(state.rows).hold(hold))
         {
             return Ok(FoundHold::Live((stored_hold.debit, stored_hold.credit_key())));

@@ -36,7 +36,7 @@ pub(super) async fn get(
         let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
         Ok::<_, tercet_machine::LoadError>((row, view.spending_limit(account)?, state.now))
     });
-    let (row, limit, now) = read.await??;
+    let (row, limit, now) = read.await?;
     row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     let limit = limit.unwrap_or_default();
     Ok(GetPaymentLimitsReply {

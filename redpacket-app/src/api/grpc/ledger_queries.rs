@@ -40,7 +40,7 @@ pub(super) async fn find_in_any_shard<T>(
 ) -> Result<Option<T>, Failure> {
     for shard in app.shards.ledger_shards() {
         if let Some(result) =
-            shard.read_linearizable(|state| search(&LedgerView::over(state.rows))).await??
+            shard.read_linearizable(|state| search(&LedgerView::over(state.rows))).await?
         {
             return Ok(Some(result));
         }
@@ -60,7 +60,7 @@ pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<Journ
         let page = LedgerView::over(state.rows).journal(from, limit)?;
         Ok::<_, tercet_machine::LoadError>((page, state.machine.journal_end().0))
     });
-    let (page, last) = read.await??;
+    let (page, last) = read.await?;
     Ok(journal_reply(&page, last))
 }
 
@@ -112,7 +112,7 @@ pub(super) async fn watch_account(
         let row = LedgerView::over(state.rows).account(AccountKey::Customer(account))?;
         Ok::<_, tercet_machine::LoadError>((row, state.machine.journal_end().0))
     });
-    let (row, last) = read.await??;
+    let (row, last) = read.await?;
     row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     let after = if request.after == 0 { last } else { JournalNumber(request.after) };
     let cursor = JournalCursor::new(Arc::clone(&shard), after.next());
@@ -144,11 +144,8 @@ pub(super) async fn list_suspense_items(
     let after = JournalNumber(request.after);
     let read = shard(app, request.group)?
         .read_linearizable(|state| LedgerView::over(state.rows).suspense_items(after, limit));
-    let items = read
-        .await??
-        .iter()
-        .map(|(number, credit)| encode::suspense_item(*number, credit))
-        .collect();
+    let items =
+        read.await?.iter().map(|(number, credit)| encode::suspense_item(*number, credit)).collect();
     Ok(ListSuspenseItemsReply { items })
 }
 
@@ -179,7 +176,7 @@ pub(super) async fn get_transfer(
         let payer = view.account(AccountKey::Customer(account))?;
         Ok::<_, tercet_machine::LoadError>((stored, entry, view.hold(id)?, reversal, payer))
     });
-    let (stored, entry, active_hold, reversal, payer) = read.await??;
+    let (stored, entry, active_hold, reversal, payer) = read.await?;
     payer.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
     let state = match stored.map(|stored| stored.effect) {
         None => TransferState::Absent,

@@ -68,7 +68,7 @@ pub(super) async fn retry_suspense_item(
             find_booked(&view, id)?,
         ))
     });
-    let (item, booked) = read.await??;
+    let (item, booked) = read.await?;
     // On a retry the suspense item is already gone, so the account comes from the journal entry.
     let original_target =
         item.map(|credit| (Some(credit.account), credit.money.currency)).or(booked);

@@ -91,10 +91,10 @@ impl RedPacket for ApiService {
         let span = tercet_proto::child_span!("packet.grab");
         let result = traces::run(span, app.packet_opener.grab(packet, user, admitted.level)).await;
         reply(result.map(|result| match result {
-            Grabbed::Available { shares, needs_password } => GrabReply {
+            Grabbed::Available { shares, needs_passphrase } => GrabReply {
                 shares_left: u32::from(shares),
                 claim: None,
-                has_password: needs_password,
+                has_passphrase: needs_passphrase,
             },
             Grabbed::Claimed(credit) => {
                 GrabReply { claim: Some(encode::claimed_share(&credit)), ..GrabReply::default() }
@@ -106,23 +106,24 @@ impl RedPacket for ApiService {
         let app = self.app()?;
         let (admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Open).await?;
-        let OpenRequest { packet, password, .. } = request.into_inner();
+        let OpenRequest { packet, passphrase, .. } = request.into_inner();
         let packet = decode::packet(&packet).map_err(packet_status)?;
-        if !password.is_empty() {
+        if !passphrase.is_empty() {
             if app.guesses.is_locked(&user, Instant::now()) {
                 return Err(packet_status(RequestError::LockedOut));
             }
-            // Count the guess before the password is compared, so that concurrent or cancelled
+            // Count the guess before the passphrase is compared, so that concurrent or cancelled
             // requests allow no additional guesses.
             app.guesses.count(user, Instant::now());
         }
         let attempt = OpenAttempt { packet, user, level: admitted.level };
         let span = tercet_proto::child_span!("packet.open");
         let opened =
-            traces::run(span, app.packet_opener.open(attempt, decode::password(&password))).await;
-        let wrong_password = redpacket_packets::Refusal::WrongPassword.into();
-        let is_wrong = opened.as_ref().is_err_and(|failure| *failure == wrong_password);
-        if !password.is_empty() && !is_wrong {
+            traces::run(span, app.packet_opener.open(attempt, decode::passphrase(&passphrase)))
+                .await;
+        let wrong_passphrase = redpacket_packets::Refusal::WrongPassphrase.into();
+        let is_wrong = opened.as_ref().is_err_and(|failure| *failure == wrong_passphrase);
+        if !passphrase.is_empty() && !is_wrong {
             app.guesses.uncount(&user);
         }
         reply(opened.map(|opened| OpenReply { claim: Some(encode::opened_share(&opened)) }))

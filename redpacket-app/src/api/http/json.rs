@@ -179,7 +179,7 @@ pub(super) fn packet(packet: &Packet) -> Value {
         "chat": to_hex(&packet.chat),
         "total_fen": packet.total_fen, "left_fen": packet.left_fen, "shares": packet.shares,
         "shares_left": packet.shares_left, "greeting": packet.greeting, "cover": packet.cover,
-        "has_password": packet.has_password, "state": state, "created_ms": packet.created_ms,
+        "has_passphrase": packet.has_passphrase, "state": state, "created_ms": packet.created_ms,
         "expires_ms": packet.expires_ms,
     })
 }
@@ -202,7 +202,7 @@ pub(super) fn order(order: &OrderReply) -> Value {
 
 pub(super) fn grab(reply: &GrabReply) -> Value {
     let claim = reply.claim.as_ref().map(claim);
-    json!({ "shares_left": reply.shares_left, "claim": claim, "has_password": reply.has_password })
+    json!({ "shares_left": reply.shares_left, "claim": claim, "has_passphrase": reply.has_passphrase })
 }
 
 pub(super) fn received(received: &Received) -> Value {

@@ -70,7 +70,7 @@ fn add_admission(page: &mut MetricsPage, app: &App) {
 
 fn add_packets(page: &mut MetricsPage, app: &App) {
     let groups = app.shards.packet_shards().filter_map(|shard| {
-        Some((shard.group.id(), shard.read_local(|state| *state.machine.counts()).ok()?))
+        Some((shard.group.id(), shard.read_machine(|state| *state.machine.counts()).ok()?))
     });
     let groups: Vec<_> = groups.collect();
     page.counters("packets_created", "Packets created", by_group(&groups, |counts| counts.packets));
@@ -88,7 +88,7 @@ fn add_packets(page: &mut MetricsPage, app: &App) {
 
 fn add_ledger(page: &mut MetricsPage, app: &App) {
     let groups = app.shards.ledger_shards().filter_map(|shard| {
-        let counts = shard.read_local(|state| {
+        let counts = shard.read_machine(|state| {
             let machine = state.machine;
             (machine.counts().suspense_items, machine.journal_end().0, machine.published())
         });

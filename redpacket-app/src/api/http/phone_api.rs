@@ -46,7 +46,7 @@ pub(super) struct PhoneCommand {
     fund_fen: i64,
     chat: String,
     packet: String,
-    password: String,
+    passphrase: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -61,7 +61,7 @@ pub(super) struct NewPacket {
     shares: u32,
     greeting: String,
     cover: String,
-    password: String,
+    passphrase: String,
     lifetime_ms: u64,
     pay_password: String,
 }
@@ -110,7 +110,7 @@ pub(super) async fn send(Post(call, packet): Post<NewPacket>) -> JsonReply {
         shares: packet.shares,
         greeting: packet.greeting,
         cover: packet.cover,
-        password: packet.password,
+        passphrase: packet.passphrase,
         lifetime_ms: packet.lifetime_ms,
         pay_password: packet.pay_password,
     };
@@ -137,7 +137,7 @@ pub(super) async fn open(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = OpenRequest {
         user: id(&command.user),
         packet: id(&command.packet),
-        password: command.password,
+        passphrase: command.passphrase,
     };
     let reply = call.api.open(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "claim": reply.claim.as_ref().map(json::claim) })))
@@ -203,7 +203,7 @@ pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let (_admitted, _) = call.admit(&query.user, RequestClass::List).await?;
     let chat = decode::chat(&id(&query.chat))?;
     let read = app.shards.directory().read_linearizable(|state| read::chat(state.rows, chat));
-    let row = read.await?.map_err(Failure::from)?.ok_or(Failure::from(Refusal::ChatUnknown))?;
+    let row = read.await?.ok_or(Failure::from(Refusal::ChatUnknown))?;
     Ok(Json(json::chat(&(chat, row))))
 }
 

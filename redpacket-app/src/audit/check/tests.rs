@@ -107,7 +107,7 @@ impl Cluster {
             shares: 2,
             greeting: String::new(),
             cover: String::new(),
-            password: None,
+            passphrase: None,
             lifetime_ms: 10,
         };
         self.run(&Command::CreatePacket {
@@ -128,7 +128,7 @@ impl Cluster {
             packet,
             user,
             chat: Some(CHAT),
-            password: None,
+            passphrase: None,
         }));
     }
 
@@ -162,7 +162,7 @@ impl Cluster {
         let (first, upto, stream) = (first.sequence, upto.sequence, OutboxStream::default());
         let records = pending.into_iter().map(|record| record.bytes).collect();
         for (group, command) in [
-            (target, SystemCommand::Deliver { source, stream, epoch: 1, first, records }),
+            (target, SystemCommand::Deliver { source, stream, incarnation: 1, first, records }),
             (source, SystemCommand::Acknowledge { target: target.into(), upto }),
         ] {
             let (store, mut entry) =

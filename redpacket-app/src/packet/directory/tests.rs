@@ -70,7 +70,7 @@ async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies()
         shares: 2,
         greeting: String::new(),
         cover: String::new(),
-        password: None,
+        passphrase: None,
         lifetime_ms: 3_600_000,
     });
     let (shard, create) =

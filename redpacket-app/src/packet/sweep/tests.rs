@@ -79,13 +79,13 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
     try_join_all(hanging).await.expect("the group serves");
     refund(HANGING_REFUNDS + 1, lucky).await.expect("the group serves");
     let first = shard.read_local(|state| sweep::pending_refunds(state.rows, None, SWEEP_BATCH));
-    assert_eq!(first.expect("readable").expect("valid").len(), SWEEP_BATCH);
+    assert_eq!(first.expect("readable").len(), SWEEP_BATCH);
 
     let queue = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let queue_address = queue.local_addr().expect("a bound address").to_string();
     let healthy = shards.ledger_by_group(HEALTHY).expect("the group exists");
     let tick = redpacket_ledger::LedgerMachine::time_command();
-    let idle_index = healthy.propose(&tick, DEADLINE).await.expect("it serves").receipt.index;
+    let idle_index = healthy.propose(&tick, DEADLINE).await.expect("it serves").commit.index;
     let ledger_writer = LedgerWriter::start(Arc::clone(&shards)).for_workers();
     let sweep = ClaimSweep {
         shard: Arc::clone(shard),
@@ -110,11 +110,11 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
         shares: 1,
         greeting: String::new(),
         cover: String::new(),
-        password: None,
+        passphrase: None,
         lifetime_ms: 3_600_000,
     });
     run(Command::CreatePacket { packet, terms, fence: 0 }).await.expect("the group serves");
-    let open = OpenPacket { packet, user, chat: None, password: None };
+    let open = OpenPacket { packet, user, chat: None, passphrase: None };
     run(Command::OpenPacket(open)).await.expect("the group serves");
     timeout(DEADLINE, queue.accept()).await.expect("the credit is sent").expect("a connection");
 

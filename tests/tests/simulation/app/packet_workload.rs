@@ -77,7 +77,7 @@ fn random_terms(client: &mut AppClient, order: redpacket_packets::OrderId) -> Pa
         shares,
         greeting: String::new(),
         cover: String::new(),
-        password: None,
+        passphrase: None,
         lifetime_ms: rng.random_range(500..5_000),
     }
 }
@@ -140,7 +140,7 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
         let packet = newest[client.rng.random_range(0..newest.len())];
         let user = UserId(client.rng.random_range(1..=USERS));
         let command =
-            Command::OpenPacket(OpenPacket { packet, user, chat: Some(CHAT), password: None });
+            Command::OpenPacket(OpenPacket { packet, user, chat: Some(CHAT), passphrase: None });
         match client.call(&env, &env.packets, &command).await.map(|response| response.reply) {
             Some(Reply::Opened(credit)) => {
                 env.history.lock().opened.entry((packet, user)).or_default().push(credit);
