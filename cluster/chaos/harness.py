@@ -192,7 +192,7 @@ class Cluster:
         self.start_together([name for name in self.nodes() if not self.is_alive(name)])
 
     def leader(self, timeout_s=20.0):
-        """The leader of the first queue group, or of the first ledger group."""
+        """The leader of the first queue shard, or of the first ledger shard."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             result = subprocess.run(
@@ -202,24 +202,24 @@ class Cluster:
             )
             try:
                 known, statuses = self.nodes(), json.loads(result.stdout)["nodes"]
-                # The queue and the app both have a group 1. The highest term is the current one.
+                # The queue and the app both have a shard 1. The highest term is the current one.
                 replicas = [
                     (replica, node["node"])
                     for node in statuses
                     if node["node"] in known
-                    for replica in node.get("groups") or []
+                    for replica in node.get("shards") or []
                 ]
                 leaders = [
                     (replica["term"], name)
                     for replica, name in replicas
-                    if replica["group"] == 1 and replica["role"] == "leader"
+                    if replica["shard"] == 1 and replica["role"] == "leader"
                 ]
                 if leaders:
                     return max(leaders)[1]
             except (ValueError, KeyError):
                 pass
             time.sleep(0.1)
-        raise RuntimeError(f"the first group of the {self.kind} has no leader")
+        raise RuntimeError(f"the first shard of the {self.kind} has no leader")
 
     def choose(self, target, rng):
         """Names for a target: leader, follower, any, majority, all, or a node's name."""

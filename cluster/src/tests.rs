@@ -4,7 +4,7 @@ use super::command_line;
 
 /// Command lines that scripts use.
 const SCRIPT_COMMAND_LINES: &str = "
-    queue create orders --partitions 3 --lease 20s --retention 24h --rewind 10m --trace --dir D
+    queue create orders --partitions 3 --visibility-timeout 20s --retention 24h --rewind 10m --trace --dir D
     queue create orders --dead-letter-queue dead --dead-letter-after 3 --max-messages 9 --wait 5s
     queue list or -o json
     queue describe orders --server H:1 --server H:2
@@ -13,10 +13,10 @@ const SCRIPT_COMMAND_LINES: &str = "
     queue send orders a b --delay 10s --group g --priority 9 --header a=b
     queue send orders a --dedup-id d
     queue send orders --lines --file F
-    queue receive orders -n 10 --wait 20s --lease 1m --ack --raw
+    queue receive orders -n 10 --wait 20s --visibility-timeout 1m --ack --raw
     queue ack orders 7 8
     queue tail orders -f --since -1h
-    queue peek orders --state leased -n 5
+    queue peek orders --state in-flight -n 5
     queue purge orders -y
     queue rewind orders --to 2026-01-01T00:00:00Z
     queue rewind orders --to -1h
@@ -54,9 +54,9 @@ const SCRIPT_COMMAND_LINES: &str = "
     node drain 2
     node undrain 2
     node check-stop 2 --wait 60s --key K --certs C
-    group list
-    group transfer-leader 1 --to 2
-    group rebalance --replicas 5
+    shard list
+    shard transfer-leader 1 --to 2
+    shard rebalance --replicas 5
     key create --grant orders*=send,receive --grant *=manage
     key init F
     key list
@@ -82,7 +82,7 @@ const SCRIPT_COMMAND_LINES: &str = "
     context delete prod
     dev
     dev --queue a --queue b.fifo --keys --host 0.0.0.0 --port 0 --data D -o json
-    dev up --nodes 5 --base-port 7000 --app --queue-groups 3 --tls --keys
+    dev up --nodes 5 --base-port 7000 --app --queue-shards 3 --tls --keys
     dev kill leader --signal 19
     dev start a1
     dev down
@@ -125,7 +125,7 @@ fn contradictions_and_missing_values_are_refused() {
         "cert issue F --ca A --client ops --valid-for 10000d",
         "recover run",
         "recover run 3 --data F",
-        "group rebalance --replicas 4",
+        "shard rebalance --replicas 4",
     ] {
         assert!(parse(line).is_err(), "{line:?}");
     }

@@ -127,7 +127,7 @@ spec:
               # The secret tercet-queue-1-tls has cert-manager's format, and the names
               # 1.queue.node.tercet, tercet-queue-1-0.tercet-queue-nodes and tercet-queue.
               # Probes and SQS clients have no certificate, so HTTP requires none.
-              exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 1 --data /var/lib/tercet --groups 2 \
+              exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 1 --data /var/lib/tercet --shards 2 \
                 --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" \
                 --member "1=$(name 1)" --member "2=$(name 2)" --member "3=$(name 3)"
           env:
@@ -244,7 +244,7 @@ spec:
               # The secret tercet-queue-2-tls has cert-manager's format, and the names
               # 2.queue.node.tercet, tercet-queue-2-0.tercet-queue-nodes and tercet-queue.
               # Probes and SQS clients have no certificate, so HTTP requires none.
-              exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 2 --data /var/lib/tercet --groups 2 \
+              exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 2 --data /var/lib/tercet --shards 2 \
                 --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" \
                 --member "1=$(name 1)" --member "2=$(name 2)" --member "3=$(name 3)"
           env:
@@ -361,7 +361,7 @@ spec:
               # The secret tercet-queue-3-tls has cert-manager's format, and the names
               # 3.queue.node.tercet, tercet-queue-3-0.tercet-queue-nodes and tercet-queue.
               # Probes and SQS clients have no certificate, so HTTP requires none.
-              exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 3 --data /var/lib/tercet --groups 2 \
+              exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 3 --data /var/lib/tercet --shards 2 \
                 --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" \
                 --member "1=$(name 1)" --member "2=$(name 2)" --member "3=$(name 3)"
           env:

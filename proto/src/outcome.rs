@@ -8,7 +8,7 @@
 //!  tercet-refusal         number of the refusal
 //!  tercet-leader          host:port of the leader
 //!  tercet-retry-after-ms  time to wait before the next try
-//!  tercet-group           the group that holds the queue, if the request named the wrong group
+//!  tercet-shard           the shard that holds the queue, if the request named the wrong shard
 //! ```
 //!
 //! Callers need to know whether a failed call may have been applied. gRPC status codes cannot
@@ -33,8 +33,8 @@ pub const REFUSAL: &str = "tercet-refusal";
 pub const LEADER: &str = "tercet-leader";
 /// Trailer: milliseconds to wait before the next try.
 pub const RETRY_AFTER_MS: &str = "tercet-retry-after-ms";
-/// Trailer: the group that holds the queue.
-pub const GROUP: &str = "tercet-group";
+/// Trailer: the shard that holds the queue.
+pub const SHARD: &str = "tercet-shard";
 
 /// The start of the error numbers that concern sessions. Lower numbers come from a state machine.
 pub const SESSION_REFUSALS: u16 = 10_000;
@@ -49,7 +49,7 @@ pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
 /// The request's session or sequence number is no longer known. This attempt was not applied; an
 /// earlier one may have been.
 pub const REQUEST_TOO_OLD: u16 = SESSION_REFUSALS + 1;
-/// The queue has migrated to another group. No attempt under this request id was applied.
+/// The queue has migrated to another shard. No attempt under this request id was applied.
 pub const QUEUE_MIGRATED: u16 = 80;
 /// Too many messages of the queue are leased. A receive can succeed again once some leases have
 /// ended.
@@ -96,8 +96,8 @@ pub struct Hint {
     pub leader: Option<String>,
     /// Time to wait before the next try.
     pub retry_after: Option<Duration>,
-    /// The group that holds the queue, if the request named the wrong group.
-    pub group: Option<u32>,
+    /// The shard that holds the queue, if the request named the wrong shard.
+    pub shard: Option<u32>,
 }
 
 /// The status of a refused call. `number` is the error number, and `code` the closest gRPC code.
@@ -143,8 +143,8 @@ impl Hint {
         if let Some(retry_after) = self.retry_after {
             trailers.insert(RETRY_AFTER_MS, MetadataValue::from(millis(retry_after)));
         }
-        if let Some(group) = self.group {
-            trailers.insert(GROUP, MetadataValue::from(group));
+        if let Some(shard) = self.shard {
+            trailers.insert(SHARD, MetadataValue::from(shard));
         }
     }
 
@@ -152,7 +152,7 @@ impl Hint {
         Self {
             leader: trailer_text(trailers, LEADER).map(str::to_owned),
             retry_after: trailer_number(trailers, RETRY_AFTER_MS).map(Duration::from_millis),
-            group: trailer_number(trailers, GROUP),
+            shard: trailer_number(trailers, SHARD),
         }
     }
 }
@@ -198,7 +198,7 @@ pub fn failure_of(status: &Status) -> Failure {
         refusal: u32::from(refusal),
         leader: hint.leader.unwrap_or_default(),
         retry_after_ms: hint.retry_after.map_or(0, millis),
-        group: hint.group,
+        shard: hint.shard,
     }
 }
 
@@ -208,7 +208,7 @@ pub fn status_of(failure: &Failure) -> Status {
     let hint = Hint {
         leader: Some(failure.leader.clone()).filter(|leader| !leader.is_empty()),
         retry_after: Some(failure.retry_after_ms).filter(|ms| *ms > 0).map(Duration::from_millis),
-        group: failure.group,
+        shard: failure.shard,
     };
     let outcome = match (failure.outcome(), u16::try_from(failure.refusal)) {
         (FailureOutcome::Refused, Ok(number)) => Outcome::Refused { number },

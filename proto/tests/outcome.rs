@@ -14,7 +14,7 @@ fn full_hint() -> Hint {
     Hint {
         leader: Some("10.0.0.2:7100".to_owned()),
         retry_after: Some(Duration::from_millis(250)),
-        group: Some(3),
+        shard: Some(3),
     }
 }
 
@@ -24,7 +24,7 @@ fn outcomes() -> Vec<Outcome> {
         Outcome::Refused { number: outcome::REQUEST_TOO_OLD },
         Outcome::NotApplied(Hint::default()),
         Outcome::NotApplied(full_hint()),
-        Outcome::NotApplied(Hint { group: Some(0), ..Hint::default() }),
+        Outcome::NotApplied(Hint { shard: Some(0), ..Hint::default() }),
         Outcome::Unknown(Hint::default()),
         Outcome::Unknown(full_hint()),
     ]
@@ -63,7 +63,7 @@ fn trailers_are_pinned() {
                 ("tercet-outcome", "not-applied"),
                 ("tercet-leader", "10.0.0.2:7100"),
                 ("tercet-retry-after-ms", "250"),
-                ("tercet-group", "3"),
+                ("tercet-shard", "3"),
             ],
         ),
         (

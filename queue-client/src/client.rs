@@ -1,7 +1,7 @@
 //! The [`Client`], and its calls that send, receive and acknowledge messages.
 //!
 //! Each call builds a request and runs it in a [`RetryLoop`], which finds the leader of the queue's
-//! Raft group. A received message is *leased*: it is hidden from other consumers for a time. Its
+//! shard. A received message is *leased*: it is hidden from other consumers for a time. Its
 //! *receipt* is the number that identifies the lease.
 
 use std::sync::Arc;
@@ -255,7 +255,7 @@ impl Client {
     /// The number of partitions of `queue`. Fails if the queue cannot be located.
     ///
     /// A client made by [`Self::repeating`] ignores that error and assumes one partition. It needs
-    /// no location, because its call goes to the group named in the request id.
+    /// no location, because its call goes to the shard named in the request id.
     pub(crate) async fn partition_count(&self, queue: &str) -> Result<u32, Error> {
         let partitions =
             ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;

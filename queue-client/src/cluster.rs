@@ -1,4 +1,4 @@
-//! The client's view of the cluster: its nodes, the last known leader of each Raft group, and the
+//! The client's view of the cluster: its nodes, the last known leader of each shard, and the
 //! nodes that failed recently.
 //!
 //! ```text
@@ -6,7 +6,7 @@
 //!  leader unknown ─> wait for this call's turn to search ─> try the next node that has not failed
 //! ```
 //!
-//! Only one call at a time searches for the leader of a group. When a leader dies, all its callers
+//! Only one call at a time searches for the leader of a shard. When a leader dies, all its callers
 //! need the new leader at the same time. If they all searched at once, the load would delay the
 //! election.
 //!
@@ -42,7 +42,7 @@ struct Topology {
     leaders: BTreeMap<u32, Arc<Node>>,
     /// Failed nodes by address, and until when they are skipped.
     suspects: BTreeMap<String, Instant>,
-    /// For each group, a lock that serializes the search for its leader. The value in the lock is
+    /// For each shard, a lock that serializes the search for its leader. The value in the lock is
     /// the earliest time of the next try.
     searches: BTreeMap<u32, Arc<tokio::sync::Mutex<Instant>>>,
     /// The index in `nodes` at which the round-robin continues.
@@ -79,16 +79,16 @@ impl Cluster {
         self.topology.lock().nodes.len()
     }
 
-    /// The leader of `group` if it is known. Otherwise waits for this call's turn to search, and
+    /// The leader of `shard` if it is known. Otherwise waits for this call's turn to search, and
     /// returns the next node that has not failed.
-    pub(crate) async fn pick(&self, group: Option<u32>) -> Arc<Node> {
-        let Some(group) = group else { return self.topology.lock().next_node() };
+    pub(crate) async fn pick(&self, shard: Option<u32>) -> Arc<Node> {
+        let Some(shard) = shard else { return self.topology.lock().next_node() };
         let search = {
             let mut topology = self.topology.lock();
-            if let Some(leader) = topology.leader(group) {
+            if let Some(leader) = topology.leader(shard) {
                 return leader;
             }
-            topology.search_lock(group)
+            topology.search_lock(shard)
         };
         let turn = async {
             let mut next_try = search.lock().await;
@@ -97,48 +97,48 @@ impl Cluster {
         };
         tokio::select! {
             () = turn => {}
-            () = self.wait_for_leader(group) => {}
+            () = self.wait_for_leader(shard) => {}
         }
         let mut topology = self.topology.lock();
-        topology.leader(group).unwrap_or_else(|| topology.next_node())
+        topology.leader(shard).unwrap_or_else(|| topology.next_node())
     }
 
-    /// Whether the leader of `group` is known.
-    pub(crate) fn has_leader(&self, group: u32) -> bool {
-        self.topology.lock().leader(group).is_some()
+    /// Whether the leader of `shard` is known.
+    pub(crate) fn has_leader(&self, shard: u32) -> bool {
+        self.topology.lock().leader(shard).is_some()
     }
 
-    /// Waits until the leader of `group` is known.
-    pub(crate) async fn wait_for_leader(&self, group: u32) {
+    /// Waits until the leader of `shard` is known.
+    pub(crate) async fn wait_for_leader(&self, shard: u32) {
         loop {
             let mut notified = std::pin::pin!(self.leader_found.notified());
             // Registers before the check, so that no notification is missed.
             notified.as_mut().enable();
-            if self.has_leader(group) {
+            if self.has_leader(shard) {
                 return;
             }
             notified.await;
         }
     }
 
-    /// Records `node` as the leader of `group`, after a call to it has succeeded.
-    pub(crate) fn set_leader(&self, group: u32, node: &Arc<Node>) {
+    /// Records `node` as the leader of `shard`, after a call to it has succeeded.
+    pub(crate) fn set_leader(&self, shard: u32, node: &Arc<Node>) {
         let mut topology = self.topology.lock();
         topology.suspects.remove(node.address());
-        if !topology.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
-            topology.leaders.insert(group, Arc::clone(node));
-            topology.searches.remove(&group);
+        if !topology.leaders.get(&shard).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
+            topology.leaders.insert(shard, Arc::clone(node));
+            topology.searches.remove(&shard);
             drop(topology);
             self.leader_found.notify_waiters();
         }
     }
 
-    /// Records that a call for `group` failed at `node`, and caches the `leader` to which that node
+    /// Records that a call for `shard` failed at `node`, and caches the `leader` to which that node
     /// redirected, if any. Returns false, and ignores the redirect, if `leader` has failed
     /// recently.
     pub(crate) fn record_failure(
         &self,
-        group: u32,
+        shard: u32,
         node: &Arc<Node>,
         leader: Option<&str>,
     ) -> bool {
@@ -147,12 +147,12 @@ impl Cluster {
         if let Some(leader) = leader.filter(|_| !is_suspected)
             && let Some(leader) = topology.get_or_add_node(leader, &self.config)
         {
-            topology.leaders.insert(group, leader);
-            topology.searches.remove(&group);
+            topology.leaders.insert(shard, leader);
+            topology.searches.remove(&shard);
             drop(topology);
             self.leader_found.notify_waiters();
-        } else if topology.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
-            topology.leaders.remove(&group);
+        } else if topology.leaders.get(&shard).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
+            topology.leaders.remove(&shard);
         }
         !is_suspected
     }
@@ -168,9 +168,9 @@ impl Cluster {
 }
 
 impl Topology {
-    fn leader(&self, group: u32) -> Option<Arc<Node>> {
+    fn leader(&self, shard: u32) -> Option<Arc<Node>> {
         self.leaders
-            .get(&group)
+            .get(&shard)
             .filter(|leader| !self.is_suspected(leader.address()))
             .map(Arc::clone)
     }
@@ -191,10 +191,10 @@ impl Topology {
         Arc::clone(&self.nodes[index])
     }
 
-    /// The lock for searching the leader of `group`.
-    fn search_lock(&mut self, group: u32) -> Arc<tokio::sync::Mutex<Instant>> {
+    /// The lock for searching the leader of `shard`.
+    fn search_lock(&mut self, shard: u32) -> Arc<tokio::sync::Mutex<Instant>> {
         let new = || Arc::new(tokio::sync::Mutex::new(Instant::now()));
-        Arc::clone(self.searches.entry(group).or_insert_with(new))
+        Arc::clone(self.searches.entry(shard).or_insert_with(new))
     }
 
     /// The node at `address`, which is added if it is new. If the list is full, the oldest node

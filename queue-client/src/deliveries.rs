@@ -2,7 +2,7 @@
 //!
 //! A credit allows the server to push one message. The consumer grants credits, and the server
 //! pushes that many messages without further calls. Small grants are batched while the server has
-//! enough credits left. The stream ends when its node stops leading the queue's Raft group. The
+//! enough credits left. The stream ends when its node stops leading the queue's shard. The
 //! consumer must then open a new stream.
 
 use std::time::Duration;

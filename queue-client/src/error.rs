@@ -25,7 +25,7 @@ pub enum Error {
     /// same request id. That is not possible for a message that a producer sent in a batch, or for
     /// a call to several partitions: they have no request id of their own. A message with a
     /// `dedup_id` can be sent again.
-    #[error("unknown (request {} of session {} of group {}): {reason}", request.sequence, request.session, request.group)]
+    #[error("unknown (request {} of session {} of shard {}): {reason}", request.sequence, request.session, request.shard)]
     Unknown {
         /// The id under which the call can be repeated. Its session is 0 if the call has no id.
         request: RequestId,

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!  Producer ──batches──┐                        ┌─ Session   request ids, which make retries idempotent
-//!  Consumer ──polls────┼──> Client ─> RetryLoop ┼─ Cluster   the leader of each group
+//!  Consumer ──polls────┼──> Client ─> RetryLoop ┼─ Cluster   the leader of each shard
 //!  your code ──────────┘                        └─ Node      one connection, one multiplexed stream
 //! ```
 //!
-//! The server stores each queue in a *group*: a Raft group of three replicas. Every [`Error`] shows
+//! The server stores each queue in a *shard*: a Raft group of three replicas. Every [`Error`] shows
 //! whether the call may have been applied. A request that may have been applied is only repeated
-//! under the same request id, so the group applies it at most once.
+//! under the same request id, so the shard applies it at most once.
 
 mod backoff;
 mod client;

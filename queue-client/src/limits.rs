@@ -7,7 +7,7 @@ use tercet_proto::limits as wire;
 /// The server remembers the replies of this many sequence numbers of a session. While request N has
 /// no reply, the client does not send request `N + SESSION_WINDOW` or a later one.
 pub const SESSION_WINDOW: u64 = wire::SESSION_WINDOW as u64;
-/// Maximum number of idle long-poll sessions that are kept for each group.
+/// Maximum number of idle long-poll sessions that are kept for each shard.
 pub const MAX_IDLE_POLL_SESSIONS: usize = 64;
 /// Maximum number of nodes that a client remembers, configured ones included. When the list is
 /// full, a new node replaces the oldest one that was learned from a redirect.
@@ -53,7 +53,7 @@ pub const PARTITION_BACKOFF_CAP: Duration = Duration::from_millis(200);
 
 /// Time for which a failed node is skipped, even if followers still redirect to it.
 pub const SUSPECT_DURATION: Duration = Duration::from_millis(300);
-/// Time between attempts while the leader of a group is unknown.
+/// Time between attempts while the leader of a shard is unknown.
 pub const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(4);
 
 /// HTTP/2 window of one call; large enough that message bodies rarely wait for window updates.

@@ -1,5 +1,5 @@
 //! Calls to partitioned queues. Such a queue consists of ordinary queues, its partitions, which are
-//! spread over the Raft groups. Each call goes to the leader of the partition concerned:
+//! spread over the shards. Each call goes to the leader of the partition concerned:
 //!
 //! | call | partition |
 //! |---|---|
@@ -29,12 +29,12 @@ use crate::retry_loop::{CallTarget, RetryLoop, is_cancelled};
 
 impl Client {
     /// Sets the number of partitions, which can only grow. The partitions are distributed over the
-    /// Raft groups, and existing messages stay where they are. Returns the group of each partition.
+    /// shards, and existing messages stay where they are. Returns the shard of each partition.
     pub async fn scale_queue(&self, queue: &str, partitions: u32) -> Result<Vec<u32>, Error> {
         let reply =
             self.run(ScaleQueueRequest { queue: queue.to_owned(), partitions }, DIRECTORY).await?;
         self.state().invalidate_queue_route(queue);
-        Ok(reply.groups)
+        Ok(reply.shards)
     }
 
     /// Sends to a partitioned queue, with one call for each partition concerned.
@@ -60,7 +60,7 @@ impl Client {
                 return Err(Error::Unknown { request, reason });
             }
             // This repeats a send that chose its partition round-robin, and that choice was not
-            // kept. The server finds the partition by the group of the request id.
+            // kept. The server finds the partition by the shard of the request id.
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             return self.run(call, CallTarget::Queue(queue)).await;
         }
@@ -140,7 +140,7 @@ impl Client {
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + receive.wait;
         if self.repeated_id().is_some() {
-            // A repeat goes to the group of its request id, because only that group has stored the
+            // A repeat goes to the shard of its request id, because only that shard has stored the
             // first reply.
             let (call, options) = (receive_request(queue, &receive), self.options(until));
             return Ok(RetryLoop::new(self.state(), call, CallTarget::Queue(queue), options)

@@ -1,5 +1,5 @@
 //! The client's calls that create, list, change, migrate and delete queues. Each queue is stored in
-//! one Raft group, and a migration moves it to another group while it is in use.
+//! one shard, and a migration moves it to another shard while it is in use.
 
 use tercet_proto::queue::v1::{
     CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest,
@@ -12,8 +12,8 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::retry_loop::CallTarget;
 
-/// The directory: the Raft group that maps the names of queues and topics to their groups.
-pub(crate) const DIRECTORY: CallTarget<'static> = CallTarget::Group(0);
+/// The directory: the shard that maps the names of queues and topics to their shards.
+pub(crate) const DIRECTORY: CallTarget<'static> = CallTarget::Shard(0);
 
 impl Client {
     /// Creates a queue. Absent attributes get their defaults.
@@ -25,8 +25,8 @@ impl Client {
         self.create_partitioned_queue(queue, 1, attributes).await
     }
 
-    /// Creates a queue with several partitions, distributed over the groups, for more load than one
-    /// group can take. It is used like any other queue. Messages of different partitions have no
+    /// Creates a queue with several partitions, distributed over the shards, for more load than one
+    /// shard can take. It is used like any other queue. Messages of different partitions have no
     /// common order.
     pub async fn create_partitioned_queue(
         &self,
@@ -78,13 +78,13 @@ impl Client {
         Ok(())
     }
 
-    /// Starts migrating a queue to another group. The migration runs in the background.
-    pub async fn migrate_queue(&self, queue: &str, group: u32) -> Result<(), Error> {
-        let call = MigrateQueueRequest { request: None, queue: queue.to_owned(), group };
+    /// Starts migrating a queue to another shard. The migration runs in the background.
+    pub async fn migrate_queue(&self, queue: &str, shard: u32) -> Result<(), Error> {
+        let call = MigrateQueueRequest { request: None, queue: queue.to_owned(), shard };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)
     }
 
-    /// Cancels a migration. This is possible until the new group starts to serve the queue.
+    /// Cancels a migration. This is possible until the new shard starts to serve the queue.
     pub async fn cancel_migration(&self, queue: &str) -> Result<(), Error> {
         let call = CancelMigrationRequest { request: None, queue: queue.to_owned() };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)

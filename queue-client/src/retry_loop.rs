@@ -1,15 +1,15 @@
 //! The retry loop of one call. It tries different nodes until the call succeeds, fails permanently,
-//! or its deadline passes. A *group* is the Raft group that stores the queue or topic.
+//! or its deadline passes.
 //!
 //! ```text
-//!  locate the group ─> request id ─> choose a node ─> attempt ── reply ────────────────────────> Ok
+//!  locate the shard ─> request id ─> choose a node ─> attempt ── reply ────────────────────────> Ok
 //!        ^               ^              ^              ├────── refused ──────────────────────> Refused
 //!        │ moved         │ session gone │ backoff      ├────── not applied ──┐
 //!        └───────────────┴──────────────┴──────────────┴────── unknown: keep the request id
 //!                                                               deadline ──> Unknown or NotApplied
 //! ```
 //!
-//! A group stores its reply under the request id, and answers a retry with that reply. So the
+//! A shard stores its reply under the request id, and answers a retry with that reply. So the
 //! request id must not change while an earlier attempt may have been applied.
 
 use std::sync::Arc;
@@ -38,11 +38,11 @@ use crate::state::{CachedPartitionCount, ClientState, NameKind, Route};
 pub(crate) enum CallTarget<'a> {
     /// Any node.
     Anywhere,
-    /// The leader of a group.
-    Group(u32),
-    /// The leader of the group that holds a queue.
+    /// The leader of a shard.
+    Shard(u32),
+    /// The leader of the shard that holds a queue.
     Queue(&'a str),
-    /// The leader of the group that holds a topic.
+    /// The leader of the shard that holds a topic.
     Topic(&'a str),
 }
 
@@ -50,7 +50,7 @@ impl<'a> CallTarget<'a> {
     /// The queue or topic to locate.
     const fn name(self) -> Option<(NameKind, &'a str)> {
         match self {
-            Self::Anywhere | Self::Group(_) => None,
+            Self::Anywhere | Self::Shard(_) => None,
             Self::Queue(name) => Some((NameKind::Queue, name)),
             Self::Topic(name) => Some((NameKind::Topic, name)),
         }
@@ -130,7 +130,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         while Instant::now() < self.options.deadline {
             let cancel = self.options.cancel.clone();
             let grace = self.state.config.attempt_timeout;
-            let (group, node) = tokio::select! {
+            let (shard, node) = tokio::select! {
                 biased;
                 prepared = self.prepare_attempt() => prepared?,
                 () = sleep_after_cancel(cancel, grace) => break,
@@ -146,19 +146,19 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             };
             let status = match result {
                 Ok(reply) => {
-                    if let Some(group) = group {
-                        self.state.cluster.set_leader(group, &node);
+                    if let Some(shard) = shard {
+                        self.state.cluster.set_leader(shard, &node);
                     }
                     return Ok(reply);
                 }
                 Err(status) => status,
             };
-            let hint = self.handle_failure(group, &node, &status)?;
+            let hint = self.handle_failure(shard, &node, &status)?;
             let pause = self.next_pause(&hint);
             if pause >= self.options.deadline.saturating_duration_since(Instant::now()) {
                 break;
             }
-            self.sleep(group, &hint, pause).await;
+            self.sleep(shard, &hint, pause).await;
             if !self.in_doubt && is_cancelled(self.options.cancel.as_ref()) {
                 // Cancelled, and no message was received.
                 break;
@@ -167,16 +167,16 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         Err(self.give_up_error())
     }
 
-    /// Finds the group, assigns a request id, and chooses the node for the next attempt.
+    /// Finds the shard, assigns a request id, and chooses the node for the next attempt.
     async fn prepare_attempt(&mut self) -> Result<(Option<u32>, Arc<Node>), Error> {
-        let group = self.find_group().await?;
-        self.assign_request_id(group).await?;
-        Ok((group, self.pick_node(group).await?))
+        let shard = self.find_shard().await?;
+        self.assign_request_id(shard).await?;
+        Ok((shard, self.pick_node(shard).await?))
     }
 
-    /// The group to call, or `None` if any node can answer. Fails if the queue or topic cannot be
+    /// The shard to call, or `None` if any node can answer. Fails if the queue or topic cannot be
     /// located, or if the call repeats one that had no request id.
-    async fn find_group(&mut self) -> Result<Option<u32>, Error> {
+    async fn find_shard(&mut self) -> Result<Option<u32>, Error> {
         if let Some(request) = self.request_id.filter(|_| self.in_doubt) {
             if request.session == 0 {
                 // Without a request id, a node would apply the repeat as a new call.
@@ -184,22 +184,22 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                     "the call had no request id, so its outcome cannot be looked up".to_owned();
                 return Err(self.give_up_error());
             }
-            // Only this group has stored the outcome, even if the queue has migrated since.
-            return Ok(Some(request.group));
+            // Only this shard has stored the outcome, even if the queue has migrated since.
+            return Ok(Some(request.shard));
         }
         let Some((kind, name)) = self.target.name() else {
-            return Ok(if let CallTarget::Group(group) = self.target { Some(group) } else { None });
+            return Ok(if let CallTarget::Shard(shard) = self.target { Some(shard) } else { None });
         };
-        self.state.group_of(kind, name, self.options.deadline).await.map(Some)
+        self.state.shard_of(kind, name, self.options.deadline).await.map(Some)
     }
 
-    /// Gives the request an id from a session of `group`, unless it has one or needs none.
-    async fn assign_request_id(&mut self, group: Option<u32>) -> Result<(), Error> {
-        let (Some(kind), Some(group)) = (V::SESSION, group) else { return Ok(()) };
-        if self.request_id.is_some_and(|request| request.group == group) {
+    /// Gives the request an id from a session of `shard`, unless it has one or needs none.
+    async fn assign_request_id(&mut self, shard: Option<u32>) -> Result<(), Error> {
+        let (Some(kind), Some(shard)) = (V::SESSION, shard) else { return Ok(()) };
+        if self.request_id.is_some_and(|request| request.shard == shard) {
             return Ok(());
         }
-        let permit = self.state.acquire_permit(group, kind, self.options.deadline).await?;
+        let permit = self.state.acquire_permit(shard, kind, self.options.deadline).await?;
         self.call.set_request_id(permit.request());
         self.request_id = Some(permit.request());
         self.permit = Some(permit);
@@ -208,18 +208,18 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
 
     /// The node to try. Errors: the deadline passed while another call was searching for the
     /// leader.
-    async fn pick_node(&self, group: Option<u32>) -> Result<Arc<Node>, Error> {
-        let picked = timeout_at(self.options.deadline, self.state.cluster.pick(group)).await;
+    async fn pick_node(&self, shard: Option<u32>) -> Result<Arc<Node>, Error> {
+        let picked = timeout_at(self.options.deadline, self.state.cluster.pick(shard)).await;
         picked.map_err(|_| self.give_up_error())
     }
 
     /// Sleeps for `pause`. If no leader is known and the hint has no retry-after time, it wakes as
     /// soon as a leader is found.
-    async fn sleep(&self, group: Option<u32>, hint: &Hint, pause: Duration) {
+    async fn sleep(&self, shard: Option<u32>, hint: &Hint, pause: Duration) {
         let cluster = &self.state.cluster;
         let leader_found = async {
-            match group.filter(|group| hint.retry_after.is_none() && !cluster.has_leader(*group)) {
-                Some(group) => cluster.wait_for_leader(group).await,
+            match shard.filter(|shard| hint.retry_after.is_none() && !cluster.has_leader(*shard)) {
+                Some(shard) => cluster.wait_for_leader(shard).await,
                 None => std::future::pending().await,
             }
         };
@@ -259,7 +259,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     /// Returns the hint for the next attempt, or an error if the call must not be retried.
     fn handle_failure(
         &mut self,
-        group: Option<u32>,
+        shard: Option<u32>,
         node: &Arc<Node>,
         status: &Status,
     ) -> Result<Hint, Error> {
@@ -272,8 +272,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         }
         let mut hint = match outcome_of(status) {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
-                // The old group confirms that no attempt under this id was applied. The call gets a
-                // new id in the new group.
+                // The old shard confirms that no attempt under this id was applied. The call gets a
+                // new id in the new shard.
                 (self.in_doubt, self.request_id, self.permit) = (false, None, None);
                 if let Some((kind, name)) = self.target.name() {
                     self.state.invalidate_route(kind, name);
@@ -284,7 +284,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 if self.in_doubt {
                     return Err(self.give_up_error());
                 }
-                // The group has evicted the session. The call was not applied, so it can get a new
+                // The shard has evicted the session. The call was not applied, so it can get a new
                 // id from a new session.
                 self.request_id = None;
                 if let Some(permit) = self.permit.take() {
@@ -316,12 +316,12 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             // for a while.
             self.state.cluster.suspect(node);
         }
-        // A redirect to another group is not followed while an earlier attempt may have been
-        // applied, because only the group of the request id has stored its outcome.
-        if hint.group.is_some() && hint.group != group && !self.in_doubt {
-            self.follow_group_redirect(hint.group);
-        } else if let Some(group) = group
-            && !self.state.cluster.record_failure(group, node, hint.leader.as_deref())
+        // A redirect to another shard is not followed while an earlier attempt may have been
+        // applied, because only the shard of the request id has stored its outcome.
+        if hint.shard.is_some() && hint.shard != shard && !self.in_doubt {
+            self.follow_shard_redirect(hint.shard);
+        } else if let Some(shard) = shard
+            && !self.state.cluster.record_failure(shard, node, hint.leader.as_deref())
         {
             // The redirect leads to a node that has just failed. Wait for the election.
             hint.retry_after = Some(BACKOFF_FIRST);
@@ -329,12 +329,12 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         Ok(hint)
     }
 
-    /// Handles a redirect to another group. A queue or topic is located again; other calls go to
-    /// the group in the hint.
-    fn follow_group_redirect(&mut self, group: Option<u32>) {
-        match (self.target.name(), group) {
+    /// Handles a redirect to another shard. A queue or topic is located again; other calls go to
+    /// the shard in the hint.
+    fn follow_shard_redirect(&mut self, shard: Option<u32>) {
+        match (self.target.name(), shard) {
             (Some((kind, name)), _) => self.state.invalidate_route(kind, name),
-            (None, Some(group)) => self.target = CallTarget::Group(group),
+            (None, Some(shard)) => self.target = CallTarget::Shard(shard),
             (None, None) => {}
         }
     }
@@ -380,11 +380,11 @@ pub(crate) async fn sleep_after_cancel(cancel: Option<watch::Receiver<bool>>, gr
 /// Internal calls on which other calls depend: locating a name, opening a session. Their futures
 /// are boxed, because a `RetryLoop` calls them and they run another `RetryLoop`.
 impl ClientState {
-    /// The group of `name`, from the cache or else from a `Locate` call.
-    async fn group_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
+    /// The shard of `name`, from the cache or else from a `Locate` call.
+    async fn shard_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
         match self.route(kind, name) {
-            Some(route) => Ok(route.group),
-            None => Ok(self.locate_and_cache(kind, name, deadline).await?.group),
+            Some(route) => Ok(route.shard),
+            None => Ok(self.locate_and_cache(kind, name, deadline).await?.shard),
         }
     }
 
@@ -423,25 +423,25 @@ impl ClientState {
         Ok(partitions)
     }
 
-    /// A new request id in `group`. Errors: no session could be opened, or no sequence number was
+    /// A new request id in `shard`. Errors: no session could be opened, or no sequence number was
     /// free before the deadline.
     async fn acquire_permit(
         &self,
-        group: u32,
+        shard: u32,
         kind: SessionKind,
         deadline: Instant,
     ) -> Result<Permit, Error> {
         let acquiring = async {
-            let sessions = self.sessions.of_group(group);
+            let sessions = self.sessions.of_shard(shard);
             let session = match (sessions.take(kind), kind) {
                 (Some(session), _) => session,
-                (None, SessionKind::Poll) => self.open_session(group, deadline).await?,
+                (None, SessionKind::Poll) => self.open_session(shard, deadline).await?,
                 (None, SessionKind::Shared) => {
                     let _opening = sessions.opening.lock().await;
                     match sessions.take(kind) {
                         Some(session) => session,
                         None => {
-                            let session = self.open_session(group, deadline).await?;
+                            let session = self.open_session(shard, deadline).await?;
                             sessions.set_shared(&session);
                             session
                         }
@@ -471,7 +471,7 @@ impl ClientState {
                     .run()
                     .await?;
             Ok(Route {
-                group: reply.group,
+                shard: reply.shard,
                 partitions: reply.partitions.max(1),
                 fetched_at: Instant::now(),
             })
@@ -481,16 +481,16 @@ impl ClientState {
 
     fn open_session(
         &self,
-        group: u32,
+        shard: u32,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Arc<Session>, Error>> {
         async move {
-            let call = OpenSessionRequest { group };
+            let call = OpenSessionRequest { shard };
             let reply =
-                RetryLoop::new(self, call, CallTarget::Group(group), CallOptions::until(deadline))
+                RetryLoop::new(self, call, CallTarget::Shard(shard), CallOptions::until(deadline))
                     .run()
                     .await?;
-            Ok(Arc::new(Session::new(group, reply.session)))
+            Ok(Arc::new(Session::new(shard, reply.session)))
         }
         .boxed()
     }

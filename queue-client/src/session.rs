@@ -1,9 +1,9 @@
 //! Sessions, which make requests idempotent. A request id consists of a session and a sequence
-//! number, and the server answers a repeated id with its first reply. A session belongs to one Raft
-//! group and survives changes of its leader.
+//! number, and the server answers a repeated id with its first reply. A session belongs to one
+//! shard and survives changes of its leader.
 //!
 //! ```text
-//!  SessionKind::Shared   one session for each group; many requests in flight, within one window
+//!  SessionKind::Shared   one session for each shard; many requests in flight, within one window
 //!  SessionKind::Poll     one session for each waiting receive, reused afterwards
 //! ```
 //!
@@ -24,7 +24,7 @@ use crate::window::Window;
 /// Which session a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
-    /// The one session of a group for all requests except long polls.
+    /// The one session of a shard for all requests except long polls.
     Shared,
     /// A session used by one request at a time.
     Poll,
@@ -33,15 +33,15 @@ pub(crate) enum SessionKind {
 /// An open session.
 #[derive(Debug)]
 pub(crate) struct Session {
-    group: u32,
+    shard: u32,
     id: u64,
     window: Mutex<Window>,
     sequence_freed: Notify,
 }
 
 impl Session {
-    pub(crate) const fn new(group: u32, id: u64) -> Self {
-        Self { group, id, window: Mutex::new(Window::new()), sequence_freed: Notify::const_new() }
+    pub(crate) const fn new(shard: u32, id: u64) -> Self {
+        Self { shard, id, window: Mutex::new(Window::new()), sequence_freed: Notify::const_new() }
     }
 
     /// Takes the next sequence number; waits while the window is full. Each freed number wakes one
@@ -76,25 +76,25 @@ impl Session {
 pub(crate) struct Permit {
     session: Arc<Session>,
     sequence: u64,
-    group_sessions: Arc<GroupSessions>,
+    shard_sessions: Arc<ShardSessions>,
     is_poll: bool,
 }
 
 impl Permit {
     pub(crate) fn request(&self) -> RequestId {
-        let (session, group) = (self.session.id, self.session.group);
-        RequestId { session, sequence: self.sequence, group, ..RequestId::default() }
+        let (session, shard) = (self.session.id, self.session.shard);
+        RequestId { session, sequence: self.sequence, shard, ..RequestId::default() }
     }
 
-    /// Discards the session, after the Raft group has evicted it on the server.
+    /// Discards the session, after the shard has evicted it on the server.
     pub(crate) fn forget_session(mut self) {
         // Clearing `is_poll` keeps `drop` from returning the session to the idle list.
         if std::mem::take(&mut self.is_poll) {
             // The server evicts the least recently used sessions first, so it has also evicted the
             // idle poll sessions.
-            self.group_sessions.idle_polls.lock().clear();
+            self.shard_sessions.idle_polls.lock().clear();
         }
-        let mut shared = self.group_sessions.shared.lock();
+        let mut shared = self.shard_sessions.shared.lock();
         if shared.as_ref().is_some_and(|session| Arc::ptr_eq(session, &self.session)) {
             *shared = None;
         }
@@ -105,7 +105,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.session.release(self.sequence);
         if self.is_poll {
-            let mut idle = self.group_sessions.idle_polls.lock();
+            let mut idle = self.shard_sessions.idle_polls.lock();
             if idle.len() < MAX_IDLE_POLL_SESSIONS {
                 idle.push(Arc::clone(&self.session));
             }
@@ -113,16 +113,16 @@ impl Drop for Permit {
     }
 }
 
-/// The sessions of one group.
+/// The sessions of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct GroupSessions {
+pub(crate) struct ShardSessions {
     shared: Mutex<Option<Arc<Session>>>,
     idle_polls: Mutex<Vec<Arc<Session>>>,
     /// Locked while the shared session is being opened, so that concurrent calls open only one.
     pub(crate) opening: tokio::sync::Mutex<()>,
 }
 
-impl GroupSessions {
+impl ShardSessions {
     /// An open session of this kind, if there is one. A poll session is removed from the idle list,
     /// and returns to it when its permit is dropped.
     pub(crate) fn take(&self, kind: SessionKind) -> Option<Arc<Session>> {
@@ -147,19 +147,19 @@ impl GroupSessions {
         Permit {
             session,
             sequence,
-            group_sessions: Arc::clone(self),
+            shard_sessions: Arc::clone(self),
             is_poll: kind == SessionKind::Poll,
         }
     }
 }
 
-/// The sessions of all groups.
+/// The sessions of all shards.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions(Mutex<BTreeMap<u32, Arc<GroupSessions>>>);
+pub(crate) struct Sessions(Mutex<BTreeMap<u32, Arc<ShardSessions>>>);
 
 impl Sessions {
-    pub(crate) fn of_group(&self, group: u32) -> Arc<GroupSessions> {
-        Arc::clone(self.0.lock().entry(group).or_default())
+    pub(crate) fn of_shard(&self, shard: u32) -> Arc<ShardSessions> {
+        Arc::clone(self.0.lock().entry(shard).or_default())
     }
 }
 
@@ -174,20 +174,20 @@ mod tests {
     use crate::limits::SESSION_WINDOW;
 
     fn permit(
-        group: &Arc<GroupSessions>,
+        shard: &Arc<ShardSessions>,
         session: &Arc<Session>,
     ) -> impl Future<Output = Permit> + use<> {
-        let (group, session) = (Arc::clone(group), Arc::clone(session));
-        async move { group.permit(SessionKind::Shared, session).await }
+        let (shard, session) = (Arc::clone(shard), Arc::clone(session));
+        async move { shard.permit(SessionKind::Shared, session).await }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn every_waiter_gets_its_own_sequence_number() {
-        let (group, session) = (Arc::new(GroupSessions::default()), Arc::new(Session::new(1, 1)));
+        let (shard, session) = (Arc::new(ShardSessions::default()), Arc::new(Session::new(1, 1)));
         let calls = 8 * SESSION_WINDOW;
         let mut waiters = JoinSet::new();
         for index in 0..calls {
-            let permit = permit(&group, &session);
+            let permit = permit(&shard, &session);
             waiters.spawn(async move {
                 let permit = permit.await;
                 // Replies arrive in any order.
@@ -206,23 +206,23 @@ mod tests {
 
     #[tokio::test]
     async fn an_evicted_poll_session_drops_the_idle_ones_too() {
-        let group = Arc::new(GroupSessions::default());
-        let poll = |id| group.permit(SessionKind::Poll, Arc::new(Session::new(1, id)));
+        let shard = Arc::new(ShardSessions::default());
+        let poll = |id| shard.permit(SessionKind::Poll, Arc::new(Session::new(1, id)));
         drop([poll(1).await, poll(2).await]);
-        let last = group.take(SessionKind::Poll).expect("two sessions are idle");
-        group.permit(SessionKind::Poll, last).await.forget_session();
-        assert!(group.take(SessionKind::Poll).is_none(), "older idle sessions must be dropped");
+        let last = shard.take(SessionKind::Poll).expect("two sessions are idle");
+        shard.permit(SessionKind::Poll, last).await.forget_session();
+        assert!(shard.take(SessionKind::Poll).is_none(), "older idle sessions must be dropped");
     }
 
     #[tokio::test]
     async fn a_cancelled_waiter_does_not_lose_a_free_number() {
-        let (group, session) = (Arc::new(GroupSessions::default()), Arc::new(Session::new(1, 1)));
+        let (shard, session) = (Arc::new(ShardSessions::default()), Arc::new(Session::new(1, 1)));
         let mut permits = Vec::new();
         for _ in 0..SESSION_WINDOW {
-            permits.push(permit(&group, &session).await);
+            permits.push(permit(&shard, &session).await);
         }
-        let mut cancelled = Box::pin(permit(&group, &session));
-        let mut remaining = Box::pin(permit(&group, &session));
+        let mut cancelled = Box::pin(permit(&shard, &session));
+        let mut remaining = Box::pin(permit(&shard, &session));
         for waiter in [&mut cancelled, &mut remaining] {
             assert!(futures::poll!(waiter.as_mut()).is_pending(), "the window is full");
         }

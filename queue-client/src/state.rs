@@ -1,5 +1,5 @@
 //! State shared by all clones of a client: the nodes and leaders of the cluster, the sessions, and
-//! a cache of routes. A route names the Raft group that stores a queue or topic.
+//! a cache of routes. A route names the shard that stores a queue or topic.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -27,7 +27,7 @@ pub(crate) struct ClientState {
 /// The cached location of a queue or topic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
-    pub(crate) group: u32,
+    pub(crate) shard: u32,
     /// The number of partitions. It is 1 for a queue that is not partitioned.
     pub(crate) partitions: u32,
     /// When the route was fetched, or its last refresh started.
@@ -122,7 +122,7 @@ mod tests {
     #[tokio::test]
     async fn temporary_queues_do_not_grow_the_cache_of_routes() {
         let state = ClientState::new(ClientConfig::new(["node:1"])).expect("a valid address");
-        let route = Route { group: 1, partitions: 1, fetched_at: Instant::now() };
+        let route = Route { shard: 1, partitions: 1, fetched_at: Instant::now() };
         for name in (0..2 * MAX_CACHED_ROUTES).map(|number| format!("reply-{number}")) {
             state.cache_route(NameKind::Queue, &name, route);
             assert!(state.route(NameKind::Queue, &name).is_some());

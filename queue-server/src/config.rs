@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Parser;
 use tercet_admin::placement::{REPLICAS, initial_members};
 use tercet_config::parse_member;
-use tercet_machine::{FeatureLevel, GroupId};
+use tercet_machine::{FeatureLevel, ShardId};
 use tercet_net::{ListenerFlags, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
@@ -86,7 +86,7 @@ pub struct Config {
     /// continue. Default: a quarter of the disk, and at most 1 GiB.
     #[arg(long)]
     pub min_disk_free_bytes: Option<u64>,
-    /// Memory for the cache and the write buffers of the stored rows of all groups.
+    /// Memory for the cache and the write buffers of the stored rows of all shards.
     #[arg(long, default_value = "40", value_name = "MIB")]
     pub row_store_mib: RowStoreMemory,
     /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
@@ -113,15 +113,15 @@ pub struct Config {
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
-    /// Number of Raft groups for queues. The same on every node.
+    /// Number of shards for queues. The same on every node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
-    pub groups: u32,
+    pub shards: u32,
     /// Replace a node that is down for this many seconds, preferably by a standby node; 0 =
     /// never. The same on every node.
     #[arg(long, default_value_t = 600, value_name = "SECONDS")]
     pub replace_after_s: u64,
-    /// Replicas of each queue group in a new cluster: 3 or 5. The same on every node; `tercet
-    /// group rebalance --replicas` changes it later.
+    /// Replicas of each queue shard in a new cluster: 3 or 5. The same on every node; `tercet
+    /// shard rebalance --replicas` changes it later.
     #[arg(long, default_value_t = REPLICAS, value_parser = parse_replicas)]
     pub replicas: usize,
     /// The node is the test server `tercet dev`, which may listen anywhere without TLS and keys.
@@ -206,15 +206,15 @@ impl Config {
         self.members.iter().cloned().collect()
     }
 
-    /// The members with which a group is created. The directory, which maps names to groups, is on
+    /// The members with which a shard is created. The directory, which maps names to shards, is on
     /// all nodes, because every request reads it.
     #[must_use]
-    pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
+    pub fn initial_members(&self, shard: ShardId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
-        if group == GroupId::DIRECTORY {
+        if shard == ShardId::DIRECTORY {
             nodes
         } else {
-            initial_members(&nodes, group.0, self.replicas)
+            initial_members(&nodes, shard.0, self.replicas)
         }
     }
 

@@ -24,7 +24,7 @@ const MEMORY_DIR: &str = "/dev/shm";
 /// directory. Containers get 64 MiB by default, which is the size of one segment of the log.
 const MIN_MEMORY_FREE_BYTES: u64 = 1 << 30;
 const TEMPORARY_PREFIX: &str = "tercet-dev-";
-/// File in the data directory with the gRPC address that the groups have stored for this node.
+/// File in the data directory with the gRPC address that the shards have stored for this node.
 const ADDRESS_FILE: &str = "grpc-address";
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -228,7 +228,7 @@ fn stored_address(data: &Path) -> Option<String> {
     fs::read_to_string(data.join(ADDRESS_FILE)).ok().map(|text| text.trim().to_owned())
 }
 
-/// Stores the gRPC address at the first start, and refuses a different one later. Each Raft group
+/// Stores the gRPC address at the first start, and refuses a different one later. Each shard
 /// stores this address in its membership and redirects clients to it, so it must not change.
 fn store_or_check_address(
     data: &Path,

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!  program ─> config, serve
-//!  api/grpc ─────┐              ┌─> directory (name -> group, key pairs) ─┐
-//!  api/sqs ──────┼─> service ───┼─> groups of queues (QueueMachine) ──────┼─> replica
+//!  api/grpc ─────┐              ┌─> directory (name -> shard, key pairs) ─┐
+//!  api/sqs ──────┼─> service ───┼─> shards of queues (QueueMachine) ──────┼─> replica
 //!  api/cmq_* ────┤              └─> other nodes, by forwarded calls ──────┘
 //!  api/console ──┘
 //!                    push ── POST ──> HTTP subscribers of topics
 //! ```
 //!
-//! A group is a Raft group. The state machine in `queue-core` makes all decisions about messages.
+//! The state machine in `tercet-queue-core` makes all decisions about messages.
 
 mod api;
 mod config;

@@ -1,24 +1,24 @@
-//! The state of one server process: its Raft groups, and whether it is ready to serve.
+//! The state of one server process: its shards, and whether it is ready to serve.
 //!
-//! Group 0 is the directory, which maps names to groups. The other groups hold queues and topics. A
-//! node has a handle for every group, even if it has no replica of it.
+//! Shard 0 is the directory, which maps names to shards. The other shards hold queues and topics. A
+//! node has a handle for every shard, even if it has no replica of it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_net::Shutdown;
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
-use tercet_replica::{Group, GroupStatus, RaftNode, Role, StartError};
+use tercet_replica::{RaftGroup, RaftNode, Role, ShardStatus, StartError};
 use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::service::metrics::request_counters::RequestCounters;
 use crate::tls_listeners::TlsListeners;
 
-/// Pause before the next attempt to reopen a group that this node has left.
+/// Pause before the next attempt to reopen a shard that this node has left.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// How often the request counters of deleted queues and topics are removed.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
@@ -27,12 +27,12 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Node {
     name: String,
     replica: Arc<RaftNode>,
-    group_count: u32,
+    shard_count: u32,
     request_counters: Arc<RequestCounters>,
     tls_listeners: Arc<TlsListeners>,
     shutdown: Shutdown,
-    directory: OnceLock<Group<DirectoryMachine>>,
-    queue_groups: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
+    directory: OnceLock<RaftGroup<DirectoryMachine>>,
+    queue_shards: RwLock<BTreeMap<ShardId, RaftGroup<QueueMachine>>>,
     /// See [`Self::replacement_status`].
     replacement_status: RwLock<String>,
 }
@@ -46,41 +46,41 @@ impl Node {
         Self {
             name: config.name(),
             replica,
-            group_count: config.groups,
+            shard_count: config.shards,
             request_counters: Arc::default(),
             tls_listeners,
             shutdown: Shutdown::default(),
             directory: OnceLock::new(),
-            queue_groups: RwLock::default(),
+            queue_shards: RwLock::default(),
             replacement_status: RwLock::default(),
         }
     }
 
-    /// Opens the directory and every group of queues, whether this node is a member or not.
-    pub(crate) async fn open_groups(&self, config: &Config) -> Result<(), StartError> {
-        let directory = self.replica.add_group::<DirectoryMachine>(GroupId::DIRECTORY).await?;
-        // `open_groups` is called once, so the directory is not set yet.
+    /// Opens the directory and every shard of queues, whether this node is a member or not.
+    pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
+        let directory = self.replica.add_shard::<DirectoryMachine>(ShardId::DIRECTORY).await?;
+        // `open_shards` is called once, so the directory is not set yet.
         let _ = self.directory.set(directory);
-        for id in (1..=config.groups).map(GroupId) {
-            let group = self
+        for id in (1..=config.shards).map(ShardId) {
+            let shard = self
                 .replica
-                .add_group_with_members::<QueueMachine>(id, config.initial_members(id))
+                .add_shard_with_members::<QueueMachine>(id, config.initial_members(id))
                 .await?;
-            self.queue_groups.write().insert(id, group);
+            self.queue_shards.write().insert(id, shard);
         }
         self.replica.start_serving();
         self.replica.reclaim_leadership();
         Ok(())
     }
 
-    /// Opens a group again whenever this node was removed from it, so that it can be added again.
-    pub(crate) async fn reopen_after_removal(&self, id: GroupId) {
-        while let Some(group) = self.group(id) {
-            group.wait_removed().await;
-            match self.replica.reopen_group(&group).await {
-                Ok(reopened) => drop(self.queue_groups.write().insert(id, reopened)),
+    /// Opens a shard again whenever this node was removed from it, so that it can be added again.
+    pub(crate) async fn reopen_after_removal(&self, id: ShardId) {
+        while let Some(shard) = self.shard(id) {
+            shard.wait_removed().await;
+            match self.replica.reopen_shard(&shard).await {
+                Ok(reopened) => drop(self.queue_shards.write().insert(id, reopened)),
                 Err(error) => {
-                    tracing::warn!(group = id.0, %error, "cannot reopen the group; retrying");
+                    tracing::warn!(shard = id.0, %error, "cannot reopen the shard; retrying");
                     sleep(REOPEN_PAUSE).await;
                 }
             }
@@ -91,11 +91,11 @@ impl Node {
     pub(crate) async fn prune_request_counters(self: Arc<Self>) {
         loop {
             sleep(PRUNE_INTERVAL).await;
-            self.request_counters.retain(|group, id| {
-                let exists = |group: Group<QueueMachine>| {
-                    group.with_machine(|machine| machine.has_id(id)).ok()
+            self.request_counters.retain(|shard, id| {
+                let exists = |shard: RaftGroup<QueueMachine>| {
+                    shard.with_machine(|machine| machine.has_id(id)).ok()
                 };
-                self.group(group).and_then(exists).unwrap_or(false)
+                self.shard(shard).and_then(exists).unwrap_or(false)
             });
         }
     }
@@ -131,52 +131,52 @@ impl Node {
         *self.replacement_status.write() = status;
     }
 
-    pub(crate) fn group(&self, id: GroupId) -> Option<Group<QueueMachine>> {
-        self.queue_groups.read().get(&id).cloned()
+    pub(crate) fn shard(&self, id: ShardId) -> Option<RaftGroup<QueueMachine>> {
+        self.queue_shards.read().get(&id).cloned()
     }
 
-    /// Every group of queues.
-    pub(crate) fn groups(&self) -> Vec<Group<QueueMachine>> {
-        self.queue_groups.read().values().cloned().collect()
+    /// Every shard of queues.
+    pub(crate) fn shards(&self) -> Vec<RaftGroup<QueueMachine>> {
+        self.queue_shards.read().values().cloned().collect()
     }
 
-    /// The groups in which a queue or topic may be created.
-    pub(crate) fn group_ids(&self) -> Vec<GroupId> {
-        (1..=self.group_count).map(GroupId).collect()
+    /// The shards in which a queue or topic may be created.
+    pub(crate) fn shard_ids(&self) -> Vec<ShardId> {
+        (1..=self.shard_count).map(ShardId).collect()
     }
 
-    pub(crate) fn directory(&self) -> Option<&Group<DirectoryMachine>> {
+    pub(crate) fn directory(&self) -> Option<&RaftGroup<DirectoryMachine>> {
         self.directory.get()
     }
 
-    /// Why this node is not ready; see [`GroupStatus::not_ready_reason`].
+    /// Why this node is not ready; see [`ShardStatus::not_ready_reason`].
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
-        let groups = self.replica.status();
-        // `group_count` does not include the directory.
-        if groups.len() <= self.group_count as usize {
-            reasons.push(format!("{} of {} groups are open", groups.len(), self.group_count + 1));
+        let shards = self.replica.status();
+        // `shard_count` does not include the directory.
+        if shards.len() <= self.shard_count as usize {
+            reasons.push(format!("{} of {} shards are open", shards.len(), self.shard_count + 1));
         }
-        reasons.extend(groups.iter().filter_map(GroupStatus::not_ready_reason));
+        reasons.extend(shards.iter().filter_map(ShardStatus::not_ready_reason));
         reasons
     }
 
-    /// The groups that are halted on this node, as lines for `/readyz`.
-    pub(crate) fn halted_groups(&self) -> Vec<String> {
+    /// The shards that are halted on this node, as lines for `/readyz`.
+    pub(crate) fn halted_shards(&self) -> Vec<String> {
         self.replica.status().iter().filter_map(halt_notice).collect()
     }
 }
 
-/// The line in `/readyz` for a halted group. It omits the reason, because `/readyz` is public, and
+/// The line in `/readyz` for a halted shard. It omits the reason, because `/readyz` is public, and
 /// the message of a panic may contain any data.
-fn halt_notice(group: &GroupStatus) -> Option<String> {
-    let id = group.group.0;
-    is_halted(group).then(|| format!("group {id} has halted; see: tercet cluster status"))
+fn halt_notice(shard: &ShardStatus) -> Option<String> {
+    let id = shard.shard.0;
+    is_halted(shard).then(|| format!("shard {id} has halted; see: tercet cluster status"))
 }
 
-/// A group halts when applying a log entry panics. It then applies no further entries.
-fn is_halted(group: &GroupStatus) -> bool {
-    group.halted.is_some() && group.role != Role::Stopped
+/// A shard halts when applying a log entry panics. It then applies no further entries.
+fn is_halted(shard: &ShardStatus) -> bool {
+    shard.halted.is_some() && shard.role != Role::Stopped
 }
 
 #[cfg(test)]
@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn the_public_notice_of_a_halt_omits_its_reason() {
         let halted = Some("the state machine panicked: queue payroll".to_owned());
-        let group = GroupStatus { group: GroupId(1), halted, ..GroupStatus::default() };
-        let notice = halt_notice(&group);
-        assert_eq!(notice.as_deref(), Some("group 1 has halted; see: tercet cluster status"));
+        let shard = ShardStatus { shard: ShardId(1), halted, ..ShardStatus::default() };
+        let notice = halt_notice(&shard);
+        assert_eq!(notice.as_deref(), Some("shard 1 has halted; see: tercet cluster status"));
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!  leader of the directory ─ checks all nodes ─> down for too long, and a majority is up?
-//!      ─> plan of moves ─> one change per group and poll: add, promote, remove
+//!      ─> plan of moves ─> one change per shard and poll: add, promote, remove
 //! ```
 //!
-//! The directory is the Raft group that all nodes are members of. The next change depends only on
+//! The directory is the shard that all nodes are members of. The next change depends only on
 //! the current members. The task can therefore stop at any time, and a deposed leader that still
-//! runs it does no harm. Standby nodes, which hold no queue group, are chosen first, because they
+//! runs it does no harm. Standby nodes, which hold no queue shard, are chosen first, because they
 //! have the lowest load. A replaced node that returns becomes a standby; no replica moves back.
 //!
 //! Invariant: nothing is replaced while half or more of the nodes are down, because then the cause
@@ -16,12 +16,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use tercet_admin::placement::{GroupMembers, MembershipChange, Placement, ReplicaMove};
-use tercet_machine::GroupId;
+use tercet_admin::placement::{MembershipChange, Placement, ReplicaMove, ShardMembers};
+use tercet_machine::ShardId;
 use tercet_replica::{Leader, MemberChange};
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::service::{LedGroup, QueueService};
+use crate::service::{LedShard, QueueService};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval is shortened so that a node misses this many polls before it is replaced.
@@ -30,8 +30,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The gRPC addresses of the nodes, by id.
 type Addresses = BTreeMap<u64, String>;
-/// The nodes that responded to a poll, with the groups that they lead.
-type PollResponses = BTreeMap<u64, Vec<LedGroup>>;
+/// The nodes that responded to a poll, with the shards that they lead.
+type PollResponses = BTreeMap<u64, Vec<LedShard>>;
 
 /// Runs on every node, and acts while the node leads the directory. `replace_after` is how long a
 /// node may be down. With `None`, no node is ever replaced.
@@ -102,41 +102,41 @@ fn describe_downtimes(downtimes: &BTreeMap<u64, Duration>, replace_after: Durati
 async fn poll(service: &QueueService, nodes: &Addresses) -> PollResponses {
     let calls = nodes.iter().map(|(id, address)| async move {
         let node = Leader { node: *id, address: address.clone() };
-        service.groups_led_by(&node, POLL_TIMEOUT).await.map(|groups| (*id, groups))
+        service.shards_led_by(&node, POLL_TIMEOUT).await.map(|shards| (*id, shards))
     });
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// The members of each group, according to its leader with the latest term.
-fn current_members(responses: &PollResponses) -> BTreeMap<u32, GroupMembers> {
-    let mut reports: Vec<&LedGroup> = responses.values().flatten().collect();
+/// The members of each shard, according to its leader with the latest term.
+fn current_members(responses: &PollResponses) -> BTreeMap<u32, ShardMembers> {
+    let mut reports: Vec<&LedShard> = responses.values().flatten().collect();
     reports.sort_by_key(|report| report.term);
     let names = |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect();
-    let members = |report: &LedGroup| GroupMembers {
+    let members = |report: &LedShard| ShardMembers {
         leader: report.leader.to_string(),
         voters: names(&report.voters),
         learners: names(&report.learners),
     };
-    reports.into_iter().map(|report| (report.group, members(report))).collect()
+    reports.into_iter().map(|report| (report.shard, members(report))).collect()
 }
 
 /// Plans how to move the failed node's replicas to nodes that are up.
 fn plan_moves(
-    groups: &BTreeMap<u32, GroupMembers>,
+    shards: &BTreeMap<u32, ShardMembers>,
     failed: &str,
     live_nodes: &BTreeSet<String>,
 ) -> Vec<ReplicaMove> {
     let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        groups.clone().into_iter().partition(|(group, _)| *group == GroupId::DIRECTORY.0);
+        shards.clone().into_iter().partition(|(shard, _)| *shard == ShardId::DIRECTORY.0);
     // The failed node stays a learner of the directory, so that it can return as a standby.
     directory.retain(|_, members| members.voters.contains(failed));
     [directory, queues]
         .into_iter()
-        .flat_map(|groups| Placement(groups).evacuate(failed, live_nodes))
+        .flat_map(|shards| Placement(shards).evacuate(failed, live_nodes))
         .collect()
 }
 
-/// Makes the next change in each group of the failed node. Returns false if none is possible.
+/// Makes the next change in each shard of the failed node. Returns false if none is possible.
 async fn advance_replacement(
     service: &QueueService,
     failed: u64,
@@ -145,12 +145,12 @@ async fn advance_replacement(
 ) -> bool {
     let failed_name = failed.to_string();
     let live_nodes = responses.keys().map(u64::to_string).collect();
-    let groups = current_members(responses);
+    let shards = current_members(responses);
     let mut is_in_progress = false;
-    for replica_move in plan_moves(&groups, &failed_name, &live_nodes) {
-        let group = replica_move.group;
-        let Some(members) = groups.get(&group) else { continue };
-        // A group normally has an odd number of voters, so an even number means that the successor
+    for replica_move in plan_moves(&shards, &failed_name, &live_nodes) {
+        let shard = replica_move.shard;
+        let Some(members) = shards.get(&shard) else { continue };
+        // A shard normally has an odd number of voters, so an even number means that the successor
         // was already promoted. The failed node is not removed from the voters until it has a
         // successor.
         let has_successor = replica_move.add.is_some() || members.voters.len().is_multiple_of(2);
@@ -158,15 +158,15 @@ async fn advance_replacement(
             continue;
         }
         let change = replica_move.next_change(members);
-        let Some(change) = change.and_then(|change| to_member_change(group, change, nodes)) else {
+        let Some(change) = change.and_then(|change| to_member_change(shard, change, nodes)) else {
             continue;
         };
         is_in_progress = true;
-        match service.change_member(GroupId(group), change.clone()).await {
-            Ok(()) => tracing::warn!(failed, group, ?change, "replacing a node that is down"),
+        match service.change_member(ShardId(shard), change.clone()).await {
+            Ok(()) => tracing::warn!(failed, shard, ?change, "replacing a node that is down"),
             // For example, a learner that has not caught up yet is promoted at a later poll.
             Err(error) => {
-                tracing::info!(failed, group, ?change, %error, "replacement will be retried");
+                tracing::info!(failed, shard, ?change, %error, "replacement will be retried");
             }
         }
     }
@@ -174,7 +174,7 @@ async fn advance_replacement(
 }
 
 fn to_member_change(
-    group: u32,
+    shard: u32,
     change: MembershipChange<'_>,
     nodes: &Addresses,
 ) -> Option<MemberChange> {
@@ -185,11 +185,11 @@ fn to_member_change(
             Some(MemberChange::Add { node, address: nodes.get(&node)?.clone() })
         }
         MembershipChange::Promote(node) => Some(MemberChange::Promote { node: id(node)? }),
-        MembershipChange::Remove(node) if group == GroupId::DIRECTORY.0 => {
+        MembershipChange::Remove(node) if shard == ShardId::DIRECTORY.0 => {
             Some(MemberChange::Demote { node: id(node)? })
         }
         MembershipChange::Remove(node) => Some(MemberChange::Remove { node: id(node)? }),
-        // A node that is down leads no group.
+        // A node that is down leads no shard.
         MembershipChange::TransferLeader => None,
     }
 }

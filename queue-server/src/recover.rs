@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use futures::future::LocalBoxFuture;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
 use tercet_replica::{RecoverCommand, Recovery, StartError};
 
@@ -24,17 +24,17 @@ pub(crate) struct Recover {
 
 /// Runs the subcommand, and returns the exit code of [`RecoverCommand::run`].
 pub(crate) fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
-    let command = RecoverCommand { has_directory_group: true, recover_group, next_step: None };
+    let command = RecoverCommand { has_directory_shard: true, recover_shard, next_step: None };
     command.run(&options.data, options.yes)
 }
 
-fn recover_group(
+fn recover_shard(
     recovery: &mut Recovery,
-    id: GroupId,
+    id: ShardId,
 ) -> LocalBoxFuture<'_, Result<(), StartError>> {
     let is_read_only = false;
     match id {
-        GroupId::DIRECTORY => Box::pin(recovery.recover::<DirectoryMachine>(id, is_read_only)),
+        ShardId::DIRECTORY => Box::pin(recovery.recover::<DirectoryMachine>(id, is_read_only)),
         _ => Box::pin(recovery.recover::<QueueMachine>(id, is_read_only)),
     }
 }

@@ -1,4 +1,4 @@
-//! Restores a backup on a new node, before its groups are opened.
+//! Restores a backup on a new node, before its shards are opened.
 //!
 //! Invariant: a node that has data is not changed.
 
@@ -6,14 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
-use tercet_replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
 
 use crate::config::Config;
 
-/// Restores Raft groups from the backup in `folder`. These are the directory group, and each queue
-/// group of which this node is an initial member. Does nothing on a node that has data.
+/// Restores shards from the backup in `folder`. These are the directory shard, and each queue
+/// shard of which this node is an initial member. Does nothing on a node that has data.
 ///
 /// After an error the node must not start, because the backup may be only partly restored.
 pub(crate) async fn restore(
@@ -27,25 +27,25 @@ pub(crate) async fn restore(
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let expected_groups: Vec<u32> = (GroupId::DIRECTORY.0..=config.groups).collect();
-    let groups =
-        backup.groups(NodeKind::Queue, &expected_groups).map_err(invalid)?.iter().map(|group| {
-            let (id, backup, group_files) =
-                (GroupId(group.group), Arc::clone(&backup), group.clone());
-            GroupBackup {
-                group: id,
+    let expected_shards: Vec<u32> = (ShardId::DIRECTORY.0..=config.shards).collect();
+    let shards =
+        backup.shards(NodeKind::Queue, &expected_shards).map_err(invalid)?.iter().map(|shard| {
+            let (id, backup, shard_files) =
+                (ShardId(shard.shard), Arc::clone(&backup), shard.clone());
+            ShardBackup {
+                shard: id,
                 initial_members: Some(config.initial_members(id)),
-                hash: from_hex(&group.hash).unwrap_or_default(),
+                hash: from_hex(&shard.hash).unwrap_or_default(),
                 machine: match id {
-                    GroupId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
+                    ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
                     _ => RestoreHooks::of::<QueueMachine>(),
                 },
                 put: Box::new(move |append| {
-                    backup.read_files(&group_files, append).map_err(std::io::Error::other)
+                    backup.read_files(&shard_files, append).map_err(std::io::Error::other)
                 }),
             }
         });
-    replica.restore(&groups.collect::<Vec<_>>()).await
+    replica.restore(&shards.collect::<Vec<_>>()).await
 }
 
 #[cfg(test)]
@@ -59,7 +59,7 @@ mod tests {
         let (node, missing) = (test_node.service.node(), Path::new("no-such-backup"));
         let blank = restore(node.replica(), missing, &config).await;
         assert!(matches!(blank, Err(StartError::Backup(_))), "{blank:?}");
-        node.open_groups(&config).await.expect("the groups open");
+        node.open_shards(&config).await.expect("the shards open");
         restore(node.replica(), missing, &config).await.expect("the backup is ignored");
     }
 }

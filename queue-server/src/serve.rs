@@ -1,12 +1,12 @@
-//! Runs a node. It binds its listeners, connects the protocols to the service, opens its Raft
-//! groups, and stops cleanly on a signal.
+//! Runs a node. It binds its listeners, connects the protocols to the service, opens its
+//! shards, and stops cleanly on a signal.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_net::ConnectionLimiter;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -106,7 +106,7 @@ pub(crate) struct Listeners {
     pub(crate) tcp: Option<TcpListener>,
 }
 
-/// Called when the groups are open. The node stops when the returned future ends.
+/// Called when the shards are open. The node stops when the returned future ends.
 type RunUntil = Box<dyn FnOnce(QueueService) -> LocalBoxFuture<'static, Result<(), RunError>>>;
 
 pub(crate) async fn serve(
@@ -125,8 +125,8 @@ pub(crate) async fn serve(
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    // The directory is a group too.
-    let reserved = tercet_replica::limits::reserved_descriptors(config.groups as usize + 1);
+    // The directory is a shard too.
+    let reserved = tercet_replica::limits::reserved_descriptors(config.shards as usize + 1);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let Listeners { grpc, http, tcp } = listeners;
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
@@ -171,10 +171,10 @@ pub(crate) async fn serve(
         node.shutdown().clone(),
     ));
     let serve = async {
-        node.open_groups(&config).await?;
-        (1..=config.groups).map(GroupId).for_each(|group| {
+        node.open_shards(&config).await?;
+        (1..=config.shards).map(ShardId).for_each(|shard| {
             let node = Arc::clone(&node);
-            tokio::spawn(async move { node.reopen_after_removal(group).await });
+            tokio::spawn(async move { node.reopen_after_removal(shard).await });
         });
         tokio::spawn(Arc::clone(&node).prune_request_counters());
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
@@ -207,10 +207,10 @@ pub(crate) async fn serve(
 }
 
 /// Fails `/readyz`, ends the waiting polls after `delay`, and waits for the calls in flight. The
-/// groups and gRPC keep running, because these calls need them.
+/// shards and gRPC keep running, because these calls need them.
 async fn finish_calls(node: &Node, delay: Duration) {
     node.shutdown().announce(delay).await;
-    tracing::info!("stopping: transferring the leadership of this node's groups");
+    tracing::info!("stopping: transferring the leadership of this node's shards");
     // First, because answering thousands of polls would delay the transfer.
     node.replica().transfer_leaderships().await;
     node.shutdown().close().await;

@@ -1,4 +1,4 @@
-// The audit: whether the replicas of every group are equal.
+// The audit: whether the replicas of every shard are equal.
 
 import { html, useState } from "../../vendor/preact.js";
 import { get } from "./api.js";
@@ -6,7 +6,7 @@ import {
   Badge,
   Card,
   ErrorNote,
-  GroupDot,
+  ShardDot,
   HealthCard,
   PageHeader,
 } from "./components.js";
@@ -22,7 +22,7 @@ const RESULTS = {
   incomplete: ["warn", "There is only one replica, or some did not respond in time."],
 };
 
-function GroupResult({ group, result, replicas }) {
+function ShardResult({ shard, result, replicas }) {
   const [kind, explanation] = RESULTS[result];
   const replica = ({ node, hash, index }) =>
     html`<li>
@@ -30,7 +30,7 @@ function GroupResult({ group, result, replicas }) {
       ${hash ? html`<code>${hash.slice(0, 16)}…</code> at entry ${formatCount(index)}` : "no response"}
     </li>`;
   return html`
-    <p><${GroupDot} group=${group} /><b>Group ${group}</b> <${Badge} kind=${kind}>${result}<//></p>
+    <p><${ShardDot} shard=${shard} /><b>Shard ${shard}</b> <${Badge} kind=${kind}>${result}<//></p>
     <p class="muted">${explanation}</p>
     <ul>
       ${replicas.map(replica)}
@@ -61,14 +61,14 @@ export function AuditPage({ cluster }) {
     <//>
     <p class="note">
       The audit reads every row of every replica. It adds disk load, and pauses
-      each group for a moment.
+      each shard for a moment.
     </p>
     <${ErrorNote} error=${error} />
     ${cluster && html`<${HealthCard} cluster=${cluster} />`}
     ${
       audit &&
       html`<${Card} title="Replicas"
-        >${audit.groups.map((group) => html`<${GroupResult} ...${group} />`)}<//
+        >${audit.shards.map((shard) => html`<${ShardResult} ...${shard} />`)}<//
       >`
     }
   `;

@@ -1,15 +1,15 @@
-// The cluster: its diagram, health, groups and nodes.
+// The cluster: its diagram, health, shards and nodes.
 
 import { html } from "../../vendor/preact.js";
 import {
   Badge,
   Card,
-  GroupDot,
+  ShardDot,
   HealthCard,
   PageHeader,
   Table,
   countColumn,
-  groupColor,
+  shardColor,
 } from "./components.js";
 import { Diagram } from "./diagram.js";
 import { NONE, formatBytes, formatCount, formatDuration, plural } from "./format.js";
@@ -46,10 +46,10 @@ const NODE_COLUMNS = [
   liveColumn("Version", (node) => node.version),
 ];
 
-const GROUP_COLUMNS = [
+const SHARD_COLUMNS = [
   {
-    title: "Group",
-    cell: ({ group, kind }) => html`<${GroupDot} group=${group} />${group} ${kind}`,
+    title: "Shard",
+    cell: ({ shard, kind }) => html`<${ShardDot} shard=${shard} />${shard} ${kind}`,
   },
   {
     title: "Leader",
@@ -60,11 +60,11 @@ const GROUP_COLUMNS = [
   countColumn("Committed", "committed"),
 ];
 
-/** The state of a node's replica of a group. */
-function replicaState(group, node) {
-  const replica = node.is_up && group.replicas.find((replica) => replica.node === node.node);
+/** The state of a node's replica of a shard. */
+function replicaState(shard, node) {
+  const replica = node.is_up && shard.replicas.find((replica) => replica.node === node.node);
   if (!replica)
-    return group.members.includes(node.node) ? html`<${Badge} kind="bad">missing<//>` : NONE;
+    return shard.members.includes(node.node) ? html`<${Badge} kind="bad">missing<//>` : NONE;
   if (replica.halted) return html`<${Badge} kind="bad">halted<//>`;
   const notes = [
     replica.lag > 0 && `${formatCount(replica.lag)} behind`,
@@ -75,24 +75,24 @@ function replicaState(group, node) {
 }
 
 function describeBacklog({ source, target, waiting, refused }) {
-  const to = target === EXTERNAL_TARGET ? "external subscribers" : `group ${target}`;
-  return `${plural(waiting, "record")} from group ${source} to ${to}${refused ? ` (${refused})` : ""}`;
+  const to = target === EXTERNAL_TARGET ? "external subscribers" : `shard ${target}`;
+  return `${plural(waiting, "record")} from shard ${source} to ${to}${refused ? ` (${refused})` : ""}`;
 }
 
 export function ClusterPage({ cluster }) {
   if (!cluster) return html`<${PageHeader} title="Cluster" summary="Loading …" />`;
-  const { nodes, groups, outbox } = cluster;
+  const { nodes, shards, outbox } = cluster;
   const up = nodes.filter((node) => node.is_up).length;
-  const summary = `${up} of ${plural(nodes.length, "node")} up, ${plural(groups.length, "group")}`;
+  const summary = `${up} of ${plural(nodes.length, "node")} up, ${plural(shards.length, "shard")}`;
   const replicaColumns = nodes.map((node) => ({
     title: `Node ${node.node}`,
-    cell: (group) => replicaState(group, node),
+    cell: (shard) => replicaState(shard, node),
   }));
-  const chart = ({ group }) =>
+  const chart = ({ shard }) =>
     html`<${RateChart}
-      title="Group ${group}"
-      counter="entries ${group}"
-      color=${groupColor(group)}
+      title="Shard ${shard}"
+      counter="entries ${shard}"
+      color=${shardColor(shard)}
     />`;
   return html`
     <${PageHeader} title="Cluster" summary=${summary} />
@@ -105,21 +105,21 @@ export function ClusterPage({ cluster }) {
       <//>
       <div class="stack">
         <${HealthCard} cluster=${cluster} />
-        <${Card} title="Log entries">${groups.map(chart)}<//>
+        <${Card} title="Log entries">${shards.map(chart)}<//>
         <${Card} title="Outbox"
           ><p class="muted">
-            ${outbox.map(describeBacklog).join("; ") || "No records wait for another group."}
+            ${outbox.map(describeBacklog).join("; ") || "No records wait for another shard."}
           </p><//
         >
       </div>
     </div>
-    <${Card} title="Groups">
+    <${Card} title="Shards">
       <${Table}
-        label="Groups"
-        columns=${[...GROUP_COLUMNS, ...replicaColumns]}
-        rows=${groups}
-        rowKey=${(group) => group.group}
-        empty="No node reports a group."
+        label="Shards"
+        columns=${[...SHARD_COLUMNS, ...replicaColumns]}
+        rows=${shards}
+        rowKey=${(shard) => shard.shard}
+        empty="No node reports a shard."
       />
     <//>
     <${Card} title="Nodes">

@@ -39,11 +39,11 @@ export function FailureCount({ count }) {
   return html`<span class=${count ? "text-bad" : ""}>${formatCount(count)}</span>`;
 }
 
-/** The CSS class with the colour of a group. @param {number} group */
-export const groupColor = (group) => `color-${group === 0 ? 0 : ((group - 1) % 6) + 1}`;
+/** The CSS class with the colour of a shard. @param {number} shard */
+export const shardColor = (shard) => `color-${shard === 0 ? 0 : ((shard - 1) % 6) + 1}`;
 
-export function GroupDot({ group }) {
-  return html`<span class="dot ${groupColor(group)}" aria-hidden="true"></span>`;
+export function ShardDot({ shard }) {
+  return html`<span class="dot ${shardColor(shard)}" aria-hidden="true"></span>`;
 }
 
 /**

@@ -2,7 +2,7 @@
 // a curve from each leader to its followers.
 
 import { html } from "../../vendor/preact.js";
-import { groupColor } from "./components.js";
+import { shardColor } from "./components.js";
 import { formatDuration } from "./format.js";
 import { currentRate } from "./rates.js";
 
@@ -43,7 +43,7 @@ function arcPath(center, index, count) {
   return `M${point(from)}A${ARC_RADIUS},${ARC_RADIUS} 0 ${to - from > Math.PI ? 1 : 0} 1 ${point(to)}`;
 }
 
-/** Each group's curve has its own bend. @param {Point} from @param {Point} to @param {number} index @param {number} count */
+/** Each shard's curve has its own bend. @param {Point} from @param {Point} to @param {number} index @param {number} count */
 function linkPath(from, to, index, count) {
   const [dx, dy] = [to.x - from.x, to.y - from.y];
   const length = Math.hypot(dx, dy) || 1;
@@ -54,19 +54,19 @@ function linkPath(from, to, index, count) {
   return `M${from.x + ux * edge},${from.y + uy * edge}Q${control} ${to.x - ux * edge},${to.y - uy * edge}`;
 }
 
-function NodeCircle({ node, center, groups }) {
-  const arcs = groups.map((group, index) => {
-    const replica = group.replicas.find((replica) => replica.node === node.node);
+function NodeCircle({ node, center, shards }) {
+  const arcs = shards.map((shard, index) => {
+    const replica = shard.replicas.find((replica) => replica.node === node.node);
     if (!node.is_up || !replica) return null;
     const state =
-      group.leader === node.node ? "leader" : replica.lag > MIN_LAG_ENTRIES ? "lagging" : "";
+      shard.leader === node.node ? "leader" : replica.lag > MIN_LAG_ENTRIES ? "lagging" : "";
     return html`<path
-      class="arc ${groupColor(group.group)} ${state}"
-      d=${arcPath(center, index, groups.length)}
+      class="arc ${shardColor(shard.shard)} ${state}"
+      d=${arcPath(center, index, shards.length)}
     />`;
   });
-  const led = groups.filter((group) => group.leader === node.node).length;
-  const role = !node.is_up ? "down" : led ? `leads ${led} of ${groups.length}` : "follower";
+  const led = shards.filter((shard) => shard.leader === node.node).length;
+  const role = !node.is_up ? "down" : led ? `leads ${led} of ${shards.length}` : "follower";
   const { x, y } = center;
   return html`
     <g class=${node.is_up ? "up" : "down"} data-node=${node.node}>
@@ -79,22 +79,22 @@ function NodeCircle({ node, center, groups }) {
   `;
 }
 
-export function Diagram({ cluster: { nodes, groups } }) {
+export function Diagram({ cluster: { nodes, shards } }) {
   const centers = nodes.map((_, index) => nodeCenter(index, nodes.length));
   const centerIfUp = (name) => centers[nodes.findIndex((node) => node.node === name && node.is_up)];
-  const links = groups.flatMap(({ group, leader, replicas }, index) =>
+  const links = shards.flatMap(({ shard, leader, replicas }, index) =>
     replicas.map((replica) => {
       const [from, to] = [centerIfUp(leader), centerIfUp(replica.node)];
       if (!from || !to || from === to) return null;
-      const path = linkPath(from, to, index, groups.length);
-      return html`<g key="${group} ${replica.node}" class=${groupColor(group)}>
+      const path = linkPath(from, to, index, shards.length);
+      return html`<g key="${shard} ${replica.node}" class=${shardColor(shard)}>
         <path class="link" d=${path} />
-        <path class="flow ${currentRate(`entries ${group}`) > 0 ? "active" : ""}" d=${path} />
+        <path class="flow ${currentRate(`entries ${shard}`) > 0 ? "active" : ""}" d=${path} />
       </g>`;
     }),
   );
-  const description = groups.map(({ group, leader }) =>
-    leader ? `node ${leader} leads group ${group}` : `group ${group} has no leader`,
+  const description = shards.map(({ shard, leader }) =>
+    leader ? `node ${leader} leads shard ${shard}` : `shard ${shard} has no leader`,
   );
   return html`
     <svg
@@ -104,7 +104,7 @@ export function Diagram({ cluster: { nodes, groups } }) {
       viewBox="0 0 ${layout(nodes.length).width} ${HEIGHT}"
     >
       ${links}
-      ${nodes.map((node, index) => html`<${NodeCircle} key=${node.node} node=${node} center=${centers[index]} groups=${groups} />`)}
+      ${nodes.map((node, index) => html`<${NodeCircle} key=${node.node} node=${node} center=${centers[index]} shards=${shards} />`)}
     </svg>
   `;
 }

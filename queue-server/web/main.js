@@ -41,8 +41,8 @@ function parseRoute(hash) {
 
 async function loadCluster() {
   const cluster = await get("cluster", {}, POLL_TIMEOUT_MS);
-  for (const { group, committed } of cluster.groups) {
-    if (committed) recordCounter(`entries ${group}`, committed);
+  for (const { shard, committed } of cluster.shards) {
+    if (committed) recordCounter(`entries ${shard}`, committed);
   }
   return cluster;
 }

@@ -49,9 +49,9 @@ function describeEvent({ kind, detail, other_queue: otherQueue }) {
   const value = Number(detail);
   switch (kind) {
     case "received":
-      return `with receipt ${detail}`;
+      return `with receipt handle ${detail}`;
     case "lease-ended":
-      return `receipt ${detail} was not acknowledged in time`;
+      return `receipt handle ${detail} was not acknowledged in time`;
     case "delayed":
     case "half-sent":
     case "extended":

@@ -9,7 +9,7 @@ import { Field, formValues } from "./forms.js";
 const PAGE_SIZE = 20;
 const STATES = {
   visible: "Visible",
-  leased: "Leased",
+  leased: "In flight",
   delayed: "Delayed",
   half: "Uncommitted",
   rewindable: "Rewindable",

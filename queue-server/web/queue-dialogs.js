@@ -19,7 +19,7 @@ export function CreateQueueDialog({ onClose }) {
       <div class="fields">
         <${Field} label="Name" name="queue" required />
         <${Field}
-          label="Lease (visibility timeout) in seconds"
+          label="Visibility timeout in seconds"
           name="lease_s"
           type="number"
           min="0"
@@ -82,8 +82,8 @@ export function ReceiveDialog({ queue, onClose }) {
   return html`
     <${FormDialog} title="Receive a message from ${queue}" actions=${actions} onClose=${onClose}>
       <p class="muted">
-        This is a real receive: consumers do not get the message until you release it or its lease
-        ends, and it counts toward the dead-letter limit.
+        This is a real receive: consumers do not get the message until you release it or its visibility
+        timeout ends, and it counts toward the dead-letter limit.
       </p>
       ${lease && html`<${MessageBody} body=${lease.message.body} />`}
     <//>

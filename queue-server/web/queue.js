@@ -20,7 +20,7 @@ import { RateChart } from "./rates.js";
 function Counters({ details: { counters, now_ms: now, oldest_visible_ms: oldest } }) {
   const pairs = [
     ["Visible", formatCount(counters.visible)],
-    ["Leased", formatCount(counters.leased)],
+    ["In flight", formatCount(counters.leased)],
     ["Delayed", formatCount(counters.delayed)],
     ["Oldest", oldest ? formatDuration(now - oldest) : NONE],
     ["Sent", formatCount(counters.sent)],
@@ -40,14 +40,14 @@ function Settings({ details }) {
     dead_letter_blocked: blocked,
   } = details;
   const policy = attributes.dead_letter;
-  const partition = ({ group, counters }) =>
-    `group ${group}: ${formatCount(counters.visible)} visible`;
+  const partition = ({ shard, counters }) =>
+    `shard ${shard}: ${formatCount(counters.visible)} visible`;
   const pairs = [
     partitions.length
       ? ["Partitions", partitions.map(partition).join(", ")]
-      : ["Group", String(details.group)],
+      : ["Shard", String(details.shard)],
     ["Created", formatDateTime(details.created_ms)],
-    ["Lease", `${attributes.lease_s} s`],
+    ["Visibility timeout", `${attributes.lease_s} s`],
     ["Retention", formatDuration(attributes.retention_s * 1000)],
     ["Rewind", attributes.rewind_s ? formatDuration(attributes.rewind_s * 1000) : "off"],
     ["Maximum message size", formatBytes(attributes.max_message_bytes)],

@@ -22,7 +22,7 @@ const OLD_MS = 60_000;
 const COLUMNS = [
   { title: "Queue", cell: ({ queue }) => html`<${QueueLink} name=${queue} />` },
   countColumn("Visible", "visible"),
-  countColumn("Leased", "leased"),
+  countColumn("In flight", "leased"),
   countColumn("Delayed", "delayed"),
   {
     title: "Oldest",
@@ -42,9 +42,9 @@ const COLUMNS = [
     cell: (queue) => html`<${FailureCount} count=${queue.dead_lettered} />`,
   },
   {
-    title: "Group",
+    title: "Shard",
     class: "number",
-    cell: ({ partitions, group }) => (partitions > 1 ? `${partitions} partitions` : group),
+    cell: ({ partitions, shard }) => (partitions > 1 ? `${partitions} partitions` : shard),
   },
 ];
 

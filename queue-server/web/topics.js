@@ -25,7 +25,7 @@ const TOPIC_COLUMNS = [
   { title: "Rate", cell: ({ topic }) => html`<${InlineRate} counter="published ${topic}" />` },
   countColumn("Undelivered", "waiting"),
   countColumn("Subscriptions", "subscriptions"),
-  countColumn("Group", "group"),
+  countColumn("Shard", "shard"),
 ];
 
 function CreateTopicDialog({ onClose }) {
@@ -181,7 +181,7 @@ export function TopicPage({ params: [topic = ""] }) {
   const { data, error } = usePolling(() => get("topic", { topic }), 1000);
   const summary =
     data &&
-    `${formatCount(data.published)} published, ${formatTotal(data.subscriptions.length, data.subscriptions_total, "subscription")}, group ${data.group}`;
+    `${formatCount(data.published)} published, ${formatTotal(data.subscriptions.length, data.subscriptions_total, "subscription")}, shard ${data.shard}`;
   return html`
     <${PageHeader}
       title=${topic}

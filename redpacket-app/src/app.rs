@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use redpacket_ledger::{AccountId, OrderId};
 use redpacket_packets::{PacketTerms, ResultCache, UserId};
 use tercet_client::Error;
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 use tercet_net::SharedBudget;
 use tercet_replica::RaftNode;
 use tokio::sync::Semaphore;
@@ -242,27 +242,27 @@ impl App {
         OrderId(self.order_key.derive_id(&[&merchant.0.to_be_bytes(), number.as_bytes()]))
     }
 
-    /// If an audit of this node has passed, makes the groups writable that have been read-only since
-    /// `redpacket-app recover`. Returns the unlocked groups. Errors: `NotApplied`.
-    pub(crate) fn unlock_recovered(&self, report: &Report) -> Result<Vec<GroupId>, Failure> {
+    /// If an audit of this node has passed, makes the shards writable that have been read-only since
+    /// `redpacket-app recover`. Returns the unlocked shards. Errors: `NotApplied`.
+    pub(crate) fn unlock_recovered(&self, report: &Report) -> Result<Vec<ShardId>, Failure> {
         if !report.is_ok() {
             return Ok(Vec::new());
         }
-        let groups = self.replica.status().into_iter().filter(|status| status.is_read_only);
-        let mut groups: Vec<GroupId> = groups.map(|status| status.group).collect();
-        // Unlock the packet groups first; they have the higher ids. If unlocking is interrupted,
-        // these groups can already queue their unpaid claims, so the next audit does not report
+        let shards = self.replica.status().into_iter().filter(|status| status.is_read_only);
+        let mut shards: Vec<ShardId> = shards.map(|status| status.shard).collect();
+        // Unlock the packet shards first; they have the higher ids. If unlocking is interrupted,
+        // these shards can already queue their unpaid claims, so the next audit does not report
         // those claims as late.
-        groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.0));
-        for group in &groups {
-            self.replica.clear_read_only(*group)?;
-            tracing::info!(group = group.0, "audit passed: the recovered group is writable again");
+        shards.sort_unstable_by_key(|shard| std::cmp::Reverse(shard.0));
+        for shard in &shards {
+            self.replica.clear_read_only(*shard)?;
+            tracing::info!(shard = shard.0, "audit passed: the recovered shard is writable again");
         }
-        Ok(groups)
+        Ok(shards)
     }
 
     /// As [`ShardMap::now`], at most a second old. The time is cached because every request of a
-    /// phone needs it, and [`ShardMap::now`] blocks while any packet group is applying entries.
+    /// phone needs it, and [`ShardMap::now`] blocks while any packet shard is applying entries.
     pub(crate) fn recent_time(&self) -> Result<TimestampMs, Failure> {
         let cached = *self.cached_time.lock();
         if let Some((time, read_at)) = cached
@@ -275,8 +275,8 @@ impl App {
         Ok(time)
     }
 
-    /// The readiness check; see [`tercet_replica::GroupStatus::not_ready_reason`].
+    /// The readiness check; see [`tercet_replica::ShardStatus::not_ready_reason`].
     pub(crate) fn is_ready(&self) -> bool {
-        self.replica.status().iter().all(|group| group.not_ready_reason().is_none())
+        self.replica.status().iter().all(|shard| shard.not_ready_reason().is_none())
     }
 }

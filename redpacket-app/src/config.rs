@@ -9,7 +9,7 @@ use redpacket_ledger::Fen;
 use redpacket_ledger::limits::MAX_BALANCE_FEN;
 use redpacket_packets::limits::{MAX_SHARE_FEN, MAX_SHARES, MIN_SHARE_FEN};
 use tercet_config::parse_member;
-use tercet_machine::{FeatureLevel, GroupId};
+use tercet_machine::{FeatureLevel, ShardId};
 use tercet_net::{ListenerFlags, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
@@ -19,7 +19,7 @@ use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
 use crate::access::proxies::ProxyNetwork;
 use crate::app::Secrets;
-use crate::limits::{DEFAULT_PACKET_RETENTION_MS, MAX_GROUPS, PACKET_GROUPS_BASE};
+use crate::limits::{DEFAULT_PACKET_RETENTION_MS, MAX_SHARDS, PACKET_SHARDS_BASE};
 use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
 
@@ -71,16 +71,16 @@ pub struct Config {
     #[arg(long)]
     pub plain: bool,
     /// Number of ledger shards. It cannot be changed later.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_GROUPS)))]
-    pub ledger_groups: u32,
-    /// Number of packet groups. It cannot be changed later.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_GROUPS)))]
-    pub packet_groups: u32,
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SHARDS)))]
+    pub ledger_shards: u32,
+    /// Number of packet shards. It cannot be changed later.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SHARDS)))]
+    pub packet_shards: u32,
     /// Time that a command waits for others that can share its log entry, in milliseconds. 0 gives
     /// the lowest latency.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
-    /// Memory for the cache and the write buffers of the stored rows of all groups.
+    /// Memory for the cache and the write buffers of the stored rows of all shards.
     // Accounts are accessed at random, and the write buffers merge all changes to an account
     // between two flushes into one write. So the default is larger than the queue's.
     #[arg(long, default_value = "320", value_name = "MIB")]
@@ -228,26 +228,26 @@ impl Config {
         check_listeners(&listeners, &flags).err()
     }
 
-    /// Checks that the groups in the data directory are those of the flags. Returns the error for
+    /// Checks that the shards in the data directory are those of the flags. Returns the error for
     /// the operator.
     ///
-    /// The number of groups determines where each account is. With another number wallets would not
+    /// The number of shards determines where each account is. With another number wallets would not
     /// be found, and would be opened and funded again.
-    pub(crate) fn group_mismatch(&self, existing: &BTreeSet<GroupId>) -> Option<String> {
-        // A node that was stopped during its first start has only some of its groups. Groups are
-        // opened from the highest id down, so a suffix of the expected groups is accepted. A node
-        // that has served has group 1, and the only suffix with group 1 is the whole list.
-        let expected: Vec<_> = self.ledger_group_ids().chain(self.packet_group_ids()).collect();
+    pub(crate) fn shard_mismatch(&self, existing: &BTreeSet<ShardId>) -> Option<String> {
+        // A node that was stopped during its first start has only some of its shards. Shards are
+        // opened from the highest id down, so a suffix of the expected shards is accepted. A node
+        // that has served has shard 1, and the only suffix with shard 1 is the whole list.
+        let expected: Vec<_> = self.ledger_shard_ids().chain(self.packet_shard_ids()).collect();
         if expected.iter().rev().take(existing.len()).eq(existing.iter().rev()) {
             return None;
         }
-        let existing: Vec<String> = existing.iter().map(|group| group.0.to_string()).collect();
+        let existing: Vec<String> = existing.iter().map(|shard| shard.0.to_string()).collect();
         Some(format!(
-            "the data directory has the groups {}, which do not match --ledger-groups {} and --packet-groups {}: \
+            "the data directory has the shards {}, which do not match --ledger-shards {} and --packet-shards {}: \
              use the numbers with which the cluster was created",
             existing.join(", "),
-            self.ledger_groups,
-            self.packet_groups
+            self.ledger_shards,
+            self.packet_shards
         ))
     }
 
@@ -293,12 +293,12 @@ impl Config {
         self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
-    pub(crate) fn ledger_group_ids(&self) -> impl DoubleEndedIterator<Item = GroupId> + use<> {
-        (1..=self.ledger_groups).map(GroupId)
+    pub(crate) fn ledger_shard_ids(&self) -> impl DoubleEndedIterator<Item = ShardId> + use<> {
+        (1..=self.ledger_shards).map(ShardId)
     }
 
-    pub(crate) fn packet_group_ids(&self) -> impl DoubleEndedIterator<Item = GroupId> + use<> {
-        (1..=self.packet_groups).map(|number| GroupId(PACKET_GROUPS_BASE + number))
+    pub(crate) fn packet_shard_ids(&self) -> impl DoubleEndedIterator<Item = ShardId> + use<> {
+        (1..=self.packet_shards).map(|number| ShardId(PACKET_SHARDS_BASE + number))
     }
 
     /// The members by number.
@@ -343,7 +343,7 @@ mod tests {
         let config =
             parse(&format!("{LOCAL_COMMAND_LINE} --member 2=127.0.0.1:3 --queue 127.0.0.1:5"));
         assert_eq!(config.member_map().len(), 2);
-        assert_eq!((config.queues.len(), config.ledger_groups, config.packet_groups), (2, 2, 2));
+        assert_eq!((config.queues.len(), config.ledger_shards, config.packet_shards), (2, 2, 2));
         assert_eq!((config.user_rate(), config.address_rate), (0, 2000));
         assert_eq!(config.initial_limits(), InitialLimits::default());
         let negative = format!("{LOCAL_COMMAND_LINE} --max-day-fen=-1");
@@ -388,33 +388,33 @@ mod tests {
     }
 
     #[test]
-    fn groups_in_the_data_directory_must_match_the_flags() {
+    fn shards_in_the_data_directory_must_match_the_flags() {
         let table: [(&str, &[u32], bool); 12] = [
             ("", &[], true),
             ("", &[1, 2, 101, 102], true),
             // The first start was interrupted.
             ("", &[102], true),
             ("", &[2, 101, 102], true),
-            ("--ledger-groups 4", &[1, 2, 3, 4, 101, 102], true),
-            // The directory has more groups than the default, and the flag for them is missing.
+            ("--ledger-shards 4", &[1, 2, 3, 4, 101, 102], true),
+            // The directory has more shards than the default, and the flag for them is missing.
             ("", &[1, 2, 3, 4, 101, 102], false),
             ("", &[1, 2, 101, 102, 103], false),
-            ("--ledger-groups 4", &[1, 2, 101, 102], false),
-            ("--ledger-groups 1", &[1, 2, 101, 102], false),
-            ("--packet-groups 3", &[1, 2, 101, 102], false),
-            ("--packet-groups 1", &[1, 2, 101, 102], false),
+            ("--ledger-shards 4", &[1, 2, 101, 102], false),
+            ("--ledger-shards 1", &[1, 2, 101, 102], false),
+            ("--packet-shards 3", &[1, 2, 101, 102], false),
+            ("--packet-shards 1", &[1, 2, 101, 102], false),
             ("", &[1, 2, 101], false),
         ];
         for (flags, existing, is_valid) in table {
             let config = parse(&format!("{LOCAL_COMMAND_LINE} {flags}"));
-            let groups: BTreeSet<GroupId> = existing.iter().copied().map(GroupId).collect();
-            assert_eq!(config.group_mismatch(&groups).is_none(), is_valid, "{flags} {existing:?}");
+            let shards: BTreeSet<ShardId> = existing.iter().copied().map(ShardId).collect();
+            assert_eq!(config.shard_mismatch(&shards).is_none(), is_valid, "{flags} {existing:?}");
         }
     }
 
     #[test]
     fn there_is_at_least_one_shard_of_each_kind() {
-        for flag in ["--ledger-groups", "--packet-groups"] {
+        for flag in ["--ledger-shards", "--packet-shards"] {
             for count in [0, 1] {
                 let line = format!("{LOCAL_COMMAND_LINE} {flag} {count}");
                 let parsed = Config::try_parse_from(line.split_whitespace());

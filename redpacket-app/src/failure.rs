@@ -5,14 +5,14 @@ mod request_error;
 pub(crate) use request_error::RequestError;
 
 use tercet_machine::{LoadError, StoreFailure};
-use tercet_replica::{GroupError, ProposeError, ReadError};
+use tercet_replica::{ProposeError, ReadError, ShardError};
 
 use crate::limits::BUSY_RETRY_AFTER_MS;
 
 /// A final rejection: nothing was changed, and a retry would get the same answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// A packet group has refused the command.
+    /// A packet shard has refused the command.
     Packets(redpacket_packets::Refusal),
     /// The ledger has refused the operation.
     Ledger(redpacket_ledger::Refusal),
@@ -78,8 +78,8 @@ impl From<ProposeError> for Failure {
     }
 }
 
-impl From<GroupError> for Failure {
-    fn from(error: GroupError) -> Self {
+impl From<ShardError> for Failure {
+    fn from(error: ShardError) -> Self {
         Self::NotApplied(error.to_string())
     }
 }

@@ -5,7 +5,7 @@
 //! The server has four parts: `access` (sign-in and admission control), `pay` (payments), `packet`
 //! (grabs, opens and lists) and `tenpay` (accounting). They use a message queue and two replicated
 //! state machines, the ledger and the packets. Each state machine is split into shards, and each
-//! shard is one Raft group. A shard of the packets is called a *packet group*.
+//! shard is one Raft group.
 //!
 //! ```text
 //!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use tercet_net::ConnectionTimeouts;
 
-// Commands and reads of a group.
+// Commands and reads of a shard.
 
 /// Timeout of a command with its retries.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one attempt; the leader may change before the next one.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A group is stalled if it applies nothing for this long while background work waits for it.
+/// A shard is stalled if it applies nothing for this long while background work waits for it.
 pub(crate) const STALLED_AFTER: Duration = ATTEMPT_TIMEOUT;
 /// Pause between two attempts.
 pub(crate) const COMMAND_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Size of a node's retry budget for one unresponsive group, shared by all callers.
+/// Size of a node's retry budget for one unresponsive shard, shared by all callers.
 pub(crate) const MAX_RETRY_BURST: u64 = 1024;
-/// Retries per second to an unresponsive group once the budget is used up. A single caller retries
+/// Retries per second to an unresponsive shard once the budget is used up. A single caller retries
 /// at the same rate.
 pub(crate) const RETRIES_PER_S: u64 = 50;
 /// Retry tokens that each reply adds to the budget. More than one, so that all waiting calls are
@@ -31,17 +31,17 @@ pub(crate) const RETRIES_PER_S: u64 = 50;
 pub(crate) const RETRIES_PER_REPLY: u64 = 2;
 /// Timeout of a read.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum age of the group's time on a follower, for reads that depend on the current time.
+/// Maximum age of the shard's time on a follower, for reads that depend on the current time.
 pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for refreshing the group's time. A refresh fails if the group accepts no commands, and
+/// Timeout for refreshing the shard's time. A refresh fails if the shard accepts no commands, and
 /// the read then uses the old time.
 pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 const MIB: usize = 1024 * 1024;
-/// Maximum number of ledger shards, and of packet groups. Ledger shards are numbered from 1, and
-/// packet groups from 101.
-pub(crate) const MAX_GROUPS: u32 = 100;
-/// The id of a packet group is this base plus its number, counted from 1.
-pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
+/// Maximum number of ledger shards, and of packet shards. Ledger shards are numbered from 1, and
+/// packet shards from 101.
+pub(crate) const MAX_SHARDS: u32 = 100;
+/// The id of a packet shard is this base plus its number, counted from 1.
+pub(crate) const PACKET_SHARDS_BASE: u32 = 100;
 
 // Batches of the ledger.
 
@@ -221,7 +221,7 @@ pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
 pub(crate) const BUSY_RETRY_AFTER_MS: u64 = 1000;
 /// A request that has waited this long for admission is rejected.
 pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(1);
-/// A group's leader reports which priority levels it admits. A report is valid for this long, which
+/// A shard's leader reports which priority levels it admits. A report is valid for this long, which
 /// is two measurement windows of the leader's load shedder.
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Burst size of the rate limits, as a duration at the permitted rate.
@@ -328,4 +328,4 @@ const _: () = assert!(MAX_BATCH_BYTES < tercet_machine::limits::MAX_COMMAND_BYTE
 const _: () = assert!(MAX_WATCH_LINES <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(MAX_JOURNAL_MESSAGES <= MAX_SEND_MESSAGES);
-const _: () = assert!(MAX_GROUPS <= PACKET_GROUPS_BASE);
+const _: () = assert!(MAX_SHARDS <= PACKET_SHARDS_BASE);

@@ -1,7 +1,7 @@
-//! Runs a node: opens its data, listens, joins its groups, starts the services and workers, and
+//! Runs a node: opens its data, listens, joins its shards, starts the services and workers, and
 //! stops cleanly.
 //!
-//! The node listens before it joins its groups, because nodes that start together elect their
+//! The node listens before it joins its shards, because nodes that start together elect their
 //! leaders over these connections. Until the services have started, the API answers "not applied".
 
 use std::io;
@@ -98,14 +98,14 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         .map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
     tokio::spawn(tls.identity.clone().watch());
-    let groups = config.ledger_group_ids().chain(config.packet_group_ids()).count();
-    let reserved = tercet_replica::limits::reserved_descriptors(groups);
+    let shards = config.ledger_shard_ids().chain(config.packet_shard_ids()).count();
+    let reserved = tercet_replica::limits::reserved_descriptors(shards);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let shutdown = Shutdown::default();
     let replica = Arc::new(open_replica(&config, &tls)?);
     if let Some(backup) = &config.restore {
-        let groups = config.ledger_group_ids().chain(config.packet_group_ids());
-        restore(&replica, backup, &groups.collect::<Vec<_>>()).await?;
+        let shards = config.ledger_shard_ids().chain(config.packet_shard_ids());
+        restore(&replica, backup, &shards.collect::<Vec<_>>()).await?;
     }
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
@@ -132,7 +132,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     ));
 
     let shards = tokio::select! {
-        joined = join_groups(&config, &replica) => Arc::new(joined?),
+        joined = join_shards(&config, &replica) => Arc::new(joined?),
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
     let risk_client = config
@@ -177,7 +177,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     result
 }
 
-/// Opens the data directory. Errors: it cannot be opened, or its groups do not match the flags.
+/// Opens the data directory. Errors: it cannot be opened, or its shards do not match the flags.
 fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica_config = RaftNodeConfig {
@@ -192,7 +192,7 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
         scrub: ScrubSchedule::default(),
     };
     let replica = RaftNode::open_on(volume, replica_config)?;
-    match config.group_mismatch(&replica.stored_groups().map_err(StartError::from)?) {
+    match config.shard_mismatch(&replica.stored_shards().map_err(StartError::from)?) {
         Some(problem) => Err(NodeError::Config(problem)),
         None => Ok(replica.with_row_store_memory(config.row_store_mib)),
     }
@@ -203,15 +203,15 @@ fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
         .map_err(|error| NodeError::Listen { address: address.to_string(), error })
 }
 
-/// Opens this node's replica of each group, from the highest id down. [`Config::group_mismatch`]
+/// Opens this node's replica of each shard, from the highest id down. [`Config::shard_mismatch`]
 /// depends on this order.
-async fn join_groups(config: &Config, replica: &RaftNode) -> Result<ShardMap, StartError> {
+async fn join_shards(config: &Config, replica: &RaftNode) -> Result<ShardMap, StartError> {
     let (mut ledger, mut packets) = (Vec::new(), Vec::new());
-    for id in config.packet_group_ids().rev() {
-        packets.push(Arc::new(Shard::new(replica.add_group(id).await?, replica.recent_fsyncs())));
+    for id in config.packet_shard_ids().rev() {
+        packets.push(Arc::new(Shard::new(replica.add_shard(id).await?, replica.recent_fsyncs())));
     }
-    for id in config.ledger_group_ids().rev() {
-        ledger.push(Arc::new(Shard::new(replica.add_group(id).await?, replica.recent_fsyncs())));
+    for id in config.ledger_shard_ids().rev() {
+        ledger.push(Arc::new(Shard::new(replica.add_shard(id).await?, replica.recent_fsyncs())));
     }
     replica.start_serving();
     replica.reclaim_leadership();

@@ -8,7 +8,7 @@
 //! | `--journal-topic` | the journals of the ledger: `redpacket.ledger.v1.JournalReply` |
 //!
 //! A message only names what to process. Users, accounts, amounts and terms are read from the
-//! ledger and the packet groups, so permission to send to these queues does not allow moving money.
+//! ledger and the packet shards, so permission to send to these queues does not allow moving money.
 //!
 //! The queues have no dead-letter policy and the longest retention: a credit is retried for as long
 //! as it takes.
@@ -75,7 +75,7 @@ impl Queues {
     /// Creates a queue. If it exists, resets its retention to `QUEUE_RETENTION_S`. Retries until
     /// `stop`.
     ///
-    /// Each queue is created separately: they may be in different groups, and one without a leader
+    /// Each queue is created separately: they may be in different shards, and one without a leader
     /// must not delay the others.
     pub(crate) async fn create_queue(&self, queue: &str, stop: &mut watch::Receiver<bool>) {
         while let Err(error) = self.try_create_queue(queue).await {

@@ -1,7 +1,7 @@
 //! `redpacket-app server recover`: inspects the data of a stopped node, and makes it a cluster of its own.
 //!
 //! This is the last resort after a majority of the nodes has lost its data. The node may lack the
-//! latest writes, so its groups stay read-only until an audit has passed.
+//! latest writes, so its shards stay read-only until an audit has passed.
 
 use std::path::PathBuf;
 
@@ -9,10 +9,10 @@ use clap::Parser;
 use futures::future::LocalBoxFuture;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_replica::{RecoverCommand, Recovery, StartError};
 
-use crate::limits::PACKET_GROUPS_BASE;
+use crate::limits::PACKET_SHARDS_BASE;
 
 /// Make one surviving node a cluster of its own, after a majority was lost for good. Without --yes
 /// this only prints what it would do.
@@ -30,21 +30,21 @@ pub struct Recover {
 /// Runs the subcommand, and returns the exit code of [`RecoverCommand::run`].
 pub fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
     let next_step = Some(
-        "all groups are read-only until an audit passes: start the node, then run \
+        "all shards are read-only until an audit passes: start the node, then run \
          `redpacket-app unlock`",
     );
-    let command = RecoverCommand { has_directory_group: false, recover_group, next_step };
+    let command = RecoverCommand { has_directory_shard: false, recover_shard, next_step };
     command.run(&options.data, options.yes)
 }
 
-fn recover_group(
+fn recover_shard(
     recovery: &mut Recovery,
-    id: GroupId,
+    id: ShardId,
 ) -> LocalBoxFuture<'_, Result<(), StartError>> {
-    // Each group is read-only until an audit passes. Packet groups hold no money, but they are
+    // Each shard is read-only until an audit passes. Packet shards hold no money, but they are
     // read-only too, because every claim leads to a credit in the ledger.
     let is_read_only = true;
-    if id.0 > PACKET_GROUPS_BASE {
+    if id.0 > PACKET_SHARDS_BASE {
         Box::pin(recovery.recover::<PacketsMachine>(id, is_read_only))
     } else {
         Box::pin(recovery.recover::<LedgerMachine>(id, is_read_only))

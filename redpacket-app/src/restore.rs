@@ -1,4 +1,4 @@
-//! Implements `--restore`: copies a backup into an empty node, before its Raft groups are opened.
+//! Implements `--restore`: copies a backup into an empty node, before its shards are opened.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
 use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
-use tercet_machine::GroupId;
-use tercet_replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
+use tercet_machine::ShardId;
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
 
-use crate::limits::PACKET_GROUPS_BASE;
+use crate::limits::PACKET_SHARDS_BASE;
 
-/// Restores all groups of the server from the backup in `folder`. A node with data stays as it is.
+/// Restores all shards of the server from the backup in `folder`. A node with data stays as it is.
 pub(crate) async fn restore(
     replica: &RaftNode,
     folder: &Path,
-    groups: &[GroupId],
+    shards: &[ShardId],
 ) -> Result<(), StartError> {
     if !replica.is_blank() {
         tracing::info!("this node has data: ignoring --restore");
@@ -23,15 +23,15 @@ pub(crate) async fn restore(
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let group_ids: Vec<u32> = groups.iter().map(|group| group.0).collect();
-    let group_backups =
-        backup.groups(NodeKind::App, &group_ids).map_err(invalid)?.iter().map(|group| {
-            let (backup, manifest_entry) = (Arc::clone(&backup), group.clone());
-            GroupBackup {
-                group: GroupId(group.group),
+    let shard_ids: Vec<u32> = shards.iter().map(|shard| shard.0).collect();
+    let shard_backups =
+        backup.shards(NodeKind::App, &shard_ids).map_err(invalid)?.iter().map(|shard| {
+            let (backup, manifest_entry) = (Arc::clone(&backup), shard.clone());
+            ShardBackup {
+                shard: ShardId(shard.shard),
                 initial_members: None,
-                hash: from_hex(&group.hash).unwrap_or_default(),
-                machine: match group.group > PACKET_GROUPS_BASE {
+                hash: from_hex(&shard.hash).unwrap_or_default(),
+                machine: match shard.shard > PACKET_SHARDS_BASE {
                     true => RestoreHooks::of::<PacketsMachine>(),
                     false => RestoreHooks::of::<LedgerMachine>(),
                 },
@@ -40,5 +40,5 @@ pub(crate) async fn restore(
                 }),
             }
         });
-    replica.restore(&group_backups.collect::<Vec<_>>()).await
+    replica.restore(&shard_backups.collect::<Vec<_>>()).await
 }

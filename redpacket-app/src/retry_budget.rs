@@ -1,10 +1,10 @@
-//! Retry budget: limits the retries that all callers of this node together send to a group that
+//! Retry budget: limits the retries that all callers of this node together send to a shard that
 //! does not answer.
 //!
 //! A retry takes a token. Tokens are added with each reply, and slowly over time. A thousand
-//! requests that wait for a group would otherwise retry fifty times per second each. A reply adds
+//! requests that wait for a shard would otherwise retry fifty times per second each. A reply adds
 //! more tokens than a retry takes, so that all waiting requests are served within a few round trips
-//! once the group is back.
+//! once the shard is back.
 //!
 //! If there is no token, a retry is delayed, not dropped.
 
@@ -24,7 +24,7 @@ struct Tokens {
     updated: Instant,
 }
 
-/// A token bucket for the retries to one Raft group.
+/// A token bucket for the retries to one shard.
 #[derive(Debug)]
 pub(crate) struct RetryBudget(Mutex<Tokens>);
 
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn unresponsive_group_gets_exactly_the_retries_of_the_budget() {
+    fn unresponsive_shard_gets_exactly_the_retries_of_the_budget() {
         let start = Instant::now();
         let budget = RetryBudget::new(start);
         assert_eq!(withdraw_all(&budget, start), MAX_RETRY_BURST);

@@ -1,4 +1,4 @@
-//! A shard: this node's replica of one Raft group. The rest of the server proposes commands and
+//! A shard: this node's replica of one shard. The rest of the server proposes commands and
 //! reads state through it.
 //!
 //! | read | returns |
@@ -6,15 +6,15 @@
 //! | `read_local` | what this node has applied |
 //! | `read_bounded_stale` | a state with bounded staleness |
 //! | `read_linearizable` | everything that was acknowledged before the call |
-//! | `read_linearizable_with_time` | the same, with the current time of the group |
+//! | `read_linearizable_with_time` | the same, with the current time of the shard |
 //!
 //! Every node answers every request. For a linearizable read a follower requests the leader's
 //! commit index and waits until it has applied that entry; concurrent reads share one such request.
-//! A read writes nothing to the Raft log, so a read-only group can be read too.
+//! A read writes nothing to the Raft log, so a read-only shard can be read too.
 //!
 //! Commands have idempotency keys, so it is safe to retry them until they get a reply or time out.
 //!
-//! State machines have no clock. The *time of a group* is the timestamp that its leader wrote into
+//! State machines have no clock. The *time of a shard* is the timestamp that its leader wrote into
 //! the last applied log entry.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use std::time::Duration;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
 use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
-use tercet_replica::{Applied, Fsyncs, Group, ProposeError, View};
+use tercet_replica::{Applied, Fsyncs, ProposeError, RaftGroup, View};
 use tercet_telemetry::Proposal;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -55,10 +55,10 @@ impl TimeCommand for PacketsMachine {
     }
 }
 
-/// This node's replica of one Raft group.
+/// This node's replica of one shard.
 pub(crate) struct Shard<M: Machine> {
-    pub group: Group<M>,
-    /// Load shedding for this group.
+    pub raft: RaftGroup<M>,
+    /// Load shedding for this shard.
     pub downstream: Arc<Downstream>,
     /// Fsyncs of this node's log, for traces.
     fsyncs: Fsyncs,
@@ -71,20 +71,20 @@ pub(crate) struct Shard<M: Machine> {
     /// When the last successful request for the leader's commit index began. The local state
     /// includes everything that was acknowledged before that time.
     caught_up_at: parking_lot::Mutex<Option<Instant>>,
-    /// When this node last refreshed the group's time.
+    /// When this node last refreshed the shard's time.
     time_refreshed_at: Mutex<Option<Instant>>,
-    /// The group is stalled while this is its last applied index. See [`Self::unless_stalled`].
+    /// The shard is stalled while this is its last applied index. See [`Self::unless_stalled`].
     stalled_at: AtomicU64,
-    /// Has one permit, for the background work that tries a stalled group.
+    /// Has one permit, for the background work that tries a stalled shard.
     probe: Semaphore,
 }
 
 impl<M: TimeCommand> Shard<M> {
-    pub(crate) fn new(group: Group<M>, fsyncs: Fsyncs) -> Self {
+    pub(crate) fn new(raft: RaftGroup<M>, fsyncs: Fsyncs) -> Self {
         let downstream = Arc::new(Downstream::new(Instant::now()));
-        group.set_admission_controller(downstream.clone());
+        raft.set_admission_controller(downstream.clone());
         Self {
-            group,
+            raft,
             downstream,
             fsyncs,
             retry_budget: RetryBudget::new(Instant::now()),
@@ -97,18 +97,18 @@ impl<M: TimeCommand> Shard<M> {
         }
     }
 
-    /// A circuit breaker for background `work` that waits for this group. Workers serve all groups,
+    /// A circuit breaker for background `work` that waits for this shard. Workers serve all shards,
     /// and would otherwise all end up waiting for the one that is down.
     ///
-    /// The work is dropped if the group applies nothing for `STALLED_AFTER`. Until the group applies
+    /// The work is dropped if the shard applies nothing for `STALLED_AFTER`. Until the shard applies
     /// an entry again, one caller at a time may try it, and the others fail at once. The failure is
     /// `Unknown`, so the work must be safe to repeat.
     pub(crate) async fn unless_stalled<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let stalled = || Failure::Unknown(format!("group {} does not commit", self.group.id().0));
-        let (mut work, applied) = (Box::pin(work), self.group.applied_index());
+        let stalled = || Failure::Unknown(format!("shard {} does not commit", self.raft.id().0));
+        let (mut work, applied) = (Box::pin(work), self.raft.applied_index());
         loop {
             let index = *applied.borrow();
             let is_stalled = self.stalled_at.load(Ordering::Relaxed) == index;
@@ -145,7 +145,7 @@ impl<M: TimeCommand> Shard<M> {
         let began = std::time::Instant::now();
         let applied = self.propose_with_retries(level, command, timeout).await;
         let index = applied.as_ref().ok().map(|applied| applied.commit.index);
-        Proposal { group: self.group.id(), index, began, fsyncs: &self.fsyncs }.record();
+        Proposal { shard: self.raft.id(), index, began, fsyncs: &self.fsyncs }.record();
         applied
     }
 
@@ -161,7 +161,7 @@ impl<M: TimeCommand> Shard<M> {
             let time_left = deadline.saturating_duration_since(Instant::now());
             let metadata = self.downstream.request_metadata(level);
             let attempt_timeout = time_left.min(ATTEMPT_TIMEOUT);
-            let proposed = self.group.propose_with_priority(
+            let proposed = self.raft.propose_with_priority(
                 metadata,
                 RequestId::NONE,
                 command,
@@ -212,10 +212,10 @@ impl<M: TimeCommand> Shard<M> {
         self.read_linearizable(read).await
     }
 
-    /// Makes sure that this node has the current time of the group. A follower gets it only from
+    /// Makes sure that this node has the current time of the shard. A follower gets it only from
     /// log entries, and the last one may be hours old.
     pub(crate) async fn refresh_time(&self) {
-        if self.group.is_leader() {
+        if self.raft.is_leader() {
             return;
         }
         let mut refreshed = self.time_refreshed_at.lock().await;
@@ -225,10 +225,10 @@ impl<M: TimeCommand> Shard<M> {
         *refreshed = Some(Instant::now());
         let command = M::time_command();
         let proposed =
-            self.group.propose_via_leader(RequestId::NONE, &command, TIME_REFRESH_TIMEOUT).await;
+            self.raft.propose_via_leader(RequestId::NONE, &command, TIME_REFRESH_TIMEOUT).await;
         if let Err(error) = proposed {
-            // A group that accepts no commands keeps its old time, and the read uses that.
-            tracing::debug!(group = self.group.id().0, %error, "cannot refresh the time");
+            // A shard that accepts no commands keeps its old time, and the read uses that.
+            tracing::debug!(shard = self.raft.id().0, %error, "cannot refresh the time");
         }
     }
 
@@ -246,7 +246,7 @@ impl<M: TimeCommand> Shard<M> {
         self.read_local(read)
     }
 
-    /// Reads what this node has applied. Errors: `NotApplied` if the group has halted.
+    /// Reads what this node has applied. Errors: `NotApplied` if the shard has halted.
     pub(crate) fn read_local<T, E: Into<Failure>>(
         &self,
         read: impl Fn(&View<'_, M>) -> Result<T, E>,
@@ -256,7 +256,7 @@ impl<M: TimeCommand> Shard<M> {
 
     /// As [`Self::read_local`], for a read that cannot fail.
     pub(crate) fn read_machine<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, Failure> {
-        Ok(self.group.read_stale(read)?)
+        Ok(self.raft.read_stale(read)?)
     }
 
     /// Reads a snapshot of the local rows while later entries are applied. This blocks the thread.
@@ -265,7 +265,7 @@ impl<M: TimeCommand> Shard<M> {
         &self,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
     ) -> Result<T, Failure> {
-        Ok(self.group.scan(scan)?)
+        Ok(self.raft.scan(scan)?)
     }
 
     /// Waits until this node has applied everything that was acknowledged before this call. Errors:
@@ -278,7 +278,7 @@ impl<M: TimeCommand> Shard<M> {
             return Ok(());
         }
         let (last_covered_read, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());
-        self.group.read_via_leader(READ_TIMEOUT, |_| ()).await?;
+        self.raft.read_via_leader(READ_TIMEOUT, |_| ()).await?;
         *covered = last_covered_read;
         *self.caught_up_at.lock() = Some(began);
         Ok(())
@@ -287,7 +287,7 @@ impl<M: TimeCommand> Shard<M> {
     /// Waits until the outbox should be checked again, at most for `OUTBOX_POLL`. On the leader the
     /// wait ends as soon as an entry is applied, because that entry may have added records.
     pub(crate) async fn wait_for_outbox(&self, applied: &mut watch::Receiver<u64>) {
-        if self.group.is_active_leader() {
+        if self.raft.is_active_leader() {
             // The caller checks the outbox after a timeout too.
             let _ = timeout(OUTBOX_POLL, applied.changed()).await;
         } else {
@@ -308,7 +308,7 @@ impl<M: TimeCommand> Shard<M> {
 
     /// Waits until this node has applied the entry at `index`. Errors: `NotApplied`.
     pub(crate) async fn wait_applied(&self, index: u64) -> Result<(), Failure> {
-        let mut applied = self.group.applied_index();
+        let mut applied = self.raft.applied_index();
         match timeout(READ_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(behind_leader()),

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | every node | consumers of "credits" and "packet-paid"; audit |
 //! | leader of a ledger shard | outbox relay, journal publisher, search for orphaned payments |
-//! | leader of a packet group | sweep of claims and refunds, dropping of old packets |
+//! | leader of a packet shard | sweep of claims and refunds, dropping of old packets |
 //!
-//! A group that is down does not delay the work for the others, see
+//! A shard that is down does not delay the work for the others, see
 //! [`crate::shard::Shard::unless_stalled`].
 
 use std::fmt::Display;

@@ -100,7 +100,7 @@ async function createsAQueueWithTheKeyboardAlone() {
 async function sendsReceivesAndAcknowledges() {
   await createQueue({
     Name: "work",
-    Lease: "600",
+    "Visibility timeout": "600",
     "Dead-letter queue": "dead",
     "Receives before": "1",
     "Record message": true,
@@ -114,18 +114,18 @@ async function sendsReceivesAndAcknowledges() {
   await check("queue");
   const work = await tercet("queue", "describe", "work");
   assert.deepEqual(
-    [work.visible, work.leased, work.lease_s],
+    [work.visible, work.in_flight, work.visibility_timeout_s],
     [1, 0, 600],
     "the list leases nothing",
   );
   const messageLink = await page.getByRole("table").getByRole("link").getAttribute("href");
-  await press("Leased");
+  await press("In flight");
   await expectText("No messages.");
   await press("Receive");
   await submit("Receive");
   await dialog.getByText(body).waitFor();
   await check("receive");
-  assert.equal((await tercet("queue", "describe", "work")).leased, 1);
+  assert.equal((await tercet("queue", "describe", "work")).in_flight, 1);
   await submit("Acknowledge");
   await expectText("was acknowledged");
   await submit("Receive");

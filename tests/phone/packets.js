@@ -274,19 +274,19 @@ export async function waitForSuspendedCredit({ ben, chen, chat, app }) {
   const { stdout } = await app("ledger", "suspense", "list", "-o", "json").catch(
     (error) => error,
   );
-  const [{ group, number }] = JSON.parse(stdout);
-  await app("ledger", "suspense", "retry", String(group), String(number));
+  const [{ shard, number }] = JSON.parse(stdout);
+  await app("ledger", "suspense", "retry", String(shard), String(number));
   assert.equal(await ben.arrivedShare(), 1688);
   await ben.hasBalance(balance + 1688);
 }
 
-/** The node that leads the first ledger group, if any. */
+/** The node that leads the first ledger shard, if any. */
 async function ledgerLeader(tercet) {
   // An unhealthy cluster has another exit code, and the same output.
   const { stdout } = await tercet("cluster", "status", "-o", "json").catch((error) => error);
-  const leads = ({ group, role }) => group === 1 && role === "leader";
+  const leads = ({ shard, role }) => shard === 1 && role === "leader";
   const { nodes } = JSON.parse(stdout);
-  return nodes.find(({ node, groups }) => node.startsWith("a") && groups?.some(leads))?.node;
+  return nodes.find(({ node, shards }) => node.startsWith("a") && shards?.some(leads))?.node;
 }
 
 /** The leader hangs while packets are opened. A credit can be faster than the page, so it repeats. */

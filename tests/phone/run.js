@@ -20,7 +20,7 @@ import { Phone, SCREEN, TIMEOUT_MS } from "./phone.js";
 const [binary, folder] = process.argv.slice(2);
 const appBinary = join(dirname(binary), "redpacket-app");
 const pictures = process.env.TERCET_PICTURES;
-// The second node leads the first ledger group. The phones use the first, which is never stopped.
+// The second node leads the first ledger shard. The phones use the first, which is never stopped.
 const [home] = JSON.parse(readFileSync(join(folder, "cluster.json"), "utf8")).app;
 
 /** Each step builds on the ones before it, and adds to `world` what later ones need. */

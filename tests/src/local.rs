@@ -138,14 +138,14 @@ impl LocalCluster {
         serde_json::from_slice(&file).expect("parse cluster.json")
     }
 
-    /// Kills the leader of the first queue group. Returns the node's name once its process has
+    /// Kills the leader of the first queue shard. Returns the node's name once its process has
     /// exited.
     #[must_use]
     pub fn kill_leader(&self) -> String {
         self.kill("leader", "queue")
     }
 
-    /// Kills the leader of the first ledger group. Returns the node's name once its process has
+    /// Kills the leader of the first ledger shard. Returns the node's name once its process has
     /// exited.
     #[must_use]
     pub fn kill_ledger_leader(&self) -> String {

@@ -18,8 +18,8 @@ use rand::{Rng as _, SeedableRng as _};
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
 use tercet_machine::{
-    Command, Destination, EntryView, EntryWriter, FeatureLevel, GroupId, Host, Layout as _,
-    LogIndex, Machine, MemoryStore, OutboxStream, RequestId, SystemCommand, TimestampMs,
+    Command, Destination, EntryView, EntryWriter, FeatureLevel, Host, Layout as _, LogIndex,
+    Machine, MemoryStore, OutboxStream, RequestId, ShardId, SystemCommand, TimestampMs,
 };
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
 
@@ -125,7 +125,7 @@ fn random_entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes
                 owner: rng.random_range(0..2),
             }),
             1 => Command::System(SystemCommand::Deliver {
-                source: GroupId(rng.random_range(0..4)),
+                source: ShardId(rng.random_range(0..4)),
                 stream: OutboxStream(rng.random_range(0..2)),
                 incarnation: rng.random_range(0..2),
                 first: rng.random_range(0..5),
@@ -133,7 +133,7 @@ fn random_entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes
             }),
             2 => {
                 let target = Destination {
-                    group: GroupId(rng.random_range(0..4)),
+                    shard: ShardId(rng.random_range(0..4)),
                     stream: OutboxStream(rng.random_range(0..2)),
                 };
                 Command::System(SystemCommand::Acknowledge { target, upto: rng.random() })
@@ -163,7 +163,7 @@ fn run_history<M: Machine>(
     rng: &mut StdRng,
     counts: &mut Counts,
 ) {
-    let group = GroupId(1);
+    let shard = ShardId(1);
     // The two levels differ once there is a level 2.
     let mut store = MemoryStore::with_feature_level(if rng.random() {
         FeatureLevel::LATEST
@@ -171,7 +171,7 @@ fn run_history<M: Machine>(
         FeatureLevel::FIRST
     });
     let mut host =
-        Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("load an empty store");
+        Host::<M>::load(shard, &store, FeatureLevel::LATEST).expect("load an empty store");
     let mut now = TimestampMs(1_700_000_000_000);
     for index in 1..=entry_count {
         now = now.plus(rng.random_range(0..HOUR_MS));
@@ -192,10 +192,10 @@ fn run_history<M: Machine>(
             counts.applied += 1;
             store.commit(&outcome.rows);
         }
-        // An entry that cannot be decoded must halt the group, which then stops applying entries.
+        // An entry that cannot be decoded must halt the shard, which then stops applying entries.
         assert!(outcome.halted.is_some() || EntryView::decode(entry).is_ok());
     }
-    drop(Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("load the written rows"));
+    drop(Host::<M>::load(shard, &store, FeatureLevel::LATEST).expect("load the written rows"));
     for _ in 0..20 {
         let mut rows: std::collections::BTreeMap<_, _> =
             store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -208,7 +208,7 @@ fn run_history<M: Machine>(
         let mut damaged = MemoryStore::default();
         damaged.replace(rows, std::collections::BTreeMap::new());
         // Both results are fine, because a mutated row may still be valid.
-        drop(Host::<M>::load(group, &damaged, FeatureLevel::LATEST));
+        drop(Host::<M>::load(shard, &damaged, FeatureLevel::LATEST));
     }
 }
 

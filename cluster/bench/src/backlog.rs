@@ -1,5 +1,5 @@
 //! `tercet-bench backlog`: what a very deep queue costs, and what it does to a second queue in the
-//! same Raft group.
+//! same shard.
 //!
 //! ```text
 //!  backlog:       (empty) ─> fill ─> back up ─> copy to a new node ─> restart ─> drain
@@ -34,7 +34,7 @@ use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::limits::FIRST_GROUP;
+use crate::limits::FIRST_SHARD;
 use crate::queue_benchmark::connect;
 use crate::soak::Goal;
 use crate::temporary_cluster::{NodeUsage, TemporaryCluster, allocated_bytes};
@@ -54,7 +54,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
 ///
-/// A second queue in the same group keeps working meanwhile. The cluster is made for this. Exits
+/// A second queue in the same shard keeps working meanwhile. The cluster is made for this. Exits
 /// with 0 only if every message of both queues comes out once, and no node needs too much memory.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -134,8 +134,8 @@ struct BacklogRun<'a> {
 impl BacklogBenchmark {
     /// Prints the phases and the goals. Returns whether all goals are met.
     pub(crate) async fn run(self) -> Result<bool, Error> {
-        let (queue_groups, flags) = (Some(1), self.flags.clone());
-        let options = LocalClusterOptions { queue_groups, flags, ..LocalClusterOptions::default() };
+        let (queue_shards, flags) = (Some(1), self.flags.clone());
+        let options = LocalClusterOptions { queue_shards, flags, ..LocalClusterOptions::default() };
         let cluster = TemporaryCluster { parent: self.dir.clone(), options, volume_mib: None };
         let measure = async |directory: &ClusterDir| self.measure(directory).await;
         Box::pin(cluster.run(measure, |is_ok| *is_ok)).await
@@ -211,7 +211,7 @@ impl BacklogBenchmark {
         // The messages are read from the copy.
         operate(
             directory,
-            &["group", "transfer-leader", &FIRST_GROUP.to_string(), "--to", &new_node],
+            &["shard", "transfer-leader", &FIRST_SHARD.to_string(), "--to", &new_node],
         )
         .await?;
         let is_drained =

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  start the cluster ─> users send and open packets ──────> check every account ─> report
-//!                       faults: kill, pause a ledger group, kill
+//!                       faults: kill, pause a ledger shard, kill
 //! ```
 //!
 //! Invariant: no process and no directory is left behind, except with `--keep`.
@@ -58,7 +58,7 @@ pub(crate) struct Demo {
 struct DemoReport {
     seed: u64,
     payments: PaymentResults,
-    /// How long the paused ledger group accepted no writes.
+    /// How long the paused ledger shard accepted no writes.
     paused: Duration,
     /// The results of killing a queue server and a ledger server, in this order.
     kills: [FaultResult; 2],

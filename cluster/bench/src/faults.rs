@@ -1,7 +1,7 @@
 //! Injects faults into a local cluster: kills and restarts a leader, or pauses the writes of a
-//! ledger group.
+//! ledger shard.
 //!
-//! While a leader is killed, test writes to its Raft group measure how long the group is
+//! While a leader is killed, test writes to its shard measure how long the shard is
 //! unavailable.
 
 use std::str::FromStr;
@@ -21,35 +21,35 @@ use tercet_proto::admin::v1::backups_client::BackupsClient;
 use tercet_proto::admin::v1::{PauseWritesRequest, ResumeWritesRequest};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL};
+use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, SHARDS};
 use crate::packet_client::{Id, bytes};
 
 /// A killed server is restarted after this.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
-/// How long a ledger group accepts no writes.
+/// How long a ledger shard accepts no writes.
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
-/// The last ledger group is paused, so that this fault hits another group than `KillLedger`.
-const PAUSED_GROUP: u32 = GROUPS;
+/// The last ledger shard is paused, so that this fault hits another shard than `KillLedger`.
+const PAUSED_SHARD: u32 = SHARDS;
 /// Pause between two test writes.
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
-/// The name of a queue, or the id of an account, determines its group. At most this many names or
-/// ids are tried to find one in the first group.
+/// The name of a queue, or the id of an account, determines its shard. At most this many names or
+/// ids are tried to find one in the first shard.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
-/// Attempts to pause a ledger group. An attempt fails if the group's leader changes.
+/// Attempts to pause a ledger shard. An attempt fails if the shard's leader changes.
 const MAX_PAUSE_ATTEMPTS: u32 = 5;
-/// A paused group resumes automatically this long after the planned end of the pause.
+/// A paused shard resumes automatically this long after the planned end of the pause.
 const RESUME_MARGIN: Duration = Duration::from_secs(3);
 
 /// A fault of a local cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LocalFault {
-    /// The leader of the first queue group is killed and restarted.
+    /// The leader of the first queue shard is killed and restarted.
     KillQueue,
-    /// The leader of the first ledger group is killed and restarted.
+    /// The leader of the first ledger shard is killed and restarted.
     KillLedger,
-    /// The last ledger group accepts no writes, as during a backup.
+    /// The last ledger shard accepts no writes, as during a backup.
     PauseLedger,
 }
 
@@ -81,13 +81,13 @@ impl FromStr for LocalFault {
 pub(crate) struct FaultResult {
     /// The server that was killed, if one was.
     pub(crate) node: Option<String>,
-    /// The longest time in which no write to the group succeeded.
+    /// The longest time in which no write to the shard succeeded.
     pub(crate) outage: Duration,
 }
 
 /// Injects a fault. Returns when the cluster works again.
 ///
-/// Fails if the group has no leader, or a killed server does not start again.
+/// Fails if the shard has no leader, or a killed server does not start again.
 pub(crate) async fn inject(
     fault: LocalFault,
     directory: &ClusterDir,
@@ -114,7 +114,7 @@ pub(crate) async fn inject(
             Ok(FaultResult { node: Some(node), outage })
         }
         LocalFault::PauseLedger => {
-            let outage = pause_ledger_group(cluster).await?;
+            let outage = pause_ledger_shard(cluster).await?;
             Ok(FaultResult { node: None, outage })
         }
     }
@@ -130,8 +130,8 @@ async fn kill_and_restart(directory: &ClusterDir, node: &str) -> Result<(), Erro
     local::start_killed(directory, node).await.map(drop)
 }
 
-/// Pauses the writes of a ledger group, as a backup does. Returns the length of the pause.
-async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
+/// Pauses the writes of a ledger shard, as a backup does. Returns the length of the pause.
+async fn pause_ledger_shard(cluster: &ClusterFile) -> Result<Duration, Error> {
     for _ in 1..MAX_PAUSE_ATTEMPTS {
         match pause_once(cluster).await {
             Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_INTERVAL * 20).await,
@@ -142,21 +142,21 @@ async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
 }
 
 async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
-    let (group, length) = (PAUSED_GROUP, WRITE_PAUSE_LENGTH);
-    let leader = admin::leader_of(&admin::fetch_statuses(cluster.of(NodeKind::App)).await, group)
-        .ok_or(Error::NoLeader { group: "the ledger group to be paused" })?;
+    let (shard, length) = (PAUSED_SHARD, WRITE_PAUSE_LENGTH);
+    let leader = admin::leader_of(&admin::fetch_statuses(cluster.of(NodeKind::App)).await, shard)
+        .ok_or(Error::NoLeader { shard: "the ledger shard to be paused" })?;
     let (_, leader) = cluster.find(&leader)?;
     let mut client = BackupsClient::new(connection::connected(&leader.grpc).await?);
     let timeout_ms = u64::try_from((length + RESUME_MARGIN).as_millis()).unwrap_or(u64::MAX);
-    let paused = client.pause_writes(PauseWritesRequest { group, timeout_ms }).await;
-    let paused = paused.map_err(|status| Error::call("pause a ledger group")(status.message()))?;
+    let paused = client.pause_writes(PauseWritesRequest { shard, timeout_ms }).await;
+    let paused = paused.map_err(|status| Error::call("pause a ledger shard")(status.message()))?;
     let start = Instant::now();
     sleep(length).await;
-    let resumed = client.resume_writes(ResumeWritesRequest { group }).await;
+    let resumed = client.resume_writes(ResumeWritesRequest { shard }).await;
     let resumed =
-        resumed.map_err(|status| Error::call("resume a ledger group")(status.message()))?;
+        resumed.map_err(|status| Error::call("resume a ledger shard")(status.message()))?;
     if resumed.into_inner().index != paused.into_inner().index {
-        return Err(Error::call("pause a ledger group")("it accepted writes during the pause"));
+        return Err(Error::call("pause a ledger shard")("it accepted writes during the pause"));
     }
     Ok(start.elapsed())
 }
@@ -181,7 +181,7 @@ pub(crate) async fn longest_outage<T>(
     }
 }
 
-/// A queue of the first group, for test writes.
+/// A queue of the first shard, for test writes.
 struct TestQueue {
     client: Client,
     name: String,
@@ -194,12 +194,12 @@ impl TestQueue {
         for number in 0..MAX_PLACEMENT_ATTEMPTS {
             let name = format!("demo-{number}");
             let created = client.create_queue(&name, QueueAttributes::default()).await;
-            if created.map_err(Error::call("create queue"))?.group == FIRST_GROUP {
+            if created.map_err(Error::call("create queue"))?.shard == FIRST_SHARD {
                 return Ok(Self { client, name });
             }
             client.delete_queue(&name).await.map_err(Error::call("delete queue"))?;
         }
-        Err(Error::Other(format!("no queue was placed in group {FIRST_GROUP}")))
+        Err(Error::Other(format!("no queue was placed in shard {FIRST_SHARD}")))
     }
 
     async fn write(&self) -> bool {
@@ -212,14 +212,14 @@ impl TestQueue {
     }
 }
 
-/// An account of the first ledger group, for test writes.
+/// An account of the first ledger shard, for test writes.
 pub(crate) struct TestAccount {
     endpoints: Endpoints,
     account: Id,
 }
 
 impl TestAccount {
-    /// Opens accounts until one is placed in the first group. Fails if none is.
+    /// Opens accounts until one is placed in the first shard. Fails if none is.
     pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
         let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
         for _ in 0..MAX_PLACEMENT_ATTEMPTS {
@@ -229,11 +229,11 @@ impl TestAccount {
                 let request = OpenAccountRequest { account: bytes(account), kind, currency: 0 };
                 LedgerClient::new(channel).open_account(request).await
             });
-            if opened.await.map_err(Error::call("open account"))?.group == FIRST_GROUP {
+            if opened.await.map_err(Error::call("open account"))?.shard == FIRST_SHARD {
                 return Ok(Self { endpoints, account });
             }
         }
-        Err(Error::Other(format!("no account was placed in group {FIRST_GROUP}")))
+        Err(Error::Other(format!("no account was placed in shard {FIRST_SHARD}")))
     }
 
     /// Credits one fen. Returns whether that succeeded.

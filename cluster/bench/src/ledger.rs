@@ -1,4 +1,4 @@
-//! `tercet-bench ledger`: transfers between accounts of one group, or from one group to another.
+//! `tercet-bench ledger`: transfers between accounts of one shard, or from one shard to another.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,21 +22,21 @@ use tercet_cli::output;
 use tercet_proto::admin::v1::OutboxStatusRequest;
 use tokio::time::sleep;
 
-use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, POLL_INTERVAL};
+use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL};
 use crate::settings::LoadSettings;
 
 /// The maximum number of accounts that are opened concurrently.
 const CONCURRENT_OPENS: usize = 1_024;
-/// An account's id determines its group. At most this many random ids are tried per account.
+/// An account's id determines its shard. At most this many random ids are tried per account.
 const IDS_PER_ACCOUNT: usize = 64;
-/// The group of the payees if `--across` is given.
-const SECOND_GROUP: u32 = FIRST_GROUP + 1;
+/// The shard of the payees if `--across` is given.
+const SECOND_SHARD: u32 = FIRST_SHARD + 1;
 /// Opening balance of an account that pays.
 const FUND_FEN: i64 = 1_000_000_000_000;
 /// `--transfers` is divided into this many phases, to show how the cost changes as the ledger
 /// grows.
 const GROWTH_PHASES: u64 = 20;
-/// How long a phase waits for its transfers to arrive in the other group.
+/// How long a phase waits for its transfers to arrive in the other shard.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Transfer money between accounts, then to a single account.
@@ -45,15 +45,15 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench ledger --batch 500 -o json
-  tercet-bench ledger --across                             from one group to another
+  tercet-bench ledger --across                             from one shard to another
   tercet-bench ledger --batch 8000 --transfers 10000000    cost of a large ledger")]
 pub(crate) struct LedgerBenchmark {
     #[command(flatten)]
     load: LoadSettings,
-    /// Accounts in each group that takes part.
+    /// Accounts in each shard that takes part.
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(4..=10_000_000))]
     accounts: u32,
-    /// Pay accounts of another group. A phase ends when all payments have arrived.
+    /// Pay accounts of another shard. A phase ends when all payments have arrived.
     #[arg(long)]
     across: bool,
     /// Make one call per transfer instead of batching concurrent transfers.
@@ -91,7 +91,7 @@ impl LedgerBenchmark {
     pub(crate) async fn run(self) -> Result<bool, Error> {
         let cluster = ClusterDir::open(&self.load.dir)?.cluster()?;
         let statuses = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
-        let leader = admin::leader_of(&statuses, FIRST_GROUP);
+        let leader = admin::leader_of(&statuses, FIRST_SHARD);
         let leader_index = cluster.app.iter().position(|node| Some(&node.node) == leader.as_ref());
         let connect = |_| {
             app_endpoints(cluster.addresses(NodeKind::App), leader_index.unwrap_or_default())
@@ -178,24 +178,24 @@ impl LedgerBenchmark {
     async fn open_accounts(&self, endpoints: &Endpoints) -> Result<BenchmarkAccounts, CallError> {
         let count = usize::try_from(self.accounts).unwrap_or(usize::MAX);
         let open = |account: Id| async move {
-            let group = open_account(endpoints, account).await?;
-            if group == FIRST_GROUP {
+            let shard = open_account(endpoints, account).await?;
+            if shard == FIRST_SHARD {
                 fund(endpoints, account).await?;
             }
-            Ok::<_, CallError>((group, account))
+            Ok::<_, CallError>((shard, account))
         };
         let ids = (0..IDS_PER_ACCOUNT.saturating_mul(count)).map(|_| rand::random::<Id>());
-        // With two groups, about half of the random ids fall into the wanted group.
+        // With two shards, about half of the random ids fall into the wanted shard.
         let concurrency = CONCURRENT_OPENS.min(count.saturating_mul(2));
         let mut opened = futures::stream::iter(ids.map(open)).buffer_unordered(concurrency);
         let (mut payers, mut payees) = (Vec::new(), Vec::new());
         while payers.len() < count || (self.across && payees.len() < count) {
             match opened.try_next().await? {
-                Some((FIRST_GROUP, account)) => payers.push(account),
-                Some((SECOND_GROUP, account)) => payees.push(account),
+                Some((FIRST_SHARD, account)) => payers.push(account),
+                Some((SECOND_SHARD, account)) => payees.push(account),
                 Some(_) => {}
                 None => {
-                    let reason = "too few accounts were placed in a group".to_owned();
+                    let reason = "too few accounts were placed in a shard".to_owned();
                     return Err(CallError::Unknown { reason });
                 }
             }
@@ -211,17 +211,17 @@ impl LedgerBenchmark {
     }
 }
 
-/// Waits until no payment is on its way to another group.
+/// Waits until no payment is on its way to another shard.
 async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
     let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     while Instant::now() < deadline {
         let statuses = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
-        // The leader of the paying group has the newest state of its outbox.
-        let leader = admin::leader_of(&statuses, FIRST_GROUP);
+        // The leader of the paying shard has the newest state of its outbox.
+        let leader = admin::leader_of(&statuses, FIRST_SHARD);
         if let Some(node) = cluster.app.iter().find(|node| Some(&node.node) == leader.as_ref()) {
             let status = admin::client(&node.grpc)?.outbox_status(OutboxStatusRequest {}).await;
             let status = status.map_err(|status| {
-                Error::call::<&str>("payments between groups")(status.message())
+                Error::call::<&str>("payments between shards")(status.message())
             })?;
             if status.into_inner().pairs.iter().all(|pair| pair.waiting == 0) {
                 return Ok(());
@@ -229,10 +229,10 @@ async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Error::Other("payments between groups did not arrive in time".to_owned()))
+    Err(Error::Other("payments between shards did not arrive in time".to_owned()))
 }
 
-/// Opens an account. Returns its group.
+/// Opens an account. Returns its shard.
 async fn open_account(endpoints: &Endpoints, account: Id) -> Result<u32, CallError> {
     let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
         let request = OpenAccountRequest {
@@ -242,7 +242,7 @@ async fn open_account(endpoints: &Endpoints, account: Id) -> Result<u32, CallErr
         };
         LedgerClient::new(channel).open_account(request).await
     });
-    Ok(opened.await?.group)
+    Ok(opened.await?.shard)
 }
 
 async fn fund(endpoints: &Endpoints, account: Id) -> Result<(), CallError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use tercet_cli::limits::{
-    CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL, READY_TIMEOUT,
+    CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, READY_TIMEOUT, SHARDS,
 };
 
 /// How long a check waits for all payments to arrive after the load. It is long because of one

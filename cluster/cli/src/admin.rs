@@ -1,5 +1,5 @@
 //! Reads the status of all nodes concurrently, through their `Admin` service. Most commands start
-//! from the resulting [`NodeView`]s, for example to find the leader of a Raft group.
+//! from the resulting [`NodeView`]s, for example to find the leader of a shard.
 
 use std::collections::BTreeSet;
 
@@ -63,22 +63,22 @@ pub(crate) fn responding(views: &[NodeView]) -> impl Iterator<Item = (&str, &Sta
     views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
 }
 
-/// Every group that a responding node reports, even if all nodes of the group are down.
-pub(crate) fn known_groups(views: &[NodeView]) -> BTreeSet<u32> {
-    health::known_groups(responding(views).map(|(_, status)| status))
+/// Every shard that a responding node reports, even if all nodes of the shard are down.
+pub(crate) fn known_shards(views: &[NodeView]) -> BTreeSet<u32> {
+    health::known_shards(responding(views).map(|(_, status)| status))
 }
 
-/// The nodes that hold each queue group.
+/// The nodes that hold each queue shard.
 pub(crate) fn placement(views: &[NodeView]) -> Placement {
     let states: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
     Placement::from_nodes(&states)
 }
 
-/// The name of the node that leads a group, if that node responded.
-pub fn leader_of(views: &[NodeView], group: u32) -> Option<String> {
+/// The name of the node that leads a shard, if that node responded.
+pub fn leader_of(views: &[NodeView], shard: u32) -> Option<String> {
     let replicas = responding(views)
-        .flat_map(|(node, status)| status.groups.iter().map(move |replica| (node, replica)));
-    let leader = health::leader(replicas.filter(|(_, replica)| replica.group == group));
+        .flat_map(|(node, status)| status.shards.iter().map(move |replica| (node, replica)));
+    let leader = health::leader(replicas.filter(|(_, replica)| replica.shard == shard));
     leader.map(|(node, _)| node.to_owned())
 }
 

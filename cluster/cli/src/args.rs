@@ -12,7 +12,7 @@ use crate::context::{self, ContextCommand};
 use crate::dev::{self, DevCommand};
 use crate::error::Error;
 use crate::key::{self, KeyCommand};
-use crate::node::{self, GroupCommand, NodeCommand};
+use crate::node::{self, NodeCommand, ShardCommand};
 use crate::queue::{self, QueueCommand};
 use crate::recover::{self, RecoverCommand};
 use crate::status;
@@ -68,9 +68,9 @@ pub(crate) enum TercetCommand {
     /// Nodes: add, remove, replace, drain.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Raft groups and their leaders.
+    /// shards and their leaders.
     #[command(subcommand)]
-    Group(GroupCommand),
+    Shard(ShardCommand),
     /// Key pairs of programs, and their permissions.
     #[command(subcommand)]
     Key(KeyCommand),
@@ -124,7 +124,7 @@ pub(crate) enum MessageCommand {
 /// Commands of `tercet cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the health, the nodes, the groups and the queues. Exits with 1 if the cluster is not
+    /// Show the health, the nodes, the shards and the queues. Exits with 1 if the cluster is not
     /// healthy.
     #[command(after_help = "Examples:
   tercet cluster status --server 10.0.0.1:7101 --watch
@@ -167,7 +167,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         }
         TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
-        TercetCommand::Group(command) => Box::pin(node::run_group(options, command)).await,
+        TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
         TercetCommand::Key(command) => key::run(options, command).await,
         TercetCommand::Cert(command) => cert::run(options, command).await,
         TercetCommand::Backup(command) => Box::pin(backup::run(options, command)).await,

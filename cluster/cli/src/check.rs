@@ -1,11 +1,11 @@
-//! `tercet check replicas`: checks that the replicas of each Raft group of the queue server are
+//! `tercet check replicas`: checks that the replicas of each shard of the queue server are
 //! equal, while the cluster is in use. Each replica hashes all its rows at the same log index.
 
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use tercet_admin::backup::to_hex;
-use tercet_admin::replica_check::{self, GroupHashes};
+use tercet_admin::replica_check::{self, ShardHashes};
 
 use crate::admin;
 use crate::cluster_dir::NodeKind;
@@ -17,7 +17,7 @@ use crate::target::CommonOptions;
 /// Commands of `tercet check`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
-    /// Compare the replicas of all queue groups. Exits with 1 if some differ, with 3 if not all
+    /// Compare the replicas of all queue shards. Exits with 1 if some differ, with 3 if not all
     /// could be compared.
     #[command(after_help = "Example: tercet check replicas")]
     Replicas,
@@ -28,33 +28,33 @@ pub(crate) async fn run(options: &CommonOptions, command: CheckCommand) -> Resul
     let CheckCommand::Replicas = command;
     let cluster = options.cluster.nodes().await?;
     let nodes = admin::connections(cluster.of(NodeKind::Queue))?;
-    let hashes_by_group =
+    let hashes_by_shard =
         replica_check::compare(&nodes, VERIFY_TIMEOUT).await.map_err(Error::Other)?;
     let records: Vec<Record> =
-        hashes_by_group.iter().map(|(group, hashes)| record(*group, hashes)).collect();
+        hashes_by_shard.iter().map(|(shard, hashes)| record(*shard, hashes)).collect();
     options.output.list(&records);
-    are_all_equal(&hashes_by_group)
+    are_all_equal(&hashes_by_shard)
 }
 
 /// Whether all replicas are equal. If no difference was found but some replicas could not be
 /// compared, the answer is unknown and the result is an error.
-fn are_all_equal(hashes_by_group: &BTreeMap<u32, GroupHashes>) -> Result<bool, Error> {
-    if hashes_by_group.values().any(|replicas| replicas.difference().is_some()) {
+fn are_all_equal(hashes_by_shard: &BTreeMap<u32, ShardHashes>) -> Result<bool, Error> {
+    if hashes_by_shard.values().any(|replicas| replicas.difference().is_some()) {
         return Ok(false);
     }
-    let missing = |(group, replicas): (&u32, &GroupHashes)| Some((*group, replicas.missing()?));
-    match hashes_by_group.iter().find_map(missing) {
-        Some((group, missing)) => {
-            Err(Error::Other(format!("group {group} not compared: {missing}")))
+    let missing = |(shard, replicas): (&u32, &ShardHashes)| Some((*shard, replicas.missing()?));
+    match hashes_by_shard.iter().find_map(missing) {
+        Some((shard, missing)) => {
+            Err(Error::Other(format!("shard {shard} not compared: {missing}")))
         }
-        None if hashes_by_group.is_empty() => {
-            Err(Error::Other("the nodes hold no group".to_owned()))
+        None if hashes_by_shard.is_empty() => {
+            Err(Error::Other("the nodes hold no shard".to_owned()))
         }
         None => Ok(true),
     }
 }
 
-fn record(group: u32, replicas: &GroupHashes) -> Record {
+fn record(shard: u32, replicas: &ShardHashes) -> Record {
     let result = match (replicas.difference(), replicas.missing()) {
         (Some((first, other)), _) => format!("DIFFERENT: nodes {first} and {other}"),
         (None, Some(missing)) => format!("not compared: {missing}"),
@@ -62,7 +62,7 @@ fn record(group: u32, replicas: &GroupHashes) -> Record {
     };
     let hashes = replicas.hashes().map(|(node, hash)| format!("{node}: {}", to_hex(hash)));
     Record::default()
-        .with("group", group)
+        .with("shard", shard)
         .with("replicas", replicas.replicas.len())
         .with("result", result)
         .with("index", replicas.index)
@@ -85,14 +85,14 @@ mod tests {
                 hash => ReplicaHash::Hash(vec![*hash; 32].into()),
             };
             let names = (1..).map(|node: u32| node.to_string());
-            GroupHashes { index: 5, replicas: names.zip(hashes.iter().map(answer)).collect() }
+            ShardHashes { index: 5, replicas: names.zip(hashes.iter().map(answer)).collect() }
         };
-        let check = |groups: &[&[u8]], expected: Option<bool>, text: &str| {
-            let hashes_by_group: BTreeMap<u32, GroupHashes> =
-                (1..).zip(groups.iter().map(|hashes| replicas(hashes))).collect();
-            assert_eq!(are_all_equal(&hashes_by_group).ok(), expected, "{groups:?}");
+        let check = |shards: &[&[u8]], expected: Option<bool>, text: &str| {
+            let hashes_by_shard: BTreeMap<u32, ShardHashes> =
+                (1..).zip(shards.iter().map(|hashes| replicas(hashes))).collect();
+            assert_eq!(are_all_equal(&hashes_by_shard).ok(), expected, "{shards:?}");
             let first =
-                hashes_by_group.first_key_value().map(|(group, hashes)| record(*group, hashes));
+                hashes_by_shard.first_key_value().map(|(shard, hashes)| record(*shard, hashes));
             let result = first.as_ref().map(|record| record.text("result")).unwrap_or_default();
             assert!(result.contains(text), "{result}");
         };

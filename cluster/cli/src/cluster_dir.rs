@@ -64,9 +64,9 @@ pub struct ClusterFile {
     /// App nodes.
     #[serde(default)]
     pub app: Vec<NodeEntry>,
-    /// Number of queue groups, if it is not the default.
+    /// Number of queue shards, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub queue_groups: Option<u32>,
+    pub queue_shards: Option<u32>,
     /// Further arguments of each queue node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queue_flags: Vec<String>,

@@ -35,7 +35,7 @@ pub(crate) enum DevCommand {
   tercet dev kill leader
   tercet dev kill 2 --signal STOP")]
     Kill {
-        /// Name of a node, or `leader` or `ledger-leader` for the leader of the first group of
+        /// Name of a node, or `leader` or `ledger-leader` for the leader of the first shard of
         /// queues or accounts.
         target: NodeSelector,
         /// Name or number of the signal.

@@ -55,11 +55,11 @@ pub enum Error {
         /// Its process.
         pid: u32,
     },
-    /// The group has no leader.
-    #[error("{group} has no leader")]
+    /// The shard has no leader.
+    #[error("{shard} has no leader")]
     NoLeader {
-        /// The group.
-        group: &'static str,
+        /// The shard.
+        shard: &'static str,
     },
     /// A node did not become ready.
     #[error("node {node} {what}; the end of its log:\n{tail}")]

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  args ──> queue, topic                     queues, topics, subscriptions, messages
-//!      ├──> status, top, node                health, nodes, groups
+//!      ├──> status, top, node                health, nodes, shards
 //!      ├──> backup, recover, check           operation
 //!      ├──> key, cert                        access
 //!      └──> dev                              test server, local clusters (local, cluster_dir)

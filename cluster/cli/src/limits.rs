@@ -7,11 +7,11 @@ use std::time::Duration;
 pub const MAX_NODES: u64 = 7;
 /// Default number of queue nodes, and of app nodes.
 pub const DEFAULT_NODES: u64 = 3;
-/// The number of Raft groups that a local cluster has for queues, and likewise for accounts and for
+/// The number of shards that a local cluster has for queues, and likewise for accounts and for
 /// red packets.
-pub const GROUPS: u32 = 2;
-/// The number of the first Raft group for queues, and of the first for accounts.
-pub const FIRST_GROUP: u32 = 1;
+pub const SHARDS: u32 = 2;
+/// The number of the first shard for queues, and of the first for accounts.
+pub const FIRST_SHARD: u32 = 1;
 
 /// gRPC port of `tercet dev`.
 pub(crate) const DEV_GRPC_PORT: u16 = 7101;
@@ -40,11 +40,11 @@ pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum time until an app node has stored its degradation settings.
 pub const DEGRADE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time of one attempt to change the members of a group.
+/// Maximum time of one attempt to change the members of a shard.
 pub(crate) const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
-/// Maximum time to change the members of a group, including all attempts.
+/// Maximum time to change the members of a shard, including all attempts.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time until a new member has copied a group.
+/// Maximum time until a new member has copied a shard.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Time between two pages of `cluster status --watch`.

@@ -1,12 +1,12 @@
-//! `tercet recover`: disaster recovery. After a majority of the nodes is lost for good, no Raft
-//! group can elect a leader. This command turns one surviving node into a cluster of its own.
+//! `tercet recover`: disaster recovery. After a majority of the nodes is lost for good, no
+//! shard can elect a leader. This command turns one surviving node into a cluster of its own.
 //!
 //! ```text
 //!  recover run       runs the server's own `recover` on the data of the stopped node
 //!  recover unlock    the restarted payment server is read-only until this audit passes
 //! ```
 //!
-//! The surviving node needs a replica of every group. In a large cluster there may be no such node.
+//! The surviving node needs a replica of every shard. In a large cluster there may be no such node.
 //! Then the recovery is refused, and the cluster must be restored from a backup.
 
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use crate::local;
 use crate::output::{Confirmation, Output, Record, note};
 use crate::target::CommonOptions;
 
-/// The subdirectory of group 0. Only the data directory of a queue node has it.
-const GROUP_0_SUBDIRECTORY: &str = "group-0";
+/// The subdirectory of shard 0. Only the data directory of a queue node has it.
+const SHARD_0_SUBDIRECTORY: &str = "shard-0";
 
 /// Commands of `tercet recover`.
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,7 @@ pub(crate) enum RecoverCommand {
 pub(crate) async fn run(options: &CommonOptions, command: RecoverCommand) -> Result<bool, Error> {
     match command {
         RecoverCommand::Run { data: Some(data), confirmation, .. } => {
-            let kind = if data.join(GROUP_0_SUBDIRECTORY).exists() {
+            let kind = if data.join(SHARD_0_SUBDIRECTORY).exists() {
                 NodeKind::Queue
             } else {
                 NodeKind::App

@@ -1,5 +1,5 @@
 //! State of a cluster at one moment, from the statuses of all its nodes. `tercet cluster status`,
-//! `health` and `top`, `node list` and `group list` print parts of it.
+//! `health` and `top`, `node list` and `shard list` print parts of it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tercet_admin::health::{HealthReport, disk_problem};
-use tercet_admin::placement::{GroupMembers, Placement};
+use tercet_admin::placement::{Placement, ShardMembers};
 use tercet_proto::admin::v1::{
-    GroupKind, GroupStatus, QueueOverview, QueuesRequest, Role, StatusReply,
+    QueueOverview, QueuesRequest, Role, ShardKind, ShardStatus, StatusReply,
 };
 use tercet_proto::partitions::sum_partitions;
 use tokio::time::{Instant, timeout};
@@ -91,12 +91,12 @@ impl ClusterView {
         let committed = self.committed_indexes();
         let record = |view: &NodeView| {
             let status = view.reply.clone().unwrap_or_default();
-            let groups = &status.groups;
-            let leads = groups.iter().filter(|group| group.role() == Role::Leader).count();
-            let behind = groups.iter().map(|group| entries_behind(&committed, group)).max();
+            let shards = &status.shards;
+            let leads = shards.iter().filter(|shard| shard.role() == Role::Leader).count();
+            let behind = shards.iter().map(|shard| entries_behind(&committed, shard)).max();
             let applied = |view: &NodeView| {
                 let status = view.reply.as_ref().ok()?;
-                Some(status.groups.iter().map(|group| group.applied_index).sum::<u64>())
+                Some(status.shards.iter().map(|shard| shard.applied_index).sum::<u64>())
             };
             let rate = before.and_then(|before| {
                 let earlier = before.nodes.iter().find(|earlier| earlier.node == view.node)?;
@@ -108,7 +108,7 @@ impl ClusterView {
             let record = Record::default()
                 .with("node", view.node.as_str())
                 .with_text("up", is_up, if is_up { "up" } else { "down" })
-                .with_text("leads", leads, format!("{leads} of {}", groups.len()))
+                .with_text("leads", leads, format!("{leads} of {}", shards.len()))
                 .with("behind", behind.unwrap_or_default())
                 .with("entries_per_s", rate)
                 .with_text("fsync_p50_us", fsync.p50_us, microseconds(fsync.p50_us))
@@ -128,44 +128,44 @@ impl ClusterView {
     /// One record for each replica.
     fn replica_records(&self, node: &NodeView) -> Vec<Record> {
         let committed = self.committed_indexes();
-        let groups = node.reply.as_ref().map(|status| status.groups.as_slice()).unwrap_or_default();
-        let record = |group: &GroupStatus| {
+        let shards = node.reply.as_ref().map(|status| status.shards.as_slice()).unwrap_or_default();
+        let record = |shard: &ShardStatus| {
             Record::default()
                 .with("node", node.node.as_str())
-                .with("group", group.group)
-                .with("machine", state_machine(group))
-                .with("role", role(group))
-                .with("term", group.term)
-                .with("last", group.last_index)
-                .with("committed", group.committed_index)
-                .with("applied", group.applied_index)
-                .with("behind", entries_behind(&committed, group))
-                .with("snapshot", group.snapshot_index)
-                .with("leader", group.leader.as_str())
-                .with("feature_level", group.feature_level)
-                .with("halted", group.halted.as_str())
-                .with("repairing", group.repairing.as_str())
-                .with("read_only", group.read_only)
+                .with("shard", shard.shard)
+                .with("machine", state_machine(shard))
+                .with("role", role(shard))
+                .with("term", shard.term)
+                .with("last", shard.last_index)
+                .with("committed", shard.committed_index)
+                .with("applied", shard.applied_index)
+                .with("behind", entries_behind(&committed, shard))
+                .with("snapshot", shard.snapshot_index)
+                .with("leader", shard.leader.as_str())
+                .with("feature_level", shard.feature_level)
+                .with("halted", shard.halted.as_str())
+                .with("repairing", shard.repairing.as_str())
+                .with("read_only", shard.read_only)
         };
-        groups.iter().map(record).collect()
+        shards.iter().map(record).collect()
     }
 
-    /// One record for each group, as its leader describes it.
-    pub(crate) fn group_records(&self) -> Vec<Record> {
-        let groups = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
-        let mut leaders: BTreeMap<(&str, u32), Option<&GroupStatus>> = BTreeMap::new();
-        for group in groups.flat_map(|status| &status.groups) {
-            let leader = leaders.entry((state_machine(group), group.group)).or_default();
+    /// One record for each shard, as its leader describes it.
+    pub(crate) fn shard_records(&self) -> Vec<Record> {
+        let shards = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
+        let mut leaders: BTreeMap<(&str, u32), Option<&ShardStatus>> = BTreeMap::new();
+        for shard in shards.flat_map(|status| &status.shards) {
+            let leader = leaders.entry((state_machine(shard), shard.shard)).or_default();
             // If two nodes claim to lead, the one with the later term counts.
-            let is_newer = leader.is_none_or(|leader| leader.term < group.term);
-            if group.role() == Role::Leader && is_newer {
-                *leader = Some(group);
+            let is_newer = leader.is_none_or(|leader| leader.term < shard.term);
+            if shard.role() == Role::Leader && is_newer {
+                *leader = Some(shard);
             }
         }
-        let record = |((state_machine, group), leader): (&(&str, u32), &Option<&GroupStatus>)| {
-            let members = leader.map(GroupMembers::from_status).unwrap_or_default();
+        let record = |((state_machine, shard), leader): (&(&str, u32), &Option<&ShardStatus>)| {
+            let members = leader.map(ShardMembers::from_status).unwrap_or_default();
             Record::default()
-                .with("group", *group)
+                .with("shard", *shard)
                 .with("machine", *state_machine)
                 .with("leader", members.leader)
                 .with("voters", members.voters.into_iter().collect::<Vec<_>>())
@@ -189,9 +189,9 @@ impl ClusterView {
             };
             Record::default()
                 .with("queue", queue.queue.as_str())
-                .with("group", queue.group)
+                .with("shard", queue.shard)
                 .with("visible", queue.visible)
-                .with("leased", queue.leased)
+                .with("in_flight", queue.leased)
                 .with("delayed", queue.delayed)
                 .with_duration("oldest_ms", queue.oldest_ms)
                 .with("in_per_s", rate(|queue| queue.sent))
@@ -212,32 +212,32 @@ impl ClusterView {
     pub(crate) fn json(&self) -> Value {
         let nodes = self.nodes.iter().zip(self.node_records(None)).map(|(view, record)| {
             let mut node = record.json();
-            node["groups"] = self.replica_records(view).iter().map(Record::json).collect();
+            node["shards"] = self.replica_records(view).iter().map(Record::json).collect();
             node
         });
-        let Placement(groups) = admin::placement(&self.nodes);
-        let placement = |(group, members): (&u32, &GroupMembers)| {
-            let GroupMembers { leader, voters, learners } = members;
-            json!({"group": group, "leader": leader, "voters": voters, "learners": learners})
+        let Placement(shards) = admin::placement(&self.nodes);
+        let placement = |(shard, members): (&u32, &ShardMembers)| {
+            let ShardMembers { leader, voters, learners } = members;
+            json!({"shard": shard, "leader": leader, "voters": voters, "learners": learners})
         };
         json!({
             "health": self.health.summary(),
             "reasons": self.health.reasons,
             "warnings": self.health.warnings,
             "nodes": nodes.collect::<Vec<_>>(),
-            "placement": groups.iter().map(placement).collect::<Vec<_>>(),
+            "placement": shards.iter().map(placement).collect::<Vec<_>>(),
             "queues": self.queue_records(None).iter().map(Record::json).collect::<Vec<_>>(),
         })
     }
 
-    /// The highest committed index that any node reports for each group. The key includes the state
-    /// machine, because the queue server and the payment server number their groups separately.
+    /// The highest committed index that any node reports for each shard. The key includes the state
+    /// machine, because the queue server and the payment server number their shards separately.
     fn committed_indexes(&self) -> BTreeMap<(&'static str, u32), u64> {
         let mut committed = BTreeMap::new();
         let statuses = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
-        for group in statuses.flat_map(|status| &status.groups) {
-            let known: &mut u64 = committed.entry((state_machine(group), group.group)).or_default();
-            *known = (*known).max(group.committed_index);
+        for shard in statuses.flat_map(|status| &status.shards) {
+            let known: &mut u64 = committed.entry((state_machine(shard), shard.shard)).or_default();
+            *known = (*known).max(shard.committed_index);
         }
         committed
     }
@@ -249,7 +249,7 @@ impl ClusterView {
         let mut parts = vec![
             self.summary().join("\n"),
             output.table(&self.node_records(before)),
-            output.table(&self.group_records()),
+            output.table(&self.shard_records()),
         ];
         if output == Output::Wide {
             let replicas = self.nodes.iter().flat_map(|node| self.replica_records(node));
@@ -261,7 +261,7 @@ impl ClusterView {
     }
 }
 
-/// What a node reports of itself besides its groups. Only scripts and wide tables show it.
+/// What a node reports of itself besides its shards. Only scripts and wide tables show it.
 fn with_details(record: Record, status: &StatusReply) -> Record {
     let scrub = status.scrub.unwrap_or_default();
     let certificate = status.certificate.clone();
@@ -310,11 +310,11 @@ fn problems(view: &NodeView) -> Vec<String> {
     };
     let certificate =
         status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
-    let group_problems = status.groups.iter().flat_map(|group| [&group.halted, &group.repairing]);
+    let shard_problems = status.shards.iter().flat_map(|shard| [&shard.halted, &shard.repairing]);
     let drained = status.drained.then(|| "drained".to_owned());
     let problems =
         disk_problem(status).map(str::to_owned).into_iter().chain(certificate).chain(drained);
-    problems.chain(group_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
+    problems.chain(shard_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
 }
 
 /// Fetches the message counts of all queues. Several replicas report each queue, and the report of
@@ -326,12 +326,12 @@ async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverv
         let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
         (entry.node.as_str(), reply.map(tonic::Response::into_inner).unwrap_or_default().queues)
     }));
-    // Each report is kept with the term in which its node leads the group, or 0 if the node
+    // Each report is kept with the term in which its node leads the shard, or 0 if the node
     // follows.
     let mut queues: BTreeMap<String, (u64, QueueOverview)> = BTreeMap::new();
     for (node, overviews) in replies.await {
         for queue in overviews {
-            let term = led_term(views, node, queue.group);
+            let term = led_term(views, node, queue.shard);
             let kept_term = queues.get(&queue.queue).map(|(term, _)| *term);
             if kept_term.is_none_or(|kept_term| kept_term == 0 || kept_term < term) {
                 queues.insert(queue.queue.clone(), (term, queue));
@@ -341,11 +341,11 @@ async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverv
     queues.into_values().map(|(_, queue)| queue).collect()
 }
 
-/// The term in which a node leads a group; 0 if it does not.
-fn led_term(views: &[NodeView], node: &str, group: u32) -> u64 {
+/// The term in which a node leads a shard; 0 if it does not.
+fn led_term(views: &[NodeView], node: &str, shard: u32) -> u64 {
     let view = views.iter().find(|view| view.node == node);
-    let groups = view.and_then(|view| view.reply.as_ref().ok()).into_iter();
-    let replica = groups.flat_map(|status| &status.groups).find(|replica| replica.group == group);
+    let shards = view.and_then(|view| view.reply.as_ref().ok()).into_iter();
+    let replica = shards.flat_map(|status| &status.shards).find(|replica| replica.shard == shard);
     replica.filter(|replica| replica.role() == Role::Leader).map_or(0, |replica| replica.term)
 }
 
@@ -360,14 +360,14 @@ fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
 }
 
 /// Committed entries that a replica has not applied.
-fn entries_behind(committed: &BTreeMap<(&'static str, u32), u64>, group: &GroupStatus) -> u64 {
+fn entries_behind(committed: &BTreeMap<(&'static str, u32), u64>, shard: &ShardStatus) -> u64 {
     let committed_index =
-        committed.get(&(state_machine(group), group.group)).copied().unwrap_or_default();
-    committed_index.saturating_sub(group.applied_index)
+        committed.get(&(state_machine(shard), shard.shard)).copied().unwrap_or_default();
+    committed_index.saturating_sub(shard.applied_index)
 }
 
-fn role(group: &GroupStatus) -> &'static str {
-    match group.role() {
+fn role(shard: &ShardStatus) -> &'static str {
+    match shard.role() {
         Role::Leader => "leader",
         Role::Follower => "follower",
         Role::Candidate => "candidate",
@@ -377,13 +377,13 @@ fn role(group: &GroupStatus) -> &'static str {
     }
 }
 
-fn state_machine(group: &GroupStatus) -> &'static str {
-    match group.kind() {
-        GroupKind::Directory => "directory",
-        GroupKind::Queue => "queue",
-        GroupKind::Ledger => "ledger",
-        GroupKind::Packets => "packets",
-        GroupKind::Unspecified => "unknown",
+fn state_machine(shard: &ShardStatus) -> &'static str {
+    match shard.kind() {
+        ShardKind::Directory => "directory",
+        ShardKind::Queue => "queue",
+        ShardKind::Ledger => "ledger",
+        ShardKind::Packets => "packets",
+        ShardKind::Unspecified => "unknown",
     }
 }
 
@@ -446,19 +446,19 @@ pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bo
 pub(crate) mod tests {
     use super::*;
 
-    /// A node with one replica of group 1.
+    /// A node with one replica of shard 1.
     pub(crate) fn view(node: &str, role: Role, applied: u64) -> NodeView {
-        let group = GroupStatus {
-            group: 1,
+        let shard = ShardStatus {
+            shard: 1,
             role: role.into(),
             term: 4,
             leader: "1".to_owned(),
             committed_index: applied,
             applied_index: applied,
-            ..GroupStatus::default()
+            ..ShardStatus::default()
         };
-        let groups = vec![group];
-        let status = StatusReply { node: node.to_owned(), groups, ..StatusReply::default() };
+        let shards = vec![shard];
+        let status = StatusReply { node: node.to_owned(), shards, ..StatusReply::default() };
         NodeView { node: node.to_owned(), reply: Ok(status) }
     }
 
@@ -494,11 +494,11 @@ pub(crate) mod tests {
             json["reasons"][0],
             "node 3 is down: cannot be reached; start it, or replace it"
         );
-        let group = &json["nodes"][1]["groups"][0];
-        let fields = ["group", "role", "term", "committed", "applied", "behind", "halted"];
+        let shard = &json["nodes"][1]["groups"][0];
+        let fields = ["shard", "role", "term", "committed", "applied", "behind", "halted"];
         let expected = json!([1, "follower", 4, 90, 90, 10, ""]);
-        assert_eq!(json!(fields.map(|field| group[field].clone())), expected);
-        assert_eq!(json["nodes"][2]["groups"], json!([]));
+        assert_eq!(json!(fields.map(|field| shard[field].clone())), expected);
+        assert_eq!(json["nodes"][2]["shards"], json!([]));
         assert_eq!(json["queues"][0]["queue"], "dead");
     }
 

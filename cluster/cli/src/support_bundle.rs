@@ -40,7 +40,7 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
     Ok(true)
 }
 
-/// The records that wait in the outboxes of a node for delivery to other Raft groups. Empty if the
+/// The records that wait in the outboxes of a node for delivery to other shards. Empty if the
 /// node does not respond, which the status in the bundle shows.
 async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =

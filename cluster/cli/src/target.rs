@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use futures::future::join_all;
 use tercet_client::Client;
-use tercet_proto::admin::v1::{GroupKind, StatusReply};
+use tercet_proto::admin::v1::{ShardKind, StatusReply};
 
 use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
@@ -209,7 +209,7 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     for (view, server) in views.into_iter().flatten().zip(servers) {
         match view.reply {
             Ok(status) => {
-                are_members_known |= status.groups.iter().any(|group| !group.members.is_empty());
+                are_members_known |= status.shards.iter().any(|shard| !shard.members.is_empty());
                 add_reported_nodes(&mut cluster, &status, server);
             }
             Err(error) => {
@@ -229,7 +229,7 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
 ///
 /// Such a server may be a queue node or an app node (payment server). A responding node reports all
 /// members of its own kind, so an unreported server must be of the other kind. The exception is a
-/// new cluster: its groups have no members until all its nodes have started. Then the server is
+/// new cluster: its shards have no members until all its nodes have started. Then the server is
 /// taken to be of the kind that responded.
 fn add_unreachable(cluster: &mut ClusterFile, servers: &[&String], are_members_known: bool) {
     let (lacks_queue, lacks_app) = (cluster.queue.is_empty(), cluster.app.is_empty());
@@ -246,14 +246,14 @@ fn entry(name: &str, grpc: &str) -> NodeEntry {
     NodeEntry { node: name.to_owned(), grpc: grpc.to_owned(), ..NodeEntry::default() }
 }
 
-/// Adds a node that responded at `server`, and the members of its groups.
+/// Adds a node that responded at `server`, and the members of its shards.
 fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
     let is_queue = status
-        .groups
+        .shards
         .iter()
-        .any(|group| matches!(group.kind(), GroupKind::Directory | GroupKind::Queue));
+        .any(|shard| matches!(shard.kind(), ShardKind::Directory | ShardKind::Queue));
     let mut addresses: BTreeMap<String, String> = BTreeMap::new();
-    for member in status.groups.iter().flat_map(|group| &group.members) {
+    for member in status.shards.iter().flat_map(|shard| &shard.members) {
         addresses.insert(member.node.clone(), member.grpc.clone());
     }
     addresses.entry(status.node.clone()).or_insert_with(|| server.to_owned());
@@ -269,7 +269,7 @@ fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &
 
 #[cfg(test)]
 mod tests {
-    use tercet_proto::admin::v1::{GroupStatus, Member};
+    use tercet_proto::admin::v1::{Member, ShardStatus};
 
     use super::*;
 
@@ -290,13 +290,13 @@ mod tests {
             grpc: format!("h{node}:1"),
             ..Member::default()
         };
-        let group = GroupStatus {
-            kind: GroupKind::Queue.into(),
+        let shard = ShardStatus {
+            kind: ShardKind::Queue.into(),
             members: ["1", "2", "10"].map(member).to_vec(),
-            ..GroupStatus::default()
+            ..ShardStatus::default()
         };
         let status =
-            StatusReply { node: "7".to_owned(), groups: vec![group], ..StatusReply::default() };
+            StatusReply { node: "7".to_owned(), shards: vec![shard], ..StatusReply::default() };
         let mut cluster = ClusterFile::default();
         add_reported_nodes(&mut cluster, &status, "seven:1");
         add_reported_nodes(&mut cluster, &status, "seven:1");

@@ -109,9 +109,9 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
         TopicCommand::Create { topic, routing, attributes } => {
             let filter = if routing { FilterKind::Routing } else { FilterKind::Tags };
             let created = client.create_topic(&topic, filter, attributes.into()).await;
-            let group = created.map_err(Error::topic(&topic))?.group;
-            let text = format!("topic {topic} created in group {group}");
-            output.result(&text, &Record::default().with("topic", topic).with("group", group));
+            let shard = created.map_err(Error::topic(&topic))?.shard;
+            let text = format!("topic {topic} created in shard {shard}");
+            output.result(&text, &Record::default().with("topic", topic).with("shard", shard));
         }
         TopicCommand::List { search } => {
             let (client, search) = (&client, &search);
@@ -121,7 +121,7 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             });
             let topics = topics.await.map_err(Error::call("topic list"))?;
             let record = |topic: TopicName| {
-                Record::default().with("topic", topic.topic).with("group", topic.group)
+                Record::default().with("topic", topic.topic).with("shard", topic.shard)
             };
             output.list(&topics.into_iter().map(record).collect::<Vec<_>>());
         }
@@ -163,7 +163,7 @@ fn topic_record(topic: &GetTopicReply) -> Record {
     let filter = if topic.filter() == FilterKind::Routing { "routing keys" } else { "tags" };
     Record::default()
         .with("topic", topic.topic.as_str())
-        .with("group", topic.group)
+        .with("shard", topic.shard)
         .with_time("created_ms", topic.created_ms)
         .with("filter", filter)
         .with("subscriptions", topic.subscriptions)

@@ -35,7 +35,7 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
         lines.extend(pending_replacements(&status.node_replacement, &responding));
         if status.drained {
             lines.push(format!(
-                "node {node} is drained and leads no group; undo with: tercet node undrain {node}"
+                "node {node} is drained and leads no shard; undo with: tercet node undrain {node}"
             ));
         }
     }
@@ -132,7 +132,7 @@ mod tests {
         check(|status| status.blocked = vec![blocked.to_owned()], &[blocked]);
         check(
             |status| status.drained = true,
-            &["node 3 is drained and leads no group; undo with: tercet node undrain 3"],
+            &["node 3 is drained and leads no shard; undo with: tercet node undrain 3"],
         );
         check(|status| status.node_replacement = "node 4 is gone".to_owned(), &["node 4 is gone"]);
         let stale = "node 2 has been down for 5 s; node 4 has been down for 9 s";

@@ -188,7 +188,7 @@ impl Servers {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(Error::NoLeader { group: "the queue" })
+        Err(Error::NoLeader { shard: "the queue" })
     }
 
     fn tercet_client(&self) -> Result<tercet_client::Client, Error> {
@@ -200,7 +200,7 @@ impl Servers {
         let queue = self.tercet_client()?.get_queue(QUEUE).await.map_err(Error::call("queue"))?;
         let cluster: ClusterFile =
             ClusterDir::open(&DirOption { path: self.folder.clone() })?.cluster()?;
-        let leader = admin::leader_of(&admin::fetch_statuses(&cluster.queue).await, queue.group);
+        let leader = admin::leader_of(&admin::fetch_statuses(&cluster.queue).await, queue.shard);
         Ok(cluster.queue.iter().position(|node| Some(&node.node) == leader.as_ref()))
     }
 

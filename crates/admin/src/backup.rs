@@ -1,8 +1,8 @@
 //! The format of a backup, with code to read and write it. A backup contains the database files of
-//! every Raft group, split into chunks.
+//! every shard, split into chunks.
 //!
 //! ```text
-//!  FOLDER/manifest.json   groups, their files and chunks, with a checksum; written last
+//!  FOLDER/manifest.json   shards, their files and chunks, with a checksum; written last
 //!  FOLDER/chunks/3f9a…    a chunk, named by its SHA-256, so that equal chunks are stored once
 //! ```
 //!
@@ -52,16 +52,16 @@ pub enum BackupError {
         /// Path of the file.
         path: PathBuf,
     },
-    /// The backup's groups differ from the cluster's.
+    /// The backup's shards differ from the cluster's.
     #[error(
         "the backup contains {found} of the {kind} server, but this cluster is configured with {expected}"
     )]
-    Groups {
-        /// The groups in the backup.
+    Shards {
+        /// The shards in the backup.
         found: String,
         /// The kind of server.
         kind: NodeKind,
-        /// The groups of the cluster.
+        /// The shards of the cluster.
         expected: String,
     },
 }
@@ -87,28 +87,28 @@ impl std::fmt::Display for NodeKind {
     }
 }
 
-/// The table of contents of a backup. All its groups were copied at the same instant.
+/// The table of contents of a backup. All its shards were copied at the same instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Groups of the queue server.
-    pub queue: Vec<BackupGroup>,
-    /// Groups of the payment server. Empty if the backup covers only the queue server.
-    pub app: Vec<BackupGroup>,
+    /// Shards of the queue server.
+    pub queue: Vec<BackupShard>,
+    /// Shards of the payment server. Empty if the backup covers only the queue server.
+    pub app: Vec<BackupShard>,
 }
 
-/// A group in a backup.
+/// A shard in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupGroup {
-    /// The group's number.
-    pub group: u32,
+pub struct BackupShard {
+    /// The shard's number.
+    pub shard: u32,
     /// The index of the last log entry that is applied in this copy.
     pub index: u64,
-    /// SHA-256 over the rows of the group's database, in hex.
+    /// SHA-256 over the rows of the shard's database, in hex.
     pub hash: String,
     /// The node from which it was copied. An incremental backup prefers the same node, because its
     /// files differ least.
     pub node: String,
-    /// The files of the group's database.
+    /// The files of the shard's database.
     pub files: Vec<BackupFile>,
 }
 
@@ -149,7 +149,7 @@ struct ManifestHeader {
 #[derive(Clone, Debug)]
 pub struct Backup {
     folder: PathBuf,
-    /// The groups, files and chunks of the backup.
+    /// The shards, files and chunks of the backup.
     pub manifest: Manifest,
 }
 
@@ -172,51 +172,51 @@ impl Backup {
             return Err(damaged("checksum mismatch".to_owned()));
         }
         let backup = Self { folder, manifest: file.backup };
-        let invalid = backup.all().find(|group| from_hex(&group.hash).is_none());
-        invalid.map_or(Ok(()), |group| Err(damaged(format!("{:?} is not a hash", group.hash))))?;
+        let invalid = backup.all().find(|shard| from_hex(&shard.hash).is_none());
+        invalid.map_or(Ok(()), |shard| Err(damaged(format!("{:?} is not a hash", shard.hash))))?;
         Ok(backup)
     }
 
-    /// All groups.
-    pub fn all(&self) -> impl Iterator<Item = &BackupGroup> {
+    /// All shards.
+    pub fn all(&self) -> impl Iterator<Item = &BackupShard> {
         self.manifest.queue.iter().chain(&self.manifest.app)
     }
 
-    /// The groups of one kind of server. Errors: `Groups`, if their numbers differ from `expected`.
-    pub fn groups(&self, kind: NodeKind, expected: &[u32]) -> Result<&[BackupGroup], BackupError> {
-        let groups =
+    /// The shards of one kind of server. Errors: `Shards`, if their numbers differ from `expected`.
+    pub fn shards(&self, kind: NodeKind, expected: &[u32]) -> Result<&[BackupShard], BackupError> {
+        let shards =
             if kind == NodeKind::Queue { &self.manifest.queue } else { &self.manifest.app };
-        let mut found_numbers: Vec<u32> = groups.iter().map(|group| group.group).collect();
+        let mut found_numbers: Vec<u32> = shards.iter().map(|shard| shard.shard).collect();
         let mut expected_numbers = expected.to_vec();
         found_numbers.sort_unstable();
         expected_numbers.sort_unstable();
         if found_numbers == expected_numbers {
-            return Ok(groups);
+            return Ok(shards);
         }
-        let describe = |groups: &[u32]| match groups {
-            [] => "no group".to_owned(),
-            groups => {
+        let describe = |shards: &[u32]| match shards {
+            [] => "no shard".to_owned(),
+            shards => {
                 format!(
-                    "groups {}",
-                    groups.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
+                    "shards {}",
+                    shards.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
                 )
             }
         };
-        Err(BackupError::Groups {
+        Err(BackupError::Shards {
             found: describe(&found_numbers),
             kind,
             expected: describe(&expected_numbers),
         })
     }
 
-    /// Passes the files of `group` to `append` piece by piece, each with its name and at least
+    /// Passes the files of `shard` to `append` piece by piece, each with its name and at least
     /// once, and verifies each chunk.
     pub fn read_files(
         &self,
-        group: &BackupGroup,
+        shard: &BackupShard,
         mut append: impl FnMut(&str, &[u8]) -> std::io::Result<()>,
     ) -> Result<(), BackupError> {
-        for file in &group.files {
+        for file in &shard.files {
             let name =
                 plain_file_name(&file.name).ok_or_else(|| self.invalid_name_error(&file.name))?;
             let mut consume =
@@ -239,7 +239,7 @@ impl Backup {
     /// All chunks by name.
     #[must_use]
     pub fn chunks(&self) -> BTreeMap<&str, &Chunk> {
-        let chunks = self.all().flat_map(|group| &group.files).flat_map(|file| &file.chunks);
+        let chunks = self.all().flat_map(|shard| &shard.files).flat_map(|file| &file.chunks);
         chunks.map(|chunk| (chunk.sha256.as_str(), chunk)).collect()
     }
 
@@ -382,7 +382,7 @@ fn read_chunk(
 mod tests {
     use super::*;
 
-    /// A backup of one group with one file of three chunks, two of which are equal.
+    /// A backup of one shard with one file of three chunks, two of which are equal.
     fn sample() -> (tempfile::TempDir, Manifest) {
         let folder = tempfile::tempdir().expect("a temporary folder");
         fs::create_dir(folder.path().join(CHUNKS)).expect("create the directory");
@@ -396,14 +396,14 @@ mod tests {
         };
         let chunks = vec![chunk(b"one"), chunk(b"two"), chunk(b"one")];
         let files = vec![BackupFile { name: "1.sst".to_owned(), chunks }];
-        let group = BackupGroup {
-            group: 3,
+        let shard = BackupShard {
+            shard: 3,
             index: 9,
             hash: "00ff".to_owned(),
             node: "2".to_owned(),
             files,
         };
-        let manifest = Manifest { queue: vec![group], app: Vec::new() };
+        let manifest = Manifest { queue: vec![shard], app: Vec::new() };
         write_manifest(folder.path(), manifest.clone()).expect("written");
         (folder, manifest)
     }
@@ -413,19 +413,19 @@ mod tests {
         let (folder, manifest) = sample();
         let backup = Backup::open(folder.path()).expect("it is complete");
         assert_eq!((&backup.manifest, backup.chunks().len()), (&manifest, 2));
-        let groups = backup.groups(NodeKind::Queue, &[3]).expect("the groups match");
+        let shards = backup.shards(NodeKind::Queue, &[3]).expect("the shards match");
         let mut content = Vec::new();
         let append = |name: &str, bytes: &[u8]| {
             assert_eq!(name, "1.sst");
             content.write_all(bytes)
         };
-        backup.read_files(&groups[0], append).expect("read");
+        backup.read_files(&shards[0], append).expect("read");
         assert_eq!(content, b"onetwoone");
         for (kind, expected) in
             [(NodeKind::Queue, &[3, 4][..]), (NodeKind::Queue, &[]), (NodeKind::App, &[1])]
         {
             assert!(
-                matches!(backup.groups(kind, expected), Err(BackupError::Groups { .. })),
+                matches!(backup.shards(kind, expected), Err(BackupError::Shards { .. })),
                 "{kind} {expected:?}"
             );
         }
@@ -468,7 +468,7 @@ mod tests {
         let (folder, _) = sample();
         let path = folder.path().join(MANIFEST);
         // The fields have default values, so only the parser can detect a missing one.
-        let manifest = Manifest { queue: vec![BackupGroup::default()], app: Vec::new() };
+        let manifest = Manifest { queue: vec![BackupShard::default()], app: Vec::new() };
         write_manifest(folder.path(), manifest).expect("written");
         assert!(Backup::open(folder.path()).is_ok(), "the manifest is complete");
         let original = fs::read_to_string(&path).expect("read");

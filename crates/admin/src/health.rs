@@ -1,8 +1,8 @@
 //! The one check of a cluster's health, from the status of its nodes. It serves the command line,
 //! the console and the metrics, and through them the alerts.
 //!
-//! A cluster is *healthy* if each Raft group can commit a write now and accepts sends, and every
-//! replica is running and up to date. It is *unavailable* if some group cannot commit or refuses
+//! A cluster is *healthy* if each shard can commit a write now and accepts sends, and every
+//! replica is running and up to date. It is *unavailable* if some shard cannot commit or refuses
 //! sends. With any other problem it is *degraded*.
 //!
 //! A reason has the form "cause; next step". It has no figure that keeps changing, because it is
@@ -11,7 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_proto::admin::v1::{DiskHealth, GroupStatus, Role, StatusReply};
+use tercet_proto::admin::v1::{DiskHealth, Role, ShardStatus, StatusReply};
 use tercet_proto::limits::{MAX_LAG_ENTRIES, MIN_DISK_FREE_PERCENT};
 
 /// Why a node has no status of another.
@@ -20,8 +20,8 @@ pub const UNREACHABLE: &str = "cannot be reached";
 /// A node's name, and its status or the reason why that could not be read.
 pub type NodeState<'a> = (&'a str, &'a Result<StatusReply, String>);
 
-/// The name of a responding node, and its replica of one group if it has one.
-type NodeReplica<'a> = (&'a str, Option<&'a GroupStatus>);
+/// The name of a responding node, and its replica of one shard if it has one.
+type NodeReplica<'a> = (&'a str, Option<&'a ShardStatus>);
 
 /// The health of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct HealthReport {
     pub reasons: Vec<String>,
     /// What will become a problem, although the cluster may be healthy now.
     pub warnings: Vec<String>,
-    /// Whether a group cannot commit, or refuses sends.
+    /// Whether a shard cannot commit, or refuses sends.
     pub is_unavailable: bool,
 }
 
@@ -52,7 +52,7 @@ impl HealthReport {
     }
 
     /// Adds the nodes of one kind of server. `kind` is `"queue "` or empty. It is put before the
-    /// words "group" and "node" in the reasons, as in "queue group 1: no leader".
+    /// words "shard" and "node" in the reasons, as in "queue shard 1: no leader".
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
         for (node, status) in nodes {
             match status {
@@ -70,17 +70,17 @@ impl HealthReport {
             let reason = "all names are in use, so no queue or topic can be created; delete some";
             self.reasons.push(reason.to_owned());
         }
-        let groups = known_groups(responding.iter().map(|(_, status)| *status));
-        if groups.is_empty() && !nodes.is_empty() {
+        let shards = known_shards(responding.iter().map(|(_, status)| *status));
+        if shards.is_empty() && !nodes.is_empty() {
             self.is_unavailable = true;
-            self.reasons.push(format!("no {kind}node has a group; start the nodes"));
+            self.reasons.push(format!("no {kind}node has a shard; start the nodes"));
         }
-        for group in groups {
+        for shard in shards {
             let replicas = responding.iter().map(|(node, status)| {
-                (*node, status.groups.iter().find(|replica| replica.group == group))
+                (*node, status.shards.iter().find(|replica| replica.shard == shard))
             });
             let replicas: Vec<NodeReplica> = replicas.collect();
-            self.add_group(&format!("{kind}group {group}"), &replicas, &responding);
+            self.add_shard(&format!("{kind}shard {shard}"), &replicas, &responding);
         }
     }
 
@@ -96,21 +96,21 @@ impl HealthReport {
         }
     }
 
-    /// Adds the problems of one group. `group` is its name in the reasons, such as "queue group 1".
-    fn add_group(
+    /// Adds the problems of one shard. `shard` is its name in the reasons, such as "queue shard 1".
+    fn add_shard(
         &mut self,
-        group: &str,
+        shard: &str,
         replicas: &[NodeReplica],
         responding: &[(&str, &StatusReply)],
     ) {
         let existing = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
-        let leaders: Vec<(&str, &GroupStatus)> =
+        let leaders: Vec<(&str, &ShardStatus)> =
             existing.filter(|(_, replica)| replica.role() == Role::Leader).collect();
         let leader = leader(leaders.iter().copied()).map(|(_, replica)| replica);
         let members: Vec<&NodeReplica> =
             replicas.iter().filter(|member| is_member(member, leader)).collect();
         for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
-            self.reasons.push(format!("{group}: node {node} has no replica; read its log"));
+            self.reasons.push(format!("{shard}: node {node} has no replica; read its log"));
         }
         let mut leaders_by_term: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         for (node, replica) in leaders {
@@ -118,13 +118,13 @@ impl HealthReport {
         }
         for (term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
             self.reasons.push(format!(
-                "{group}: two leaders in term {term}: nodes {}; stop one of them",
+                "{shard}: two leaders in term {term}: nodes {}; stop one of them",
                 nodes.join(", ")
             ));
         }
         if let Some(outage) = outage(leader, responding) {
             self.is_unavailable = true;
-            self.reasons.push(format!("{group}: {outage}"));
+            self.reasons.push(format!("{shard}: {outage}"));
         }
         // These two are among the problems of the leader's replica.
         self.is_unavailable |=
@@ -139,7 +139,7 @@ impl HealthReport {
             });
             let problems = replica_problems(replica, leader.filter(|_| !has_sick_disk));
             self.reasons
-                .extend(problems.iter().map(|problem| format!("{group}: node {node} {problem}")));
+                .extend(problems.iter().map(|problem| format!("{shard}: node {node} {problem}")));
         }
     }
 }
@@ -157,9 +157,9 @@ pub fn disk_problem(status: &StatusReply) -> Option<&'static str> {
     }
 }
 
-/// Why a group with this leader cannot commit a write, or refuses sends.
+/// Why a shard with this leader cannot commit a write, or refuses sends.
 fn outage(
-    leader: Option<&GroupStatus>,
+    leader: Option<&ShardStatus>,
     responding: &[(&str, &StatusReply)],
 ) -> Option<&'static str> {
     let Some(leader) = leader else {
@@ -184,30 +184,30 @@ fn outage(
     }
 }
 
-/// The groups that the nodes report. A group with all its nodes down appears only among the remote
-/// groups of other nodes.
+/// The shards that the nodes report. A shard with all its nodes down appears only among the remote
+/// shards of other nodes.
 #[must_use]
-pub fn known_groups<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> BTreeSet<u32> {
-    let mut groups = BTreeSet::new();
+pub fn known_shards<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> BTreeSet<u32> {
+    let mut shards = BTreeSet::new();
     for status in statuses {
-        groups.extend(status.groups.iter().map(|replica| replica.group));
-        groups.extend(&status.remote_groups);
+        shards.extend(status.shards.iter().map(|replica| replica.shard));
+        shards.extend(&status.remote_shards);
     }
-    groups
+    shards
 }
 
-/// The leader of a group. If two replicas claim to lead, it is the one with the later term.
+/// The leader of a shard. If two replicas claim to lead, it is the one with the later term.
 #[must_use]
 pub fn leader<'a, N>(
-    replicas: impl IntoIterator<Item = (N, &'a GroupStatus)>,
-) -> Option<(N, &'a GroupStatus)> {
+    replicas: impl IntoIterator<Item = (N, &'a ShardStatus)>,
+) -> Option<(N, &'a ShardStatus)> {
     let leaders = replicas.into_iter().filter(|(_, replica)| replica.role() == Role::Leader);
     leaders.min_by_key(|(_, replica)| Reverse(replica.term))
 }
 
-/// Whether a node is a member of the group, according to the leader. Without a leader, every node
+/// Whether a node is a member of the shard, according to the leader. Without a leader, every node
 /// with a replica counts as a member.
-fn is_member((node, replica): &NodeReplica, leader: Option<&GroupStatus>) -> bool {
+fn is_member((node, replica): &NodeReplica, leader: Option<&ShardStatus>) -> bool {
     match leader {
         Some(leader) => {
             leader.members.is_empty() || leader.members.iter().any(|member| member.node == *node)
@@ -217,11 +217,11 @@ fn is_member((node, replica): &NodeReplica, leader: Option<&GroupStatus>) -> boo
 }
 
 /// The problems of a replica, each worded to follow the node's name.
-fn replica_problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> {
+fn replica_problems(replica: &ShardStatus, leader: Option<&ShardStatus>) -> Vec<String> {
     let mut problems = Vec::new();
     if !replica.halted.is_empty() {
         problems.push(format!(
-            "has halted: {}; see \"Halted groups\" in docs/operations.md",
+            "has halted: {}; see \"Halted shards\" in docs/operations.md",
             replica.halted
         ));
     }
@@ -263,15 +263,15 @@ mod tests {
         report.reasons.iter().map(|reason| reason.split_once("; ").expect(reason).0).collect()
     }
 
-    /// The report about three nodes with one group that node 1 leads.
+    /// The report about three nodes with one shard that node 1 leads.
     fn report_after(change: fn(&mut [StatusReply; 3])) -> HealthReport {
         let names = ["1", "2", "3"];
         let members =
             names.map(|node| Member { node: node.to_owned(), is_voter: true, ..Member::default() });
         let mut statuses = [Role::Leader, Role::Follower, Role::Follower].map(|role| {
             let (role, leader, members) = (role.into(), "1".to_owned(), members.to_vec());
-            let groups = vec![GroupStatus { role, leader, members, ..GroupStatus::default() }];
-            StatusReply { groups, disk_free_bytes: 50, disk_bytes: 100, ..StatusReply::default() }
+            let shards = vec![ShardStatus { role, leader, members, ..ShardStatus::default() }];
+            StatusReply { shards, disk_free_bytes: 50, disk_bytes: 100, ..StatusReply::default() }
         });
         change(&mut statuses);
         let statuses = statuses.map(Ok);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_means_that_each_group_commits_and_accepts_sends() {
+    fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
         let table: [(Change, &str, &str); 12] = [
             (
@@ -295,14 +295,14 @@ mod tests {
                 "degraded",
                 "nearly full",
             ),
-            (|[_, node, _]| node.groups[0].cut_off = true, "degraded", "does not follow"),
-            (|[_, node, _]| node.groups[0].stalled = true, "degraded", "applies no entries"),
+            (|[_, node, _]| node.shards[0].cut_off = true, "degraded", "does not follow"),
+            (|[_, node, _]| node.shards[0].stalled = true, "degraded", "applies no entries"),
             (|[node, ..]| node.directory_full = true, "degraded", "all names are in use"),
-            (|[node, ..]| node.groups[0].cut_off = true, "unavailable", "no majority answers"),
-            (|[node, ..]| node.groups[0].stalled = true, "unavailable", "writes wait"),
-            (|[node, ..]| node.groups[0].lacks_space = true, "unavailable", "sends are refused"),
-            (|[node, ..]| node.groups[0].read_only = true, "unavailable", "read-only"),
-            (|[node, ..]| node.groups[0].halted = "entry 7".to_owned(), "unavailable", "halted"),
+            (|[node, ..]| node.shards[0].cut_off = true, "unavailable", "no majority answers"),
+            (|[node, ..]| node.shards[0].stalled = true, "unavailable", "writes wait"),
+            (|[node, ..]| node.shards[0].lacks_space = true, "unavailable", "sends are refused"),
+            (|[node, ..]| node.shards[0].read_only = true, "unavailable", "read-only"),
+            (|[node, ..]| node.shards[0].halted = "entry 7".to_owned(), "unavailable", "halted"),
             (
                 |[_, others @ ..]| {
                     others.iter_mut().for_each(|node| node.set_disk_health(DiskHealth::Hanging));
@@ -322,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_with_all_its_nodes_down_is_unavailable() {
-        let groups = vec![GroupStatus { role: Role::Leader.into(), ..GroupStatus::default() }];
-        let up = Ok(StatusReply { groups, remote_groups: vec![2], ..StatusReply::default() });
+    fn a_shard_with_all_its_nodes_down_is_unavailable() {
+        let shards = vec![ShardStatus { role: Role::Leader.into(), ..ShardStatus::default() }];
+        let up = Ok(StatusReply { shards, remote_shards: vec![2], ..StatusReply::default() });
         let down = Err("timeout".to_owned());
         let mut report = HealthReport::default();
         report.add_nodes("", &[("1", &up), ("2", &down)]);
-        assert_eq!(causes(&report), ["node 2 is down: timeout", "group 2: no leader"]);
+        assert_eq!(causes(&report), ["node 2 is down: timeout", "shard 2: no leader"]);
         assert_eq!(report.summary(), "unavailable");
     }
 }

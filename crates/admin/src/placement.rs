@@ -1,5 +1,5 @@
-//! Plans which nodes hold the replicas of the Raft groups that store queues. The *load* of a node
-//! is the number of groups in which it votes.
+//! Plans which nodes hold the replicas of the shards that store queues. The *load* of a node
+//! is the number of shards in which it votes.
 //!
 //! ```text
 //!  status of the nodes ─> Placement ─┬─ rebalance ─> moves that give all nodes an equal load
@@ -15,38 +15,38 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::health::NodeState;
-use tercet_proto::admin::v1::{GroupKind, GroupStatus, Role};
+use tercet_proto::admin::v1::{Role, ShardKind, ShardStatus};
 
-/// The default number of replicas of a group.
+/// The default number of replicas of a shard.
 pub const REPLICAS: usize = 3;
 
-/// The nodes that get the first replicas of a queue group. Queue groups are numbered from 1. Their
+/// The nodes that get the first replicas of a queue shard. Queue shards are numbered from 1. Their
 /// replicas are assigned to the nodes round-robin, so the numbers of replicas on any two nodes
 /// differ by at most one.
 #[must_use]
-pub fn initial_members(nodes: &BTreeSet<u64>, group: u32, replicas: usize) -> BTreeSet<u64> {
-    let replicas_of_earlier_groups = (group as usize).saturating_sub(1).saturating_mul(replicas);
+pub fn initial_members(nodes: &BTreeSet<u64>, shard: u32, replicas: usize) -> BTreeSet<u64> {
+    let replicas_of_earlier_shards = (shard as usize).saturating_sub(1).saturating_mul(replicas);
     nodes
         .iter()
         .copied()
         .cycle()
-        .skip(replicas_of_earlier_groups % nodes.len().max(1))
+        .skip(replicas_of_earlier_shards % nodes.len().max(1))
         .take(replicas.min(nodes.len()))
         .collect()
 }
 
-/// Adds a replica to a group, removes one, or does both in this order.
+/// Adds a replica to a shard, removes one, or does both in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaMove {
-    /// The group.
-    pub group: u32,
+    /// The shard.
+    pub shard: u32,
     /// The node that gets a replica.
     pub add: Option<String>,
     /// The node that loses its replica.
     pub remove: Option<String>,
 }
 
-/// One request to the leader of a group.
+/// One request to the leader of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange<'a> {
     /// Add this node as a learner.
@@ -60,9 +60,9 @@ pub enum MembershipChange<'a> {
 }
 
 impl ReplicaMove {
-    /// The next change for a group with these members, or `None` if the move is complete.
+    /// The next change for a shard with these members, or `None` if the move is complete.
     #[must_use]
-    pub fn next_change(&self, members: &GroupMembers) -> Option<MembershipChange<'_>> {
+    pub fn next_change(&self, members: &ShardMembers) -> Option<MembershipChange<'_>> {
         match (self.add.as_deref(), self.remove.as_deref()) {
             (Some(node), _) if !members.contains(node) => Some(MembershipChange::Add(node)),
             (Some(node), _) if !members.voters.contains(node) => {
@@ -75,9 +75,9 @@ impl ReplicaMove {
     }
 }
 
-/// The members of a group.
+/// The members of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupMembers {
+pub struct ShardMembers {
     /// The leader.
     pub leader: String,
     /// The voters.
@@ -86,10 +86,10 @@ pub struct GroupMembers {
     pub learners: BTreeSet<String>,
 }
 
-impl GroupMembers {
-    /// The members according to the status of the group's leader.
+impl ShardMembers {
+    /// The members according to the status of the shard's leader.
     #[must_use]
-    pub fn from_status(leader: &GroupStatus) -> Self {
+    pub fn from_status(leader: &ShardStatus) -> Self {
         let nodes = |is_voter| {
             let members = leader.members.iter().filter(|member| member.is_voter == is_voter);
             members.map(|member| member.node.clone()).collect()
@@ -101,7 +101,7 @@ impl GroupMembers {
         self.voters.contains(node) || self.learners.contains(node)
     }
 
-    /// The number of replicas that the group should have: its number of voters, rounded down to an
+    /// The number of replicas that the shard should have: its number of voters, rounded down to an
     /// odd number, and at least [`REPLICAS`]. It is odd because four voters, for example, tolerate
     /// no more failures than three.
     fn target_replicas(&self) -> usize {
@@ -111,48 +111,48 @@ impl GroupMembers {
     }
 }
 
-/// The members of all queue groups that have a leader.
+/// The members of all queue shards that have a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement(pub BTreeMap<u32, GroupMembers>);
+pub struct Placement(pub BTreeMap<u32, ShardMembers>);
 
 impl Placement {
     /// The placement according to the status of the nodes.
     #[must_use]
     pub fn from_nodes(nodes: &[NodeState]) -> Self {
-        let mut leaders: BTreeMap<u32, &GroupStatus> = BTreeMap::new();
+        let mut leaders: BTreeMap<u32, &ShardStatus> = BTreeMap::new();
         let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-        for group in statuses.flat_map(|status| &status.groups) {
+        for shard in statuses.flat_map(|status| &status.shards) {
             // If two replicas report that they lead, the one with the earlier term is out of date.
-            let is_latest = leaders.get(&group.group).is_none_or(|other| other.term < group.term);
-            if group.kind() == GroupKind::Queue && group.role() == Role::Leader && is_latest {
-                leaders.insert(group.group, group);
+            let is_latest = leaders.get(&shard.shard).is_none_or(|other| other.term < shard.term);
+            if shard.kind() == ShardKind::Queue && shard.role() == Role::Leader && is_latest {
+                leaders.insert(shard.shard, shard);
             }
         }
-        let members = |(group, leader)| (group, GroupMembers::from_status(leader));
+        let members = |(shard, leader)| (shard, ShardMembers::from_status(leader));
         Self(leaders.into_iter().map(members).collect())
     }
 
-    /// The nodes that vote in at least one group. All others are standby nodes.
+    /// The nodes that vote in at least one shard. All others are standby nodes.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<String> {
         self.0.values().flat_map(|members| members.voters.iter().cloned()).collect()
     }
 
-    /// The number of groups in which a node votes.
+    /// The number of shards in which a node votes.
     fn load(&self, node: &str) -> usize {
         self.0.values().filter(|members| members.voters.contains(node)).count()
     }
 
-    /// Chooses one of `nodes` for a new replica. A learner of the group comes first, because that
+    /// Chooses one of `nodes` for a new replica. A learner of the shard comes first, because that
     /// completes an interrupted move. Otherwise the node with the lowest load is chosen.
-    fn node_to_add(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
+    fn node_to_add(&self, members: &ShardMembers, nodes: &BTreeSet<String>) -> Option<String> {
         let non_voters = nodes.iter().filter(|node| !members.voters.contains(*node));
         non_voters.min_by_key(|node| (!members.learners.contains(*node), self.load(node))).cloned()
     }
 
     /// The voter among `nodes` with the highest load. If several have that load, a follower is
     /// preferred.
-    fn node_to_remove(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
+    fn node_to_remove(&self, members: &ShardMembers, nodes: &BTreeSet<String>) -> Option<String> {
         let voters = members.voters.intersection(nodes);
         voters
             .max_by_key(|node| (self.load(node), **node != members.leader, Reverse(*node)))
@@ -161,7 +161,7 @@ impl Placement {
 
     /// Appends a move to the plan, and updates this placement as if the move were complete.
     fn add_to_plan(&mut self, plan: &mut Vec<ReplicaMove>, replica_move: ReplicaMove) {
-        if let Some(members) = self.0.get_mut(&replica_move.group) {
+        if let Some(members) = self.0.get_mut(&replica_move.shard) {
             if let Some(node) = &replica_move.remove {
                 members.voters.remove(node);
                 members.learners.remove(node);
@@ -174,8 +174,8 @@ impl Placement {
         plan.push(replica_move);
     }
 
-    /// The moves that balance the replicas over `nodes` and give each group `replicas` replicas. If
-    /// `replicas` is `None`, each group keeps its number of voters, rounded down to an odd number
+    /// The moves that balance the replicas over `nodes` and give each shard `replicas` replicas. If
+    /// `replicas` is `None`, each shard keeps its number of voters, rounded down to an odd number
     /// and at least [`REPLICAS`]. Voters on nodes outside `nodes` are not moved.
     #[must_use]
     pub fn rebalance(
@@ -184,12 +184,12 @@ impl Placement {
         replicas: Option<usize>,
     ) -> Vec<ReplicaMove> {
         let mut plan = Vec::new();
-        let target = |members: &GroupMembers| replicas.unwrap_or_else(|| members.target_replicas());
+        let target = |members: &ShardMembers| replicas.unwrap_or_else(|| members.target_replicas());
         let targets: Vec<(u32, usize)> =
-            self.0.iter().map(|(group, members)| (*group, target(members))).collect();
-        for (group, target) in targets {
+            self.0.iter().map(|(shard, members)| (*shard, target(members))).collect();
+        for (shard, target) in targets {
             // This ends, because each move brings the number of voters closer to the target.
-            while let Some(members) = self.0.get(&group) {
+            while let Some(members) = self.0.get(&shard) {
                 let (add, remove) = match members.voters.len().cmp(&target) {
                     Ordering::Less => (self.node_to_add(members, nodes), None),
                     Ordering::Greater => (None, self.node_to_remove(members, nodes)),
@@ -198,58 +198,58 @@ impl Placement {
                 if add.is_none() && remove.is_none() {
                     break;
                 }
-                self.add_to_plan(&mut plan, ReplicaMove { group, add, remove });
+                self.add_to_plan(&mut plan, ReplicaMove { shard, add, remove });
             }
         }
         while let Some(replica_move) = self.balancing_move(nodes) {
             self.add_to_plan(&mut plan, replica_move);
         }
         // The remaining learners are left over from moves that are no longer needed.
-        for (group, members) in self.0 {
-            let remove = |node| ReplicaMove { group, add: None, remove: Some(node) };
+        for (shard, members) in self.0 {
+            let remove = |node| ReplicaMove { shard, add: None, remove: Some(node) };
             plan.extend(members.learners.into_iter().map(remove));
         }
         plan
     }
 
     /// A move to the least loaded node from a node with at least two more replicas, or `None` if
-    /// the loads are balanced. The source votes in more groups than the target, so there is always
-    /// a group in which the source votes and the target does not.
+    /// the loads are balanced. The source votes in more shards than the target, so there is always
+    /// a shard in which the source votes and the target does not.
     fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
         let candidates = self
             .0
             .iter()
             .filter(|(_, members)| !members.voters.contains(to))
-            .flat_map(|(group, members)| {
-                members.voters.iter().map(move |from| (*group, members, from))
+            .flat_map(|(shard, members)| {
+                members.voters.iter().map(move |from| (*shard, members, from))
             })
             .filter(|(_, _, from)| nodes.contains(*from) && self.load(from) >= self.load(to) + 2);
         // Takes a replica from the most loaded node. A follower is preferred, because a change of
-        // leader pauses the group. After that, a group that has a learner on `to` is preferred.
-        let cost = |(group, members, from): &(u32, &GroupMembers, &String)| {
+        // leader pauses the shard. After that, a shard that has a learner on `to` is preferred.
+        let cost = |(shard, members, from): &(u32, &ShardMembers, &String)| {
             let is_leader = members.leader == **from;
-            (Reverse(self.load(from)), is_leader, !members.learners.contains(to), *group)
+            (Reverse(self.load(from)), is_leader, !members.learners.contains(to), *shard)
         };
-        let (group, _, from) = candidates.min_by_key(cost)?;
-        Some(ReplicaMove { group, add: Some(to.clone()), remove: Some(from.clone()) })
+        let (shard, _, from) = candidates.min_by_key(cost)?;
+        Some(ReplicaMove { shard, add: Some(to.clone()), remove: Some(from.clone()) })
     }
 
     /// The moves that take all replicas from `node` to the least loaded of `nodes`. If no node can
-    /// take a replica, the move only removes it, and the group's leader may refuse that.
+    /// take a replica, the move only removes it, and the shard's leader may refuse that.
     #[must_use]
     pub fn evacuate(mut self, node: &str, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
         let mut plan = Vec::new();
         let targets: BTreeSet<String> =
             nodes.iter().filter(|other| *other != node).cloned().collect();
-        let groups = self.0.iter().filter(|(_, members)| members.contains(node));
-        let groups: Vec<u32> = groups.map(|(group, _)| *group).collect();
-        for group in groups {
-            let Some(members) = self.0.get(&group) else { continue };
+        let shards = self.0.iter().filter(|(_, members)| members.contains(node));
+        let shards: Vec<u32> = shards.map(|(shard, _)| *shard).collect();
+        for shard in shards {
+            let Some(members) = self.0.get(&shard) else { continue };
             let remaining = members.voters.iter().filter(|voter| *voter != node).count();
             let is_under_replicated = remaining < members.target_replicas();
             let add = if is_under_replicated { self.node_to_add(members, &targets) } else { None };
-            self.add_to_plan(&mut plan, ReplicaMove { group, add, remove: Some(node.to_owned()) });
+            self.add_to_plan(&mut plan, ReplicaMove { shard, add, remove: Some(node.to_owned()) });
         }
         plan
     }
@@ -263,24 +263,24 @@ mod tests {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    /// Parses one text for each group, numbered from 1. The form is `voters|learners`, and the
+    /// Parses one text for each shard, numbered from 1. The form is `voters|learners`, and the
     /// first voter is the leader.
-    fn placement(groups: &[&str]) -> Placement {
+    fn placement(shards: &[&str]) -> Placement {
         let members = |text: &&str| {
             let (voters, learners) = text.split_once('|').unwrap_or((text, ""));
             let leader = voters.split_whitespace().next().unwrap_or_default().to_owned();
-            GroupMembers { leader, voters: names(voters), learners: names(learners) }
+            ShardMembers { leader, voters: names(voters), learners: names(learners) }
         };
-        Placement((1..).zip(groups.iter().map(members)).collect())
+        Placement((1..).zip(shards.iter().map(members)).collect())
     }
 
     fn describe(moves: &[ReplicaMove]) -> String {
-        let describe_move = |ReplicaMove { group, add, remove }: &ReplicaMove| {
+        let describe_move = |ReplicaMove { shard, add, remove }: &ReplicaMove| {
             let with_sign = |prefix, node: &Option<String>| {
                 node.as_ref().map(|node| format!(" {prefix}{node}"))
             };
             format!(
-                "{group}:{}{}",
+                "{shard}:{}{}",
                 with_sign('+', add).unwrap_or_default(),
                 with_sign('-', remove).unwrap_or_default()
             )
@@ -291,12 +291,12 @@ mod tests {
     #[test]
     fn rebalancing_gives_all_nodes_an_equal_load() {
         let table: [(&[&str], &str, Option<usize>, &str); 12] = [
-            // Columns: the groups, the nodes, the wanted number of replicas, the expected moves.
+            // Columns: the shards, the nodes, the wanted number of replicas, the expected moves.
             // First a fourth node joins, then a fifth.
             (&["1 2 3", "2 1 3"], "1 2 3 4", None, "1: +4 -2"),
             (&["1 3 4", "2 1 3"], "1 2 3 4 5", None, "1: +5 -3"),
             (&["1 3 4", "2 3 5"], "1 2 3 4 5", None, ""),
-            // One group of three: the fourth node stays a standby.
+            // One shard of three: the fourth node stays a standby.
             (&["1 2 3"], "1 2 3 4", None, ""),
             (&["1 2 3", "1 2 3", "1 2 3"], "1 2 3 4", None, "1: +4 -2, 2: +4 -3"),
             // The number of replicas is kept unless another one is given.
@@ -310,16 +310,16 @@ mod tests {
             // A leftover learner.
             (&["1 2 3|4"], "1 2 3 4", None, "1: -4"),
         ];
-        for (groups, nodes, replicas, expected) in table {
-            let moves = placement(groups).rebalance(&names(nodes), replicas);
-            assert_eq!(describe(&moves), expected, "{groups:?} on {nodes}");
+        for (shards, nodes, replicas, expected) in table {
+            let moves = placement(shards).rebalance(&names(nodes), replicas);
+            assert_eq!(describe(&moves), expected, "{shards:?} on {nodes}");
         }
     }
 
     #[test]
     fn an_interrupted_move_is_resumed() {
         let replica_move =
-            ReplicaMove { group: 1, add: Some("4".to_owned()), remove: Some("1".to_owned()) };
+            ReplicaMove { shard: 1, add: Some("4".to_owned()), remove: Some("1".to_owned()) };
         let table = [
             ("1 2 3", Some(MembershipChange::Add("4"))),
             ("1 2 3|4", Some(MembershipChange::Promote("4"))),
@@ -334,7 +334,7 @@ mod tests {
                 "{members}"
             );
         }
-        let remove = ReplicaMove { group: 1, add: None, remove: Some("3".to_owned()) };
+        let remove = ReplicaMove { shard: 1, add: None, remove: Some("3".to_owned()) };
         assert_eq!(
             remove.next_change(&placement(&["1 2|3"]).0[&1]),
             Some(MembershipChange::Remove("3"))
@@ -354,9 +354,9 @@ mod tests {
             (&["1 2 3|4"], "3", "1 2 4 5", "1: +4 -3"),
             (&["1 2 3 4 5"], "3", "1 2 4 5", "1: -3"),
         ];
-        for (groups, node, nodes, expected) in table {
-            let moves = placement(groups).evacuate(node, &names(nodes));
-            assert_eq!(describe(&moves), expected, "{node} leaves {groups:?}");
+        for (shards, node, nodes, expected) in table {
+            let moves = placement(shards).evacuate(node, &names(nodes));
+            assert_eq!(describe(&moves), expected, "{node} leaves {shards:?}");
         }
     }
 
@@ -364,18 +364,18 @@ mod tests {
     fn initial_members_are_balanced() {
         for count in 1..=9_u64 {
             let nodes: BTreeSet<u64> = (1..=count).collect();
-            for groups in 1..=16 {
+            for shards in 1..=16 {
                 let members: Vec<_> =
-                    (1..=groups).map(|group| initial_members(&nodes, group, REPLICAS)).collect();
+                    (1..=shards).map(|shard| initial_members(&nodes, shard, REPLICAS)).collect();
                 assert!(
-                    members.iter().all(|group| group.len() == nodes.len().min(REPLICAS)),
+                    members.iter().all(|shard| shard.len() == nodes.len().min(REPLICAS)),
                     "{members:?}"
                 );
                 let load = |node: &u64| members.iter().filter(|nodes| nodes.contains(node)).count();
                 let (max, min) = (nodes.iter().map(load).max(), nodes.iter().map(load).min());
                 assert!(
                     max <= min.map(|min| min + 1),
-                    "{count} nodes, {groups} groups: {members:?}"
+                    "{count} nodes, {shards} shards: {members:?}"
                 );
             }
         }
@@ -387,17 +387,17 @@ mod tests {
         for shift in 0..7_usize {
             let members: Vec<&str> =
                 nodes.iter().map(String::as_str).cycle().skip(shift).take(4).collect();
-            let groups = [
+            let shards = [
                 members[..3].join(" "),
                 members[1..4].join(" "),
                 members[..3].join(" "),
                 members[..3].join(" "),
             ];
-            let mut after = placement(&groups.iter().map(String::as_str).collect::<Vec<_>>());
+            let mut after = placement(&shards.iter().map(String::as_str).collect::<Vec<_>>());
             for replica_move in after.clone().rebalance(&nodes, None) {
-                let replicas = after.0[&replica_move.group].voters.len();
+                let replicas = after.0[&replica_move.shard].voters.len();
                 after.add_to_plan(&mut Vec::new(), replica_move.clone());
-                assert!(after.0[&replica_move.group].voters.len() >= replicas, "{replica_move:?}");
+                assert!(after.0[&replica_move.shard].voters.len() >= replicas, "{replica_move:?}");
             }
             let loads: BTreeSet<usize> = nodes.iter().map(|node| after.load(node)).collect();
             assert!(loads.last() <= loads.first().map(|least| least + 1).as_ref(), "{after:?}");

@@ -1,4 +1,4 @@
-//! Checks that all replicas of a group have the same state, by comparing hashes of their rows at
+//! Checks that all replicas of a shard have the same state, by comparing hashes of their rows at
 //! one log index.
 //!
 //! ```text
@@ -8,7 +8,7 @@
 //!  4. each member hashes its snapshot while it applies new entries
 //! ```
 //!
-//! Replicas of a busy group are never at the same index by chance, so writes are paused until each
+//! Replicas of a busy shard are never at the same index by chance, so writes are paused until each
 //! member has taken its snapshot, which takes a few milliseconds. Clients wait meanwhile; no call
 //! fails.
 
@@ -24,7 +24,7 @@ use crate::health;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::admin::v1::backups_client::BackupsClient;
 use tercet_proto::admin::v1::{
-    BackupPart, BackupRequest, GroupStatus, PauseWritesRequest, ResumeWritesRequest, StatusReply,
+    BackupPart, BackupRequest, PauseWritesRequest, ResumeWritesRequest, ShardStatus, StatusReply,
     StatusRequest,
 };
 use tercet_proto::credentials::Authorized;
@@ -59,16 +59,16 @@ pub enum ReplicaHash {
     Unreachable(String),
 }
 
-/// The hashes of one group.
+/// The hashes of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupHashes {
+pub struct ShardHashes {
     /// The log index of all hashes.
     pub index: u64,
-    /// The result for every member of the group, by node.
+    /// The result for every member of the shard, by node.
     pub replicas: BTreeMap<String, ReplicaHash>,
 }
 
-impl GroupHashes {
+impl ShardHashes {
     /// Nodes that returned a hash.
     pub fn hashes(&self) -> impl Iterator<Item = (&str, &Bytes)> {
         self.replicas.iter().filter_map(|(node, outcome)| match outcome {
@@ -104,24 +104,24 @@ impl GroupHashes {
     }
 }
 
-/// Compares the replicas of all groups on these nodes, and gives up after the time `within`. Fails
+/// Compares the replicas of all shards on these nodes, and gives up after the time `within`. Fails
 /// if no node responds, or if permission is denied.
 pub async fn compare(
     nodes: &Nodes,
     within: Duration,
-) -> Result<BTreeMap<u32, GroupHashes>, String> {
+) -> Result<BTreeMap<u32, ShardHashes>, String> {
     let until = Instant::now() + within;
-    // A group with a mismatch is not compared again. A later attempt might not reach the diverged
+    // A shard with a mismatch is not compared again. A later attempt might not reach the diverged
     // replica, and would then hide the mismatch.
-    let is_done = |result: &GroupHashes| result.is_complete() || result.difference().is_some();
-    let mut results: BTreeMap<u32, GroupHashes> = BTreeMap::new();
+    let is_done = |result: &ShardHashes| result.is_complete() || result.difference().is_some();
+    let mut results: BTreeMap<u32, ShardHashes> = BTreeMap::new();
     for pause_timeout in WRITE_PAUSE_TIMEOUTS {
         let states = read_states(nodes).await;
-        for group in groups(&states)? {
-            if !results.get(&group).is_some_and(is_done) {
+        for shard in shards(&states)? {
+            if !results.get(&shard).is_some_and(is_done) {
                 results.insert(
-                    group,
-                    compare_group(nodes, &states, group, (pause_timeout, until)).await?,
+                    shard,
+                    compare_shard(nodes, &states, shard, (pause_timeout, until)).await?,
                 );
             }
         }
@@ -171,8 +171,8 @@ fn message_of(status: &Status) -> String {
     status.message().to_owned()
 }
 
-/// The groups of all nodes. Errors: no node responds.
-fn groups(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
+/// The shards of all nodes. Errors: no node responds.
+fn shards(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
     let responding = || states.values().filter_map(|state| state.as_ref().ok());
     if responding().next().is_none() {
         let reason = states
@@ -180,29 +180,29 @@ fn groups(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
             .find_map(|(node, state)| Some(format!("node {node}: {}", state.as_ref().err()?)));
         return Err(reason.unwrap_or_else(|| "no nodes given".to_owned()));
     }
-    Ok(health::known_groups(responding()))
+    Ok(health::known_shards(responding()))
 }
 
-/// The replicas of a group.
-fn replicas(states: &NodeStates, group: u32) -> impl Iterator<Item = (&str, &GroupStatus)> {
+/// The replicas of a shard.
+fn replicas(states: &NodeStates, shard: u32) -> impl Iterator<Item = (&str, &ShardStatus)> {
     let responding =
         states.iter().filter_map(|(node, state)| Some((node.as_str(), state.as_ref().ok()?)));
     responding.filter_map(move |(node, status)| {
-        Some((node, status.groups.iter().find(|replica| replica.group == group)?))
+        Some((node, status.shards.iter().find(|replica| replica.shard == shard)?))
     })
 }
 
-/// Compares the replicas of one group. Errors: permission is denied.
-async fn compare_group(
+/// Compares the replicas of one shard. Errors: permission is denied.
+async fn compare_shard(
     nodes: &Nodes,
     states: &NodeStates,
-    group: u32,
+    shard: u32,
     (pause_timeout, until): (Duration, Instant),
-) -> Result<GroupHashes, String> {
-    let leader = health::leader(replicas(states, group));
+) -> Result<ShardHashes, String> {
+    let leader = health::leader(replicas(states, shard));
     // Without a leader, any replica has the list of members.
-    let replica_with_members = leader.or_else(|| replicas(states, group).next());
-    let (mut result, mut responding) = (GroupHashes::default(), Nodes::new());
+    let replica_with_members = leader.or_else(|| replicas(states, shard).next());
+    let (mut result, mut responding) = (ShardHashes::default(), Nodes::new());
     for member in replica_with_members.iter().flat_map(|(_, replica)| &replica.members) {
         let name = member.node.clone();
         let reason = match (nodes.get(&name), states.get(&name)) {
@@ -217,14 +217,14 @@ async fn compare_group(
     }
     let responding_names: Vec<String> = responding.keys().cloned().collect();
     let reason = match leader.and_then(|(node, _)| nodes.get(node)) {
-        None => "the group has no leader".to_owned(),
+        None => "the shard has no leader".to_owned(),
         Some(leader) => {
             match timeout_at(
                 until,
                 collect_hashes(
                     BackupsClient::new(leader.clone()),
                     responding,
-                    group,
+                    shard,
                     pause_timeout,
                 ),
             )
@@ -256,21 +256,21 @@ async fn compare_group(
 async fn collect_hashes(
     mut leader: BackupsClient<Authorized>,
     members: Nodes,
-    group: u32,
+    shard: u32,
     pause_timeout: Duration,
 ) -> Result<(u64, BTreeMap<String, ReplicaHash>), Status> {
     let timeout_ms = u64::try_from(pause_timeout.as_millis()).unwrap_or(u64::MAX);
     let index =
-        leader.pause_writes(PauseWritesRequest { group, timeout_ms }).await?.into_inner().index;
+        leader.pause_writes(PauseWritesRequest { shard, timeout_ms }).await?.into_inner().index;
     let streams = for_each_node(members, |member| async move {
         let stream =
-            timeout(pause_timeout, start_hash(BackupsClient::new(member), group, index)).await;
+            timeout(pause_timeout, start_hash(BackupsClient::new(member), shard, index)).await;
         stream.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
     });
     let streams = streams.await;
     // Writes are resumed even if members have failed. The reply is ignored: a member that returns a
     // hash has confirmed the index, so its hash is valid even if the pause timed out.
-    let _ = leader.resume_writes(ResumeWritesRequest { group }).await;
+    let _ = leader.resume_writes(ResumeWritesRequest { shard }).await;
     let result = for_each_node(streams, |parts| async move {
         match parts {
             Ok(parts) => {
@@ -285,10 +285,10 @@ async fn collect_hashes(
 /// Starts hashing at a member. Returns once the member has confirmed the index.
 async fn start_hash(
     mut member: BackupsClient<Authorized>,
-    group: u32,
+    shard: u32,
     index: u64,
 ) -> Result<Streaming<BackupPart>, String> {
-    let request = BackupRequest { group, index, known: Vec::new(), hash_only: true };
+    let request = BackupRequest { shard, index, known: Vec::new(), hash_only: true };
     let mut parts =
         member.backup(request).await.map_err(|status| message_of(&status))?.into_inner();
     let first = parts.message().await.map_err(|status| message_of(&status))?;
@@ -329,7 +329,7 @@ mod tests {
         ];
         for (replicas, difference, is_replica_missing, is_complete) in table {
             let replicas = (1..).map(|node: u32| node.to_string()).zip(replicas).collect();
-            let result = GroupHashes { index: 7, replicas };
+            let result = ShardHashes { index: 7, replicas };
             assert_eq!(result.difference(), difference, "{result:?}");
             assert_eq!(
                 (result.missing().is_some(), result.is_complete()),
@@ -340,13 +340,13 @@ mod tests {
     }
 
     #[test]
-    fn groups_come_from_the_responding_nodes() {
+    fn shards_come_from_the_responding_nodes() {
         let down = |reason: &str| Err(reason.to_owned());
-        let status = |groups: &[u32]| {
-            let group = |group: &u32| GroupStatus { group: *group, ..GroupStatus::default() };
+        let status = |shards: &[u32]| {
+            let shard = |shard: &u32| ShardStatus { shard: *shard, ..ShardStatus::default() };
             Ok(StatusReply {
-                groups: groups.iter().map(group).collect(),
-                remote_groups: vec![7],
+                shards: shards.iter().map(shard).collect(),
+                remote_shards: vec![7],
                 ..StatusReply::default()
             })
         };
@@ -354,10 +354,10 @@ mod tests {
             (1..).map(|node: u32| node.to_string()).zip(states).collect()
         };
         assert_eq!(
-            groups(&states(vec![status(&[0, 2]), down("gone"), status(&[1])])),
+            shards(&states(vec![status(&[0, 2]), down("gone"), status(&[1])])),
             Ok([0, 1, 2, 7].into())
         );
-        assert_eq!(groups(&states(vec![down("gone")])), Err("node 1: gone".to_owned()));
-        assert!(groups(&states(Vec::new())).is_err());
+        assert_eq!(shards(&states(vec![down("gone")])), Err("node 1: gone".to_owned()));
+        assert!(shards(&states(Vec::new())).is_err());
     }
 }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::ids::{FeatureLevel, GroupId, LogIndex, TimestampMs};
+use crate::ids::{FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::key::{DenseKeyRange, Key};
 use crate::layout::{DecodeError, Layout};
 use crate::rows::{RowSource, Rows, StoreFailure};
@@ -14,8 +14,8 @@ use crate::rows::{RowSource, Rows, StoreFailure};
 /// Input of `apply` besides the command and the rows. It is equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
-    /// The group of this state machine.
-    pub group: GroupId,
+    /// The shard of this state machine.
+    pub shard: ShardId,
     /// The index of the log entry.
     pub index: LogIndex,
     /// The time of the entry. It never decreases from entry to entry.
@@ -23,7 +23,7 @@ pub struct Context {
     /// Random bits, different for each command. The leader draws them from its operating system; a
     /// client cannot choose them.
     pub seed: u64,
-    /// The feature level that all members of the group support. Formats and behaviour of a higher
+    /// The feature level that all members of the shard support. Formats and behaviour of a higher
     /// level must not be used yet.
     pub feature_level: FeatureLevel,
 }
@@ -40,9 +40,9 @@ pub enum LoadError {
         /// Why it does not decode.
         error: DecodeError,
     },
-    /// The group's feature level is above that of this build.
+    /// The shard's feature level is above that of this build.
     Newer {
-        /// The group's level.
+        /// The shard's level.
         found: FeatureLevel,
         /// The level of this build.
         supported: FeatureLevel,
@@ -76,7 +76,7 @@ impl core::fmt::Display for LoadError {
             Self::Row { key, error } => write!(f, "row {key} does not decode: {error}"),
             Self::Newer { found, supported } => write!(
                 f,
-                "the group has feature level {}, this build supports up to {}: start the newer \
+                "the shard has feature level {}, this build supports up to {}: start the newer \
                  release again",
                 found.0, supported.0
             ),
@@ -93,7 +93,7 @@ impl core::error::Error for LoadError {}
 /// how the entries before it were batched.
 pub trait Machine: Sized + Send + Sync + 'static {
     /// A command. If a committed command does not decode, a newer release must have written it, and
-    /// the group stops applying entries (it halts).
+    /// the shard stops applying entries (it halts).
     type Command: Layout + Send + Sync + 'static;
     /// The reply to a command. A rejection is a reply too.
     type Reply: Layout + Send + Sync + 'static;
@@ -105,8 +105,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// found after a change.
     const DENSE_KEYS: Option<DenseKeyRange> = None;
 
-    /// The feature level that introduced `command`. A group with a lower level rejects the command.
-    /// A replica that runs a build with a lower level halts the group.
+    /// The feature level that introduced `command`. A shard with a lower level rejects the command.
+    /// A replica that runs a build with a lower level halts the shard.
     fn required_level(command: &Self::Command) -> FeatureLevel {
         let _ = command;
         FeatureLevel::FIRST
@@ -133,13 +133,13 @@ pub trait Machine: Sized + Send + Sync + 'static {
         let _ = (record, keys);
     }
 
-    /// Applies a record that group `source` has sent to this group through its outbox. An error
+    /// Applies a record that shard `source` has sent to this shard through its outbox. An error
     /// rejects the record, and its text is returned to the source. The source keeps the record and
     /// sends it again later.
     fn deliver(
         &mut self,
         context: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {

@@ -3,7 +3,7 @@
 /// An unsigned count of things that a state machine holds.
 pub trait Count {
     /// Subtracts `by`. An underflow is a bug, and panics in a debug build. In a release build the
-    /// count stops at zero, because a wrong count must not halt a group.
+    /// count stops at zero, because a wrong count must not halt a shard.
     fn decrease(&mut self, by: Self);
 }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::Layout;
 use crate::Tagged;
-use crate::ids::{Destination, FeatureLevel, GroupId, OutboxStream, TimestampMs};
+use crate::ids::{Destination, FeatureLevel, OutboxStream, ShardId, TimestampMs};
 use crate::layout::{DecodeError, Reader, Writer};
 use crate::limits::{ENTRY_SOFT_LIMIT_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH_RECORDS};
 
@@ -81,7 +81,7 @@ pub enum Command {
     Machine(Bytes),
 }
 
-/// Commands that every group understands, with any state machine.
+/// Commands that every shard understands, with any state machine.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SystemCommand {
     /// Opens a session. The reply is its id, a u64.
@@ -92,11 +92,11 @@ pub enum SystemCommand {
         /// The caller that can use the session.
         owner: u64,
     },
-    /// Delivers records from the outbox of another group. The reply is a [`crate::DeliveryReply`].
+    /// Delivers records from the outbox of another shard. The reply is a [`crate::DeliveryReply`].
     #[bilrost(tag(1), message)]
     Deliver {
-        /// The group that sends the records.
-        source: GroupId,
+        /// The shard that sends the records.
+        source: ShardId,
         /// The stream to which the records belong.
         stream: OutboxStream,
         /// The outbox incarnation of the source, which rises each time that the source is restored from a
@@ -116,7 +116,7 @@ pub enum SystemCommand {
         /// Sequence number of the last applied record.
         upto: u64,
     },
-    /// Raises the group's feature level. Sent when all members support it.
+    /// Raises the shard's feature level. Sent when all members support it.
     #[bilrost(tag(3), message)]
     SetFeatureLevel {
         /// The new level.

@@ -1,6 +1,6 @@
 //! Runs a state machine over log entries, together with its client sessions, outbox and clock.
 //!
-//! Sessions detect repeated requests. The outbox holds records for other groups, and the inbox
+//! Sessions detect repeated requests. The outbox holds records for other shards, and the inbox
 //! tracks the records received from them. The clock is the time in the log entries.
 //!
 //! All of this state changes in the same deterministic pass, and is therefore equal on all
@@ -12,7 +12,7 @@ use crate::Layout;
 use crate::contract::{Context, LoadError, Machine};
 use crate::entry::{Command, EntryView, RequestId, SystemCommand};
 use crate::host_rows::HostKey;
-use crate::ids::{Destination, FeatureLevel, GroupId, LogIndex, TimestampMs};
+use crate::ids::{Destination, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::layout::DecodeError;
 use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
 use crate::rows::{RowSource, Rows, StoreFailure};
@@ -36,7 +36,7 @@ crate::layout!(enum Answer {
     1 => Refused(session_refusal),
 });
 
-/// A committed entry that this replica cannot apply. The group halts before it; other groups of the
+/// A committed entry that this replica cannot apply. The shard halts before it; other shards of the
 /// process continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Halted {
@@ -55,7 +55,7 @@ impl core::fmt::Display for Halted {
 /// Why an entry cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HaltReason {
-    /// A newer release wrote the entry. The group continues when this node runs that release.
+    /// A newer release wrote the entry. The shard continues when this node runs that release.
     Unreadable(DecodeError),
     /// The state machine panicked with this message.
     Panicked(String),
@@ -102,7 +102,7 @@ struct DecodedEntry<M: Machine> {
 /// A state machine with its sessions, outbox, inbox and clock.
 #[derive(Debug)]
 pub struct Host<M> {
-    group: GroupId,
+    shard: ShardId,
     machine: M,
     sessions: SessionTable,
     outbox: Outbox,
@@ -114,10 +114,10 @@ pub struct Host<M> {
 }
 
 impl<M: Machine> Host<M> {
-    /// Loads the state of `group` from its rows. `supported` is the highest feature level that this
+    /// Loads the state of `shard` from its rows. `supported` is the highest feature level that this
     /// build supports.
     pub fn load(
-        group: GroupId,
+        shard: ShardId,
         rows: &dyn RowSource,
         supported: FeatureLevel,
     ) -> Result<Self, LoadError> {
@@ -127,7 +127,7 @@ impl<M: Machine> Host<M> {
             return Err(LoadError::Newer { found: feature_level, supported });
         }
         Ok(Self {
-            group,
+            shard,
             machine: M::load(rows)?,
             sessions: SessionTable::load(rows)?,
             outbox: Outbox::load(rows)?,
@@ -148,12 +148,12 @@ impl<M: Machine> Host<M> {
         self.now
     }
 
-    /// The group's feature level.
+    /// The shard's feature level.
     pub const fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
 
-    /// The incarnation of this group's outbox. It rises each time that the group is restored from a copy.
+    /// The incarnation of this shard's outbox. It rises each time that the shard is restored from a copy.
     pub const fn outbox_incarnation(&self) -> u64 {
         self.outbox.incarnation()
     }
@@ -214,7 +214,7 @@ impl<M: Machine> Host<M> {
             for (request, command) in entry.commands {
                 seed = seed.wrapping_add(SEED_INCREMENT);
                 let context = Context {
-                    group: self.group,
+                    shard: self.shard,
                     index: entry.index,
                     now: self.now,
                     seed: mix_bits(seed),
@@ -252,7 +252,7 @@ impl<M: Machine> Host<M> {
             let decoded = match command {
                 Command::System(command) => {
                     if let SystemCommand::SetFeatureLevel { level } = &command {
-                        self.check_level_supported("the group", *level)?;
+                        self.check_level_supported("the shard", *level)?;
                     }
                     DecodedCommand::System(command)
                 }
@@ -354,7 +354,7 @@ impl<M: Machine> Host<M> {
                 }
             }
             SystemCommand::Deliver { source, stream, incarnation, first, records } => {
-                let source = Destination { group: source, stream };
+                let source = Destination { shard: source, stream };
                 let records = (first..=u64::MAX).zip(&records);
                 Answer::Reply(self.deliver(context, source, incarnation, records, rows).to_bytes())
             }
@@ -395,7 +395,7 @@ impl<M: Machine> Host<M> {
                 refused = Some(format!("record {expected} is missing"));
                 break;
             }
-            if let Err(reason) = self.machine.deliver(context, source.group, record, rows) {
+            if let Err(reason) = self.machine.deliver(context, source.shard, record, rows) {
                 refused = Some(reason);
                 break;
             }

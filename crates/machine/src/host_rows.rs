@@ -1,5 +1,5 @@
 //! The rows that a [`crate::Host`] keeps beside those of its state machine: client sessions, the
-//! outbox and inbox for records between groups, the time, and the feature level.
+//! outbox and inbox for records between shards, the time, and the feature level.
 
 use bytes::Bytes;
 
@@ -26,15 +26,15 @@ pub(crate) enum HostKey {
     Replies { session: u64, index: LogIndex },
     /// A record that its target has not acknowledged. Value: the bytes of the record.
     OutboxRecord { target: Destination, sequence: u64 },
-    /// A stream to another group. Value: `outbox::SendPosition`.
+    /// A stream to another shard. Value: `outbox::SendPosition`.
     OutboxStream { target: Destination },
-    /// A stream from another group. Value: `outbox::ReceivePosition`.
+    /// A stream from another shard. Value: `outbox::ReceivePosition`.
     InboxStream { source: Destination },
     /// The incarnation of the outbox. Value: `u64`. Without this row, the incarnation is 1.
     OutboxIncarnation,
     /// The time of the last applied entry. Value: `TimestampMs`.
     Time,
-    /// Value: the group's `FeatureLevel`. Without this row, the group has the first level.
+    /// Value: the shard's `FeatureLevel`. Without this row, the shard has the first level.
     FeatureLevel,
 }
 

@@ -1,6 +1,6 @@
-//! Types for times, log positions, groups and message bodies, so that they cannot be mixed up.
+//! Types for times, log positions, shards and message bodies, so that they cannot be mixed up.
 
-/// A time in milliseconds since the Unix epoch, taken from log entries. Within a group it never
+/// A time in milliseconds since the Unix epoch, taken from log entries. Within a shard it never
 /// decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimestampMs(pub u64);
@@ -29,8 +29,8 @@ impl TimestampMs {
 
 /// The version of the formats that a release can read: commands, rows, records and messages.
 ///
-/// Each group has a level too, which all of its members support. It rises when the last member is
-/// upgraded. A new command or row format is used only after the group has reached the level that
+/// Each shard has a level too, which all of its members support. It rises when the last member is
+/// upgraded. A new command or row format is used only after the shard has reached the level that
 /// introduced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(pub u32);
@@ -38,33 +38,33 @@ pub struct FeatureLevel(pub u32);
 crate::newtype!(FeatureLevel(u32));
 
 impl FeatureLevel {
-    /// The level of a new group.
+    /// The level of a new shard.
     pub const FIRST: Self = Self(1);
     /// The highest level that this build supports.
     pub const LATEST: Self = Self(1);
 }
 
-/// The index of an entry in a group's log.
+/// The index of an entry in a shard's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogIndex(pub u64);
 
 crate::newtype!(LogIndex(u64));
 
-/// A Raft group of the cluster.
+/// A shard of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupId(pub u32);
+pub struct ShardId(pub u32);
 
-crate::newtype!(GroupId(u32));
+crate::newtype!(ShardId(u32));
 
-impl GroupId {
-    /// The directory: the group that maps queue names to the groups that hold the queues.
+impl ShardId {
+    /// The directory: the shard that maps queue names to the shards that hold the queues.
     pub const DIRECTORY: Self = Self(0);
-    /// Outbox target for records that leave the cluster. The leader of the source group delivers
+    /// Outbox target for records that leave the cluster. The leader of the source shard delivers
     /// them.
     pub const OUTSIDE: Self = Self(u32::MAX);
 }
 
-/// An ordered stream of outbox records, which are the messages that one group sends to another.
+/// An ordered stream of outbox records, which are the messages that one shard sends to another.
 ///
 /// Each stream has its own sequence numbers, so a record that the target rejects delays only its
 /// own stream. The sending state machine decides which records share a stream.
@@ -73,26 +73,26 @@ pub struct OutboxStream(pub u16);
 
 crate::newtype!(OutboxStream(u16));
 
-/// A stream and the remote group at its other end. In an outbox, that group is the target of the
+/// A stream and the remote shard at its other end. In an outbox, that shard is the target of the
 /// records. In an inbox, it is their source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bilrost::Message)]
 pub struct Destination {
-    /// The other group.
-    pub group: GroupId,
-    /// The stream between the two groups.
+    /// The other shard.
+    pub shard: ShardId,
+    /// The stream between the two shards.
     pub stream: OutboxStream,
 }
 
-crate::layout!(struct Destination { group, stream });
+crate::layout!(struct Destination { shard, stream });
 
-impl From<GroupId> for Destination {
-    /// The default stream to `group`.
-    fn from(group: GroupId) -> Self {
-        Self { group, stream: OutboxStream::default() }
+impl From<ShardId> for Destination {
+    /// The default stream to `shard`.
+    fn from(shard: ShardId) -> Self {
+        Self { shard, stream: OutboxStream::default() }
     }
 }
 
-/// Identifies a message body within its group. The state machine chooses the number and never
+/// Identifies a message body within its shard. The state machine chooses the number and never
 /// reuses it for other bytes. Where the bytes are stored is not part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BodyRef(pub u64);

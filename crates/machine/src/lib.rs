@@ -1,8 +1,8 @@
 //! The interface between the replicated state machines and the crate that replicates them.
 //!
 //! The state machines (`queue-core`, `ledger`, `packets`) depend on this crate only. `replica` runs
-//! them in Raft groups. This crate defines what both sides share: rows, log entries, client
-//! sessions, and the outbox that carries records from one group to another.
+//! them in shards. This crate defines what both sides share: rows, log entries, client
+//! sessions, and the outbox that carries records from one shard to another.
 //!
 //! A row is a key-value pair. The payload of a queue message is stored apart from the rows, and is
 //! called a body. A [`Host`] wraps one state machine and applies log entries to it.
@@ -45,7 +45,7 @@ pub use contract::{Context, LoadError, Machine};
 pub use count::Count;
 pub use entry::{Command, EntryView, EntryWriter, RequestId, SystemCommand};
 pub use host::{Answer, AppliedBatch, HaltReason, Halted, Host};
-pub use ids::{BodyRef, Destination, FeatureLevel, GroupId, LogIndex, OutboxStream, TimestampMs};
+pub use ids::{BodyRef, Destination, FeatureLevel, LogIndex, OutboxStream, ShardId, TimestampMs};
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;

@@ -14,19 +14,19 @@ pub const MAX_ROWS_PER_COMMAND: usize = 65_536;
 /// The number of replies that a client session caches, to answer repeated requests. A client can
 /// have this many requests in flight.
 pub const SESSION_WINDOW: usize = 1024;
-/// The most sessions in one group. One caller (an authenticated identity) can have at most half of
+/// The most sessions in one shard. One caller (an authenticated identity) can have at most half of
 /// them, see `session`.
 pub const MAX_SESSIONS: usize = 100_000;
 /// When there is no room for a new session, it can replace one that was idle for this long.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
-/// Bytes of the cached replies of all sessions of a group. Above this limit, the caller with the
+/// Bytes of the cached replies of all sessions of a shard. Above this limit, the caller with the
 /// most cached bytes loses its least recently used session. A session that is in use is spared if
 /// its caller has at most half of the limit.
 pub const MAX_SESSION_REPLY_BYTES: usize = 64 * 1024 * 1024;
 /// Bytes added to the size of each cached reply, for the row key and the in-memory index.
 pub const SESSION_REPLY_OVERHEAD_BYTES: usize = 64;
 
-/// The most records in one delivery from a group's outbox to another group.
+/// The most records in one delivery from a shard's outbox to another shard.
 pub const MAX_OUTBOX_BATCH_RECORDS: usize = 256;
 /// The largest outbox record.
 pub const MAX_OUTBOX_RECORD_BYTES: usize = 2 * 1024 * 1024;

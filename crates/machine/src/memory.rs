@@ -10,7 +10,7 @@ use crate::contract::{LoadError, Machine};
 use crate::entry::{Command, EntryWriter, RequestId};
 use crate::host::{Answer, Host};
 use crate::host_rows::HostKey;
-use crate::ids::{BodyRef, FeatureLevel, GroupId, LogIndex, TimestampMs};
+use crate::ids::{BodyRef, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::key::Key;
 use crate::layout::Layout;
 use crate::rows::{BodyChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
@@ -23,7 +23,7 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// The rows of a new group at this feature level.
+    /// The rows of a new shard at this feature level.
     #[must_use]
     pub fn with_feature_level(level: FeatureLevel) -> Self {
         let row = (HostKey::FeatureLevel.to_bytes(), level.to_bytes());
@@ -97,8 +97,8 @@ impl MemoryStore {
     }
 
     /// Loads a host, with its state machine, from these rows.
-    pub fn host<M: Machine>(&self, group: GroupId) -> Result<Host<M>, LoadError> {
-        Host::load(group, self, FeatureLevel::LATEST)
+    pub fn host<M: Machine>(&self, shard: ShardId) -> Result<Host<M>, LoadError> {
+        Host::load(shard, self, FeatureLevel::LATEST)
     }
 }
 

@@ -1,13 +1,13 @@
-//! The outbox and the inbox of a group: records from one group to another, applied exactly once.
+//! The outbox and the inbox of a shard: records from one shard to another, applied exactly once.
 //!
 //! A state machine posts a record while it applies the log entry that causes it, so both are
-//! committed together. The outbox keeps the record until the target group has applied it. Records
+//! committed together. The outbox keeps the record until the target shard has applied it. Records
 //! for a target are sent in ordered streams, and have consecutive sequence numbers within their
 //! stream. The target stores the last applied number of each stream in its inbox, and ignores a
 //! record that it has already applied. A record that the target rejects stays in the outbox, and
 //! delays only its own stream.
 //!
-//! Each source group has an incarnation, which is incremented when the group is restored from a copy,
+//! Each source shard has an incarnation, which is incremented when the shard is restored from a copy,
 //! such as a backup. Sequence numbers then restart at 1, and the target rejects records of older
 //! incarnations.
 
@@ -19,7 +19,7 @@ use crate::Layout;
 use crate::Tagged;
 use crate::contract::LoadError;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
-use crate::ids::{Destination, GroupId};
+use crate::ids::{Destination, ShardId};
 use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
@@ -47,7 +47,7 @@ pub struct PendingRecord {
 /// The status of a stream with pending records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutboxStatus {
-    /// The target group and the stream.
+    /// The target shard and the stream.
     pub target: Destination,
     /// How many records the target has not acknowledged.
     pub waiting: u64,
@@ -76,7 +76,7 @@ impl SendPosition {
     }
 }
 
-/// The receiver's position in a stream from another group.
+/// The receiver's position in a stream from another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct ReceivePosition {
     incarnation: u64,
@@ -86,7 +86,7 @@ struct ReceivePosition {
 
 impl Tagged for ReceivePosition {}
 
-/// Records for other groups.
+/// Records for other shards.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Outbox {
     incarnation: u64,
@@ -182,12 +182,12 @@ impl Outbox {
     }
 }
 
-/// Positions of the streams from other groups.
+/// Positions of the streams from other shards.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Inbox {
     streams: BTreeMap<Destination, ReceivePosition>,
-    /// The newest incarnation of each source group.
-    incarnations: BTreeMap<GroupId, u64>,
+    /// The newest incarnation of each source shard.
+    incarnations: BTreeMap<ShardId, u64>,
 }
 
 impl Inbox {
@@ -196,7 +196,7 @@ impl Inbox {
         load_all(rows, INBOX_STREAM, |key, position: ReceivePosition, _| {
             if let HostKey::InboxStream { source } = key {
                 inbox.streams.insert(source, position);
-                let newest = inbox.incarnations.entry(source.group).or_default();
+                let newest = inbox.incarnations.entry(source.shard).or_default();
                 *newest = position.incarnation.max(*newest);
             }
         })?;
@@ -204,9 +204,9 @@ impl Inbox {
     }
 
     /// The last sequence number of a stream that was applied in `incarnation`, or 0 if no record was
-    /// applied yet. Returns `None` if the source group has already used a newer incarnation.
+    /// applied yet. Returns `None` if the source shard has already used a newer incarnation.
     pub(crate) fn last_applied(&self, source: Destination, incarnation: u64) -> Option<u64> {
-        if self.incarnations.get(&source.group).is_some_and(|newest| incarnation < *newest) {
+        if self.incarnations.get(&source.shard).is_some_and(|newest| incarnation < *newest) {
             return None;
         }
         let position =
@@ -224,12 +224,12 @@ impl Inbox {
     ) {
         let position = ReceivePosition { incarnation, last };
         self.streams.insert(source, position);
-        self.incarnations.insert(source.group, incarnation);
+        self.incarnations.insert(source.shard, incarnation);
         HostKey::InboxStream { source }.put(&position, rows);
     }
 }
 
-/// The row changes that begin a new incarnation, for a group that was restored from a copy. Pending
+/// The row changes that begin a new incarnation, for a shard that was restored from a copy. Pending
 /// records are renumbered from 1. A target cannot recognize them under their new numbers, so it
 /// applies a pending record again if it has already applied it in the old incarnation.
 pub fn restart_outbox(rows: &dyn RowSource) -> Result<Rows, LoadError> {

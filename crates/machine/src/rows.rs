@@ -154,7 +154,7 @@ pub struct Rows {
     /// again in the same batch.
     dropped_bodies: BTreeSet<BodyRef>,
     kept_bodies: BTreeMap<BodyRef, Bytes>,
-    /// Records for other groups. The host moves them to the outbox after each command.
+    /// Records for other shards. The host moves them to the outbox after each command.
     posts: Vec<(Destination, Bytes)>,
     /// Encoded values share large buffers, which saves thousands of allocations.
     value_buffer: Writer,
@@ -373,7 +373,7 @@ impl Rows {
         self.dropped_bodies.insert(body);
     }
 
-    /// Sends a record to another group. It is kept in the outbox until the target has applied it.
+    /// Sends a record to another shard. It is kept in the outbox until the target has applied it.
     pub fn post(&mut self, target: impl Into<Destination>, record: Bytes) {
         self.posts.push((target.into(), record));
     }

@@ -40,7 +40,7 @@ pub enum SessionRefusal {
     /// The session does not exist, or the request is older than its window. The request may have
     /// been applied earlier. It was not applied now, and never will be.
     RequestTooOld = 1,
-    /// The caller has reached its limit of sessions, and no session in the group has been idle for
+    /// The caller has reached its limit of sessions, and no session in the shard has been idle for
     /// long enough to be replaced.
     TooManySessions = 2,
     /// The id was used for another request. This one was not applied, and never will be.
@@ -57,7 +57,7 @@ impl core::fmt::Display for SessionRefusal {
                  its reply"
             }
             Self::TooManySessions => {
-                "the caller has too many open sessions in this group: share one client between \
+                "the caller has too many open sessions in this shard: share one client between \
                  tasks, or wait until sessions were idle for an hour"
             }
             Self::RequestIdReused => {
@@ -124,7 +124,7 @@ pub(crate) enum RequestStatus {
     Refused(SessionRefusal),
 }
 
-/// All sessions of a group.
+/// All sessions of a shard.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SessionTable {
     /// By session id.

@@ -23,11 +23,11 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tercet_machine::{
-    BodyRef, Context, DecodeError, GroupId, Key, Layout, LoadError, Machine, Reader, RequestId,
-    RowSource, Rows, Writer,
+    BodyRef, Context, DecodeError, Key, Layout, LoadError, Machine, Reader, RequestId, RowSource,
+    Rows, ShardId, Writer,
 };
 use tercet_replica::{
-    Group, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock,
+    RaftGroup, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock,
 };
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -35,7 +35,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 const TOTAL: u8 = 0x10;
 const BODY: u8 = 0x11;
 const MAX_BODIES: usize = 4096;
@@ -120,7 +120,7 @@ impl Layout for Added {
 
 struct BenchNode {
     replica: RaftNode,
-    group: Group<BodyQueue>,
+    shard: RaftGroup<BodyQueue>,
 }
 
 async fn start(folder: &std::path::Path) -> Result<Vec<BenchNode>, Failure> {
@@ -154,8 +154,8 @@ async fn start(folder: &std::path::Path) -> Result<Vec<BenchNode>, Failure> {
         });
         tokio::spawn(served.serve_with_incoming(incoming));
         boots.push(async move {
-            let group = replica.add_group::<BodyQueue>(GROUP).await?;
-            Ok::<_, tercet_replica::StartError>(BenchNode { replica, group })
+            let shard = replica.add_shard::<BodyQueue>(SHARD).await?;
+            Ok::<_, tercet_replica::StartError>(BenchNode { replica, shard })
         });
     }
     Ok(join_all(boots).await.into_iter().collect::<Result<_, _>>()?)
@@ -184,13 +184,13 @@ struct Round {
 
 impl Round {
     /// Repeats the round until `until`. Returns the microseconds of each round.
-    async fn repeat(&self, group: &Group<BodyQueue>, until: Instant) -> Vec<u64> {
+    async fn repeat(&self, shard: &RaftGroup<BodyQueue>, until: Instant) -> Vec<u64> {
         let mut times = Vec::new();
         while Instant::now() < until {
             let started = Instant::now();
-            let mut is_kept = self.propose(group, self.bodies.clone()).await;
+            let mut is_kept = self.propose(shard, self.bodies.clone()).await;
             for _ in 0..self.steps {
-                is_kept &= self.propose(group, Vec::new()).await;
+                is_kept &= self.propose(shard, Vec::new()).await;
             }
             if is_kept {
                 times.push(u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX));
@@ -199,8 +199,8 @@ impl Round {
         times
     }
 
-    async fn propose(&self, group: &Group<BodyQueue>, bodies: Vec<Bytes>) -> bool {
-        group.propose(RequestId::NONE, &Add { live: self.live, bodies }).await.is_ok()
+    async fn propose(&self, shard: &RaftGroup<BodyQueue>, bodies: Vec<Bytes>) -> bool {
+        shard.propose(RequestId::NONE, &Add { live: self.live, bodies }).await.is_ok()
     }
 }
 
@@ -218,17 +218,17 @@ async fn main() -> Result<(), Failure> {
     let folder = tempfile::tempdir_in("/var/tmp")?;
     let nodes = start(folder.path()).await?;
     let leader = loop {
-        match nodes.iter().find(|node| node.group.is_leader()) {
+        match nodes.iter().find(|node| node.shard.is_leader()) {
             Some(node) => break node,
             None => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
-    round.repeat(&leader.group, Instant::now() + Duration::from_millis(300)).await;
+    round.repeat(&leader.shard, Instant::now() + Duration::from_millis(300)).await;
     let (before, ticks_before, started) = (written(), ticks(), Instant::now());
     let until = started + Duration::from_secs(seconds);
     let clients = (0..in_flight).map(|_| {
-        let (group, round) = (leader.group.clone(), Arc::clone(&round));
-        tokio::spawn(async move { round.repeat(&group, until).await })
+        let (shard, round) = (leader.shard.clone(), Arc::clone(&round));
+        tokio::spawn(async move { round.repeat(&shard, until).await })
     });
     let mut times = Vec::new();
     for client in join_all(clients).await {

@@ -1,4 +1,4 @@
-//! The machine time: the clock with which the leader of a group stamps its log entries. It is the
+//! The machine time: the clock with which the leader of a shard stamps its log entries. It is the
 //! only time that the replicated state machine sees.
 //!
 //! Message leases, delays and expiries must not end early, even if a leader's wall clock is an hour
@@ -11,7 +11,7 @@
 //!  ahead of a majority   it runs a tenth slower until the difference is gone
 //! ```
 //! Invariant: while a majority of the clocks is right, the machine time is the true time. It is then
-//! the same in all groups, and a deadline keeps its meaning across restarts and migrations.
+//! the same in all shards, and a deadline keeps its meaning across restarts and migrations.
 //!
 //! This is the only file that reads the wall clock.
 
@@ -128,7 +128,7 @@ impl ClockState {
     }
 }
 
-/// The clock of one group, while this node leads it.
+/// The clock of one shard, while this node leads it.
 pub(crate) struct MachineClock {
     wall: WallClock,
     state: Mutex<ClockState>,

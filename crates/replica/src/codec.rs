@@ -177,7 +177,7 @@ pub(crate) fn read_vote(input: &mut Reader) -> Result<Vote, DecodeError> {
     })
 }
 
-/// The members of a group.
+/// The members of a shard.
 struct MembershipLayout {
     /// The sets of voters. There is one set, or two in a joint configuration.
     configs: Vec<Vec<u64>>,

@@ -5,15 +5,15 @@
 //!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
 //!  STORE_IDS         the store ids of this node and of its peers (see `store_id`)
 //!  LOCK              locked while the process runs, and written to probe the disk
-//!  DRAINED           marker: an operator has drained this node, so it must lead no group
+//!  DRAINED           marker: an operator has drained this node, so it must lead no shard
 //!  RESTORING         marker: the restore of a backup is under way, or was interrupted
 //!  RESTORED          marker: a backup was restored
 //!  RECOVERING        marker: a disaster recovery is under way, or was interrupted
 //!  RECOVERING.epoch  marker: that recovery has already stored its new cluster epoch
-//!  READONLY-1 …      marker: group 1 was recovered, and accepts no writes until it is checked
-//!  log/              the Raft log of all groups
+//!  READONLY-1 …      marker: shard 1 was recovered, and accepts no writes until it is checked
+//!  log/              the Raft log of all shards
 //!  log.synced        where the log begins, and how far it was synced
-//!  group-0/ …        the rows (key-value pairs) of each group's state machine
+//!  shard-0/ …        the rows (key-value pairs) of each shard's state machine
 //! ```
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use crate::errors::StartError;
 
@@ -32,25 +32,25 @@ pub(crate) const RECOVERING: &str = "RECOVERING";
 pub(crate) const RESTORING: &str = "RESTORING";
 pub(crate) const DRAINED: &str = "DRAINED";
 const READ_ONLY_PREFIX: &str = "READONLY-";
-const GROUP_DIR_PREFIX: &str = "group-";
+const SHARD_DIR_PREFIX: &str = "shard-";
 
-/// The directory with the rows of a group.
-pub(crate) fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
-    data_dir.join(format!("{GROUP_DIR_PREFIX}{}", group.0))
+/// The directory with the rows of a shard.
+pub(crate) fn shard_dir(data_dir: &Path, shard: ShardId) -> PathBuf {
+    data_dir.join(format!("{SHARD_DIR_PREFIX}{}", shard.0))
 }
 
-/// The groups that have rows in a data directory.
-pub(crate) fn groups_in(data_dir: &Path) -> io::Result<BTreeSet<GroupId>> {
-    let mut groups = BTreeSet::new();
+/// The shards that have rows in a data directory.
+pub(crate) fn shards_in(data_dir: &Path) -> io::Result<BTreeSet<ShardId>> {
+    let mut shards = BTreeSet::new();
     for entry in fs::read_dir(data_dir)? {
         let name = entry?.file_name();
         let number = name
             .to_string_lossy()
-            .strip_prefix(GROUP_DIR_PREFIX)
+            .strip_prefix(SHARD_DIR_PREFIX)
             .and_then(|digits| digits.parse().ok());
-        groups.extend(number.map(GroupId));
+        shards.extend(number.map(ShardId));
     }
-    Ok(groups)
+    Ok(shards)
 }
 
 /// Locks a data directory by its lock file.
@@ -62,16 +62,16 @@ pub(crate) fn lock_data_dir(lock: File) -> Result<File, StartError> {
     }
 }
 
-/// The marker of a group that accepts no writes.
-pub(crate) fn read_only_marker(id: GroupId) -> String {
+/// The marker of a shard that accepts no writes.
+pub(crate) fn read_only_marker(id: ShardId) -> String {
     format!("{READ_ONLY_PREFIX}{}", id.0)
 }
 
-/// Fails if a directory that has groups lacks a file that is created before the first group. Such
+/// Fails if a directory that has shards lacks a file that is created before the first shard. Such
 /// a file was lost, and a new one would hide the loss.
 pub(crate) fn check_complete(data_dir: &Path) -> io::Result<()> {
     let has_log = || fs::read_dir(data_dir.join(LOG)).is_ok_and(|mut files| files.next().is_some());
-    if groups_in(data_dir)?.is_empty() {
+    if shards_in(data_dir)?.is_empty() {
         Ok(())
     } else if !data_dir.join(IDENTITY).exists() {
         Err(damaged_file(&data_dir.join(IDENTITY), "it is missing"))

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -179,7 +179,7 @@ pub(crate) fn data_dir_probe(file: File, log: Weak<dyn LogEngine>) -> Probe {
         if let Some(log) = log.upgrade() {
             // A failed log stops the node, so the result is not needed.
             let done = Box::new(move |_: io::Result<()>| sender.send(()).unwrap_or_default());
-            log.submit(LogJob { group: GroupId::DIRECTORY, ops: Vec::new(), done: Some(done) });
+            log.submit(LogJob { shard: ShardId::DIRECTORY, ops: Vec::new(), done: Some(done) });
         }
         let file = Arc::clone(&file);
         let write =

@@ -1,8 +1,8 @@
 //! The errors of starting a node, and of restoring or recovering its data directory.
 
-use tercet_machine::{GroupId, LoadError};
+use tercet_machine::{LoadError, ShardId};
 
-/// Why a node or one of its groups does not start. Each needs an operator; none is retried.
+/// Why a node or one of its shards does not start. Each needs an operator; none is retried.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be read or written.
@@ -22,7 +22,7 @@ pub enum StartError {
     /// The identity file of the data directory cannot be parsed.
     #[error("the IDENTITY file of the data directory is not valid: {0:?}")]
     WrongFormat(String),
-    /// The data directory, or a group in it, was written by a newer release. A feature level is the
+    /// The data directory, or a shard in it, was written by a newer release. A feature level is the
     /// version of the formats that a release can read.
     #[error(
         "the data directory has feature level {found}, but this release supports only up to \
@@ -34,27 +34,27 @@ pub enum StartError {
         /// The highest level of this build.
         supported: u32,
     },
-    /// The log of all groups has lost synced data.
+    /// The log of all shards has lost synced data.
     #[error("the log is damaged, and this node must be replaced: {0}")]
     LogDamaged(String),
-    /// The log or the rows of a group are damaged.
-    #[error("group {} is damaged on this node and must be replaced: {reason}", .group.0)]
+    /// The log or the rows of a shard are damaged.
+    #[error("shard {} is damaged on this node and must be replaced: {reason}", .shard.0)]
     Damaged {
-        /// The group.
-        group: GroupId,
+        /// The shard.
+        shard: ShardId,
         /// The damage.
         reason: String,
     },
     /// The log ends before an entry that this node has acknowledged.
     #[error(
-        "group {group} has lost entries on this node (its log ends at {last}, but it acknowledged \
+        "shard {shard} has lost entries on this node (its log ends at {last}, but it acknowledged \
          {acknowledged}): it must not vote with this node id again; remove the node, and add it \
          with a new id",
-        group = .group.0
+        shard = .shard.0
     )]
     LostEntries {
-        /// The group.
-        group: GroupId,
+        /// The shard.
+        shard: ShardId,
         /// The last index in this node's log.
         last: u64,
         /// The index that was acknowledged.
@@ -86,11 +86,11 @@ pub enum StartError {
     /// A recovery of the data directory did not finish.
     #[error("a recovery was interrupted: run `tercet recover run` again")]
     RecoveryInterrupted,
-    /// A group could not be recovered. The recovery remains unfinished.
-    #[error("the recovery of group {} failed, and is unfinished: {reason}", .group.0)]
+    /// A shard could not be recovered. The recovery remains unfinished.
+    #[error("the recovery of shard {} failed, and is unfinished: {reason}", .shard.0)]
     RecoveryFailed {
-        /// The group.
-        group: GroupId,
+        /// The shard.
+        shard: ShardId,
         /// The cause.
         reason: String,
     },
@@ -103,11 +103,11 @@ pub enum StartError {
     /// The backup is incomplete, or does not fit this cluster.
     #[error("nothing was restored: {0}")]
     Backup(String),
-    /// A group of a backup cannot be installed.
-    #[error("group {group} cannot be restored: {reason}", group = .group.0)]
+    /// A shard of a backup cannot be installed.
+    #[error("shard {shard} cannot be restored: {reason}", shard = .shard.0)]
     Restore {
-        /// The group.
-        group: GroupId,
+        /// The shard.
+        shard: ShardId,
         /// The cause.
         reason: String,
     },
@@ -127,16 +127,16 @@ impl StartError {
     }
 
     /// The error for rows from which the state machine cannot be loaded.
-    pub(crate) fn load(group: GroupId, error: &LoadError) -> Self {
+    pub(crate) fn load(shard: ShardId, error: &LoadError) -> Self {
         match error {
             LoadError::Newer { found, supported } => {
                 Self::NewerFeatureLevel { found: found.0, supported: supported.0 }
             }
-            error => Self::damaged(group, error),
+            error => Self::damaged(shard, error),
         }
     }
 
-    pub(crate) fn damaged(group: GroupId, error: &dyn std::fmt::Display) -> Self {
-        Self::Damaged { group, reason: error.to_string() }
+    pub(crate) fn damaged(shard: ShardId, error: &dyn std::fmt::Display) -> Self {
+        Self::Damaged { shard, reason: error.to_string() }
     }
 }

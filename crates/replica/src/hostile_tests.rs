@@ -11,11 +11,11 @@ use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tercet_machine::{BodyRef, FeatureLevel, GroupId, Layout as _, RequestId};
+use tercet_machine::{BodyRef, FeatureLevel, Layout as _, RequestId, ShardId};
 
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
-use crate::log::{GroupLog, LogEngine, LogJob, LogOp, SegmentLog};
+use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
 use crate::net::{Hello, MembershipInfo, ProposeResponse, Request};
 use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
 use crate::state::{Position, SnapshotFile};
@@ -23,7 +23,7 @@ use crate::state::{Position, SnapshotFile};
 const DECODE_ROUNDS: u64 = 20_000;
 const DAMAGED_LOGS: usize = 150;
 const ENTRIES_PER_LOG: u64 = 40;
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 
 fn valid_messages() -> Vec<Bytes> {
     let leader_id = LeaderId { term: 3, node_id: 1 };
@@ -62,7 +62,7 @@ fn valid_messages() -> Vec<Bytes> {
         Request::Health { node: 2, disk: crate::DiskHealth::Slow },
     ];
     let mut messages: Vec<Bytes> =
-        requests.iter().map(|request| request.encode(GroupId(1))).collect();
+        requests.iter().map(|request| request.encode(ShardId(1))).collect();
     let hello = Hello {
         is_initialized: true,
         is_voter: true,
@@ -139,7 +139,7 @@ fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
             entries: vec![Entry { log_id, payload: openraft::EntryPayload::Normal(payload) }],
             leader_commit: None,
         };
-        Request::decode(Request::Append(append).encode(GROUP)).is_ok()
+        Request::decode(Request::Append(append).encode(SHARD)).is_ok()
     };
     for payload_bytes in [10, 5000] {
         let payload = Payload::new(Bytes::from(vec![7; payload_bytes]));
@@ -167,7 +167,7 @@ fn write_log(dir: &Path) {
         let (sender, receiver) = channel();
         let done = move |result: std::io::Result<()>| sender.send(result).expect("the test waits");
         let ops = vec![LogOp::Append { index, frame: codec::Frame::of(&entry) }];
-        engine.submit(LogJob { group: GROUP, ops, done: Some(Box::new(done)) });
+        engine.submit(LogJob { shard: SHARD, ops, done: Some(Box::new(done)) });
         receiver.recv().expect("the writer answers").expect("written");
     }
 }
@@ -201,8 +201,8 @@ fn damaged_log_never_causes_a_panic() {
         // Opening or reading may fail, but must not panic.
         let opened = SegmentLog::open_small(&dir, 4096).map(Arc::new);
         let read = opened.and_then(|engine| {
-            GroupLog::open(GROUP, Arc::clone(&engine) as Arc<dyn LogEngine>)?;
-            let frames = engine.read(GROUP, 1, ENTRIES_PER_LOG + 1, usize::MAX)?;
+            ShardLog::open(SHARD, Arc::clone(&engine) as Arc<dyn LogEngine>)?;
+            let frames = engine.read(SHARD, 1, ENTRIES_PER_LOG + 1, usize::MAX)?;
             frames.iter().try_for_each(|frame| {
                 codec::read_entry(frame).map(drop).map_err(std::io::Error::other)
             })

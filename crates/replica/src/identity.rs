@@ -27,7 +27,7 @@ use crate::volume::Volume;
 /// Stores a feature level durably, before data of that level is written.
 pub(crate) type LevelRecorder = Arc<dyn Fn(FeatureLevel) -> io::Result<()> + Send + Sync>;
 
-/// The facts about a node and its data directory that its groups share.
+/// The facts about a node and its data directory that its shards share.
 #[derive(Clone)]
 pub(crate) struct NodeMetadata {
     /// The feature level of this build.

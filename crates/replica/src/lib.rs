@@ -5,7 +5,7 @@
 //! applies log entries to the state machine `M`.
 //!
 //! ```text
-//!  Group::propose ─> proposer ─> Raft ─┬─> log (one fsync for all groups)
+//!  RaftGroup::propose ─> proposer ─> Raft ─┬─> log (one fsync for all shards)
 //!                                      ├─> followers (pipelined)
 //!                                      └─> apply loop ─> Host<M> ─> rows ─> replies
 //! ```
@@ -20,7 +20,6 @@ mod data_dir;
 mod disk_health;
 mod disk_monitor;
 mod errors;
-mod group;
 #[cfg(test)]
 mod hostile_tests;
 mod identity;
@@ -36,6 +35,7 @@ mod recover_command;
 mod restore;
 mod rng;
 mod scrub;
+mod shard;
 pub mod simulation;
 mod state;
 mod store_id;
@@ -47,21 +47,21 @@ pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
 pub use data_dir::{read_file, replace_file};
 pub use disk_health::DiskHealth;
 pub use errors::StartError;
-pub use group::{
-    AdmissionController, Applied, Commit, ExportPart, ExportStream, Group, GroupError, GroupStatus,
-    Leader, MemberChange, MemberError, OutboxStreamStatus, PendingReply, ProposeError, ReadError,
-    ReplicaHealth, Role, View,
-};
 pub use log::{Fsync, FsyncDurations};
 pub use net::{
     ConnectionClass, ForwardedCallHandler, GrpcTransport, NodeTls, ReplicationService, Transport,
     TransportError, VectoredMessage, wire,
 };
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
-pub use recover::{GroupInspection, Inspection, Recovered, Recovery};
-pub use recover_command::{RecoverCommand, RecoverGroup};
-pub use restore::{AppendToFile, GroupBackup, PutFiles, RestoreHooks};
+pub use recover::{Inspection, Recovered, Recovery, ShardInspection};
+pub use recover_command::{RecoverCommand, RecoverShard};
+pub use restore::{AppendToFile, PutFiles, RestoreHooks, ShardBackup};
 pub use scrub::{ScrubSchedule, ScrubStats};
+pub use shard::{
+    AdmissionController, Applied, Commit, ExportPart, ExportStream, Leader, MemberChange,
+    MemberError, OutboxStreamStatus, PendingReply, ProposeError, RaftGroup, ReadError,
+    ReplicaHealth, Role, ShardError, ShardStatus, View,
+};
 pub use state::{ChangeListener, RowStoreMemory};
 pub use timers::RaftTimers;
 pub use volume::{Volume, VolumeSpace};

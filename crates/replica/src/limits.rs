@@ -7,11 +7,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Members of one group, learners included.
+/// Members of one shard, learners included.
 pub const MAX_MEMBERS: usize = 16;
-/// Voters that a group must keep, because every write is guaranteed three replicas.
+/// Voters that a shard must keep, because every write is guaranteed three replicas.
 pub const MIN_REPLICAS: usize = 3;
-/// Entries that a learner may lag behind when it is promoted. A busy group has some in flight.
+/// Entries that a learner may lag behind when it is promoted. A busy shard has some in flight.
 pub const MAX_PROMOTE_LAG_ENTRIES: u64 = 512;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
@@ -46,17 +46,17 @@ pub const MAX_RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
 /// How many files of deleted segments are kept for reuse. An fsync is faster in a reused file than
 /// in a new one. One purge deletes about this many segments.
 pub const MAX_SPARE_SEGMENTS: usize = 4;
-/// Garbage collection of the log begins when a few groups, such as halted ones, keep at least this
+/// Garbage collection of the log begins when a few shards, such as halted ones, keep at least this
 /// many old segments from being deleted.
 pub const MIN_GC_SEGMENTS: u64 = 16;
 /// Bytes that garbage collection copies after each write. The last entry can exceed it.
 pub const GC_STEP_BYTES: usize = 1024 * 1024;
-/// The size of the tail cache, which holds the newest entries of all groups of a process. Entries
+/// The size of the tail cache, which holds the newest entries of all shards of a process. Entries
 /// that are not synced yet can exceed it.
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
-/// Bytes of the tail cache that each group may keep even if the cache is full or the group is idle.
+/// Bytes of the tail cache that each shard may keep even if the cache is full or the shard is idle.
 pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
-/// Bytes of the log that are read at a time for neighbouring bodies. Each group has a buffer of
+/// Bytes of the log that are read at a time for neighbouring bodies. Each shard has a buffer of
 /// this size.
 pub const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// A body is read through the read buffer only if both its size and its distance from the previous
@@ -64,21 +64,21 @@ pub const READ_BUFFER_BYTES: usize = 128 * 1024;
 pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BUFFER_BYTES / 16;
 /// Bytes of one snapshot chunk. The last body can exceed it.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
-/// Proposals of one group that wait for a log entry. Further ones fail as not applied.
+/// Proposals of one shard that wait for a log entry. Further ones fail as not applied.
 pub const MAX_PROPOSALS_WAITING: usize = 16 * 1024;
-/// Bytes of the waiting proposals of one group, so that a stalled group does not block the others.
+/// Bytes of the waiting proposals of one shard, so that a stalled shard does not block the others.
 pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// How long a background command may be delayed to share a log entry with other commands. No caller
 /// waits for such a command.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
-/// Commands of one group that may be delayed (linger) to share a log entry. When this many wait,
+/// Commands of one shard that may be delayed (linger) to share a log entry. When this many wait,
 /// the entry is proposed at once.
 pub const MAX_LINGERING_COMMANDS: usize = 1024;
-/// Proposed entries of one group that have no reply yet. Further commands wait for the next batch.
+/// Proposed entries of one shard that have no reply yet. Further commands wait for the next batch.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 32;
 /// Bytes of the entries in flight. A larger entry is in flight alone.
 pub const MAX_ENTRIES_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// Bytes of a group's log that may be unsynced on this replica while it applies committed entries.
+/// Bytes of a shard's log that may be unsynced on this replica while it applies committed entries.
 /// Beyond this, applying waits for the local fsync.
 pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Batches up to this size are applied inline. Larger ones use `block_in_place`, which costs as
@@ -87,7 +87,7 @@ pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;
 /// How long a task waits inline for the state machine's lock before it uses `block_in_place`.
 pub const MAX_APPLY_LOCK_WAIT: Duration = Duration::from_micros(50);
 /// Attempts of a read from memory. A read that still lacks rows needs more of them than the block
-/// cache holds, and reads the disk under the group's lock.
+/// cache holds, and reads the disk under the shard's lock.
 pub const MAX_READ_ATTEMPTS: u32 = 64;
 /// Lookups and scans that one attempt of a read collects for loading from the disk.
 pub const MAX_READ_MISSES: usize = 2_048;
@@ -100,7 +100,7 @@ pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
 pub const CATCH_UP_ENTRIES: u64 = 128;
 /// As [`CATCH_UP_ENTRIES`], in bytes: twice what can be in flight to a healthy follower.
 pub const CATCH_UP_BYTES: u64 = 2 * MAX_ENTRIES_IN_FLIGHT_BYTES as u64;
-/// The rate at which a node sends entries to followers that are far behind, for all groups
+/// The rate at which a node sends entries to followers that are far behind, for all shards
 /// together. It rises to twice the live traffic (the rate to the other followers) if that is more.
 pub const CATCH_UP_BYTES_PER_S: u64 = 32 * 1024 * 1024;
 /// With less live traffic than this, catch-up is not throttled.
@@ -120,7 +120,7 @@ pub const DISK_RECOVERY_FACTOR: u32 = 5;
 /// While new data arrives, the free space is read this often. The data of one interval must fit
 /// into the reserve of the smallest volume.
 pub const DISK_SPACE_INTERVAL: Duration = Duration::from_millis(100);
-/// A node stays ready while at most this many committed entries of a group are not applied. Under
+/// A node stays ready while at most this many committed entries of a shard are not applied. Under
 /// load there are often a few.
 pub const MAX_READY_LAG_ENTRIES: u64 = 1000;
 /// The largest factor by which Raft's timeouts can be scaled.
@@ -137,7 +137,7 @@ pub const KEPT_SEGMENTS: u64 = 16;
 /// live bodies of old entries relocated (copied into the row store), and the entries purged. A
 /// relocation reads the whole body index, so it should be rare.
 pub const LOG_SLACK_DIVISOR: u64 = 4;
-/// Log entries of one group that are kept. The log's index needs four bytes of memory for each.
+/// Log entries of one shard that are kept. The log's index needs four bytes of memory for each.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
 /// The slack of the log (see [`LOG_SLACK_DIVISOR`]), in entries.
 pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
@@ -169,9 +169,9 @@ pub const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
 pub const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 /// Delay of the first scrub, so that it does not compete with the start-up for the disk.
 pub const SCRUB_INITIAL_DELAY: Duration = Duration::from_secs(10 * 60);
-/// The longest write pause, in which a group is exported or its replicas are compared.
+/// The longest write pause, in which a shard is exported or its replicas are compared.
 pub const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
-/// Average size of the chunks into which a backup divides the bodies of a group.
+/// Average size of the chunks into which a backup divides the bodies of a shard.
 pub const BACKUP_CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 /// Such a chunk ends at this size at the latest, because it is built in memory. The last body can
 /// exceed it.
@@ -182,22 +182,22 @@ pub const EXPORT_PART_BYTES: usize = 1024 * 1024;
 pub const MAX_EXPORT_PARTS_WAITING: usize = 4;
 /// Bytes of outbox records in one delivery.
 pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
-/// Outbox streams from one group to another that are delivered concurrently.
+/// Outbox streams from one shard to another that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
-/// A group's memtable is flushed at a tenth of the row stores' memory, and at most at this size.
+/// A shard's memtable is flushed at a tenth of the row stores' memory, and at most at this size.
 pub const MAX_MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 /// The flush threshold while all memtables of the process together exceed twice the usual one.
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
 /// Tombstones in a row from which a scan remembers their range as a gap, so that later scans jump
 /// over it. A jump costs about as much as passing this many.
 pub const MIN_GAP_TOMBSTONES: u64 = 16;
-/// Gaps that a group remembers, about 150 bytes each. A queue needs up to three. At the limit all
+/// Gaps that a shard remembers, about 150 bytes each. A queue needs up to three. At the limit all
 /// are forgotten, and scans find those again that they need.
 pub const MAX_GAPS: usize = 32_768;
 /// Rows in one multi-get. RocksDB needs a few hundred bytes of working memory for each row, and
 /// with this many rows that memory fits into the CPU cache.
 pub const MAX_MULTI_GET_ROWS: usize = 512;
-/// Memory of the row stores of all groups of a process: write buffers and block cache. The cache
+/// Memory of the row stores of all shards of a process: write buffers and block cache. The cache
 /// gets what the buffers do not use. The servers have a flag for it.
 pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
 /// The values that an operator may set for it, in MiB.
@@ -208,7 +208,7 @@ pub const ROW_STORE_MEMORY_MIB: RangeInclusive<usize> = 16..=1024 * 1024;
 pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 /// Bytes of one RocksDB write buffer.
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
-/// Table files that one group keeps open, because the process may have a low limit of open files.
+/// Table files that one shard keeps open, because the process may have a low limit of open files.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
 /// Concurrent calls on one connection to a peer. Further ones use another connection, because a
 /// server limits the calls of a connection, and long polls would make all others wait.
@@ -216,14 +216,14 @@ pub const MAX_CALLS_PER_CONNECTION: usize = 512;
 /// Connections to one peer for one kind of traffic. Beyond this, calls share the least busy one.
 pub const MAX_CONNECTIONS_PER_CLASS: usize = 64;
 
-/// File descriptors that the connections of clients must leave to a process with this many groups.
+/// File descriptors that the connections of clients must leave to a process with this many shards.
 #[must_use]
-pub const fn reserved_descriptors(groups: usize) -> usize {
+pub const fn reserved_descriptors(shards: usize) -> usize {
     // The segments of the log, and the connections to peers and to HTTP subscribers.
     const PER_PROCESS: usize = 1_024;
     // Besides tables: the row store's other files, a compaction and a snapshot.
-    const PER_GROUP: usize = MAX_TABLE_FILES_OPEN.unsigned_abs() as usize + 16;
-    PER_PROCESS + groups * PER_GROUP
+    const PER_SHARD: usize = MAX_TABLE_FILES_OPEN.unsigned_abs() as usize + 16;
+    PER_PROCESS + shards * PER_SHARD
 }
 
 const _: () = assert!(MIN_MEMTABLE_BYTES < (*ROW_STORE_MEMORY_MIB.start() << 20) / 10);
@@ -241,7 +241,7 @@ const _: () = assert!(MAX_SPARE_SEGMENTS as u64 == KEPT_SEGMENTS / LOG_SLACK_DIV
 // that half.
 const _: () = assert!(SMALL_WRITE_BYTES <= PREZERO_BYTES / 2);
 const _: () = assert!(FLUSH_AFTER_LOG_BYTES <= KEPT_SEGMENTS * SEGMENT_BYTES);
-// Retention purges the log of an idle group before garbage collection would copy its entries.
+// Retention purges the log of an idle shard before garbage collection would copy its entries.
 const _: () = assert!(MIN_GC_SEGMENTS > KEPT_SEGMENTS / LOG_SLACK_DIVISOR);
 const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);

@@ -1,8 +1,8 @@
 //! The Raft groups of one process, with their shared data directory and log.
 //!
-//! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, adds its groups, and
+//! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, adds its shards, and
 //! then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
-//! passed on to one group.
+//! passed on to one shard.
 //!
 //! A data directory is not opened while another process uses it, or after an interrupted restore or
 //! recovery.
@@ -16,30 +16,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::RwLock;
-use tercet_machine::{DeliveryReply, FeatureLevel, GroupId, Machine, SystemCommand};
+use tercet_machine::{DeliveryReply, FeatureLevel, Machine, ShardId, SystemCommand};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::WallClock;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::data_dir::{
-    DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, group_dir,
-    lock_data_dir, read_only_marker, remove_marker,
+    DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, lock_data_dir,
+    read_only_marker, remove_marker, shard_dir,
 };
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::{DiskMonitor, data_dir_probe};
 use crate::errors::StartError;
-use crate::group::{
-    ExportStream, Group, GroupControl, GroupError, GroupSetup, GroupStatus, Leader, MemberChange,
-    MemberError, OutboxSink, Role,
-};
 use crate::identity::{IdentityFile, NodeMetadata};
-use crate::log::{Fsync, FsyncHistogram, GroupLog, LogEngine, SegmentLog};
+use crate::log::{Fsync, FsyncHistogram, LogEngine, SegmentLog, ShardLog};
 use crate::net::{
-    CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GroupRouter, GrpcHandler,
-    GrpcTransport, NodeTls, ReplicationService, Request, Transport, TransportError, call,
+    CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GrpcHandler, GrpcTransport, NodeTls,
+    ReplicationService, Request, ShardRouter, Transport, TransportError, call,
 };
 use crate::scrub::{ScrubConfig, ScrubSchedule, ScrubStats, Scrubber};
+use crate::shard::{
+    ExportStream, Leader, MemberChange, MemberError, OutboxSink, RaftGroup, Role, ShardControl,
+    ShardError, ShardSetup, ShardStatus,
+};
 use crate::state::{RocksBudget, RocksRows, RowEngine, RowStoreMemory};
 use crate::store_id::StoreIds;
 use crate::ticker::Ticker;
@@ -87,8 +87,8 @@ impl Fsyncs {
     /// The fsync that made an entry durable on this node. Returns `None` if the entry is not synced
     /// yet, or its fsync is too old to be remembered.
     #[must_use]
-    pub fn of(&self, group: GroupId, index: u64) -> Option<Fsync> {
-        self.0.find(group, index)
+    pub fn of(&self, shard: ShardId, index: u64) -> Option<Fsync> {
+        self.0.find(shard, index)
     }
 
     /// The durations of all fsyncs since the process started.
@@ -104,46 +104,46 @@ pub struct RaftNode {
     pub(crate) metadata: NodeMetadata,
     transport: Arc<dyn Transport>,
     catch_up: Arc<CatchUpThrottle>,
-    router: Arc<GroupRouter>,
+    router: Arc<ShardRouter>,
     pub(crate) log: Arc<dyn LogEngine>,
     fsync_histogram: Arc<FsyncHistogram>,
     disk_monitor: Arc<DiskMonitor>,
-    /// The memory that the row stores of all groups share.
+    /// The memory that the row stores of all shards share.
     pub(crate) budget: RocksBudget,
-    groups: Arc<Groups>,
+    shards: Arc<Shards>,
     /// Receives the reason when the node fails. See [`Self::failed`].
     failed: watch::Sender<Option<String>>,
     scrubber: Scrubber,
     _lock: File,
 }
 
-/// The open groups of this node.
+/// The open shards of this node.
 #[derive(Default)]
-struct Groups(RwLock<BTreeMap<GroupId, Arc<dyn GroupControl>>>);
+struct Shards(RwLock<BTreeMap<ShardId, Arc<dyn ShardControl>>>);
 
-impl Groups {
-    fn find(&self, id: GroupId) -> Result<Arc<dyn GroupControl>, GroupError> {
-        let group = self.0.read().get(&id).map(Arc::clone);
-        group.ok_or(GroupError::NotOpen(id))
+impl Shards {
+    fn find(&self, id: ShardId) -> Result<Arc<dyn ShardControl>, ShardError> {
+        let shard = self.0.read().get(&id).map(Arc::clone);
+        shard.ok_or(ShardError::NotOpen(id))
     }
 
-    fn all(&self) -> Vec<Arc<dyn GroupControl>> {
+    fn all(&self) -> Vec<Arc<dyn ShardControl>> {
         self.0.read().values().map(Arc::clone).collect()
     }
 }
 
-impl OutboxSink for Groups {
+impl OutboxSink for Shards {
     fn deliver(
         &self,
-        target: GroupId,
+        target: ShardId,
         deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, GroupError>> {
+    ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
         Box::pin(async move { self.find(target)?.deliver(target, deliver).await })
     }
 
     fn nodes(&self) -> BTreeMap<u64, String> {
         let members = self
-            .find(GroupId::DIRECTORY)
+            .find(ShardId::DIRECTORY)
             .map(|directory| directory.status().members)
             .unwrap_or_default();
         members.into_iter().map(|(node, address, _)| (node, address)).collect()
@@ -185,13 +185,13 @@ impl RaftNode {
             Arc::clone(&store_ids),
         );
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
-        let (log, groups): (Arc<dyn LogEngine>, Arc<Groups>) = (Arc::new(log), Arc::default());
-        let (weak_groups, wall) = (Arc::downgrade(&groups), Arc::clone(&config.wall));
-        let list_groups =
-            move || weak_groups.upgrade().map_or_else(Vec::new, |groups| groups.all());
+        let (log, shards): (Arc<dyn LogEngine>, Arc<Shards>) = (Arc::new(log), Arc::default());
+        let (weak_shards, wall) = (Arc::downgrade(&shards), Arc::clone(&config.wall));
+        let list_shards =
+            move || weak_shards.upgrade().map_or_else(Vec::new, |shards| shards.all());
         let scrubber = Scrubber::start(ScrubConfig {
             log: Arc::downgrade(&log),
-            groups: Box::new(list_groups),
+            shards: Box::new(list_shards),
             schedule: config.scrub,
             wall,
         });
@@ -203,7 +203,7 @@ impl RaftNode {
             DiskMonitor::start(timers, Ticker::new(started, timers), volume.clone(), probe);
         Ok(Self {
             disk_monitor,
-            router: Arc::new(GroupRouter::new(Arc::clone(&epoch_guard))),
+            router: Arc::new(ShardRouter::new(Arc::clone(&epoch_guard))),
             metadata: NodeMetadata {
                 feature_level: config.max_feature_level,
                 record_level: identity.level_recorder(),
@@ -218,21 +218,21 @@ impl RaftNode {
             log,
             fsync_histogram,
             budget: RocksBudget::default(),
-            groups,
+            shards,
             failed: watch::Sender::new(None),
             scrubber,
             _lock: lock,
         })
     }
 
-    /// Sets the memory of the row stores of the groups that are added afterwards.
+    /// Sets the memory of the row stores of the shards that are added afterwards.
     #[must_use]
     pub fn with_row_store_memory(mut self, memory: RowStoreMemory) -> Self {
         self.budget = RocksBudget::of(memory);
         self
     }
 
-    /// The service that peers call. It must listen before groups are added, or starting nodes wait
+    /// The service that peers call. It must listen before shards are added, or starting nodes wait
     /// for each other.
     #[must_use]
     pub fn service(&self) -> ReplicationService {
@@ -240,34 +240,34 @@ impl RaftNode {
         ReplicationService::new(GrpcHandler::new(router, store_ids), self.config.tls.clone())
     }
 
-    /// Opens a group. If it is new, all nodes become its members.
-    pub async fn add_group<M: Machine>(&self, id: GroupId) -> Result<Group<M>, StartError> {
-        self.add_group_with_members(id, self.config.members.keys().copied().collect()).await
+    /// Opens a shard. If it is new, all nodes become its members.
+    pub async fn add_shard<M: Machine>(&self, id: ShardId) -> Result<RaftGroup<M>, StartError> {
+        self.add_shard_with_members(id, self.config.members.keys().copied().collect()).await
     }
 
-    /// Opens a group, as a member or as a non-member that forwards to the leader. `initial_members`
-    /// are the members of a new group, and must be the same on every node.
-    pub async fn add_group_with_members<M: Machine>(
+    /// Opens a shard, as a member or as a non-member that forwards to the leader. `initial_members`
+    /// are the members of a new shard, and must be the same on every node.
+    pub async fn add_shard_with_members<M: Machine>(
         &self,
-        id: GroupId,
+        id: ShardId,
         initial_members: BTreeSet<u64>,
-    ) -> Result<Group<M>, StartError> {
-        let dir = group_dir(&self.config.data_dir, id);
+    ) -> Result<RaftGroup<M>, StartError> {
+        let dir = shard_dir(&self.config.data_dir, id);
         let damaged = |error| StartError::damaged(id, &error);
-        let log = GroupLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
+        let log = ShardLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
         let rows = RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS)
             .map_err(damaged)?;
-        self.open_group(id, initial_members, log, Arc::new(rows)).await
+        self.open_shard(id, initial_members, log, Arc::new(rows)).await
     }
 
-    /// Call this when all groups are open. It increases the start counter of the data directory in
+    /// Call this when all shards are open. It increases the start counter of the data directory in
     /// the background. Peers remember the counter, and from then on refuse older copies of the
     /// directory.
     pub fn start_serving(&self) {
         let NodeMetadata { epoch_guard, store_ids, started, .. } = self.metadata.clone();
         store_ids.report_to(self.failed.clone());
         let (node, mut peers) = (self.config.node, self.config.members.clone());
-        let (groups, transport) = (Arc::downgrade(&self.groups), Arc::clone(&self.transport));
+        let (shards, transport) = (Arc::downgrade(&self.shards), Arc::clone(&self.transport));
         let ticker = Ticker::new(started, self.config.timers);
         let count_start = async move {
             // A directory without data may be replaced, so its counter stays 0.
@@ -278,7 +278,7 @@ impl RaftNode {
                 tracing::warn!(%error, "cannot increase the start counter");
                 return;
             }
-            peers.extend(groups.upgrade().map(|groups| groups.nodes()).unwrap_or_default());
+            peers.extend(shards.upgrade().map(|shards| shards.nodes()).unwrap_or_default());
             peers.remove(&node);
             announce_start(node, &peers, &*transport).await;
         };
@@ -291,36 +291,36 @@ impl RaftNode {
         });
     }
 
-    /// Requests the leadership of each group that prefers this node as its leader, once this node
-    /// has caught up. Every group has one preferred leader, so that the leaders are spread over the
+    /// Requests the leadership of each shard that prefers this node as its leader, once this node
+    /// has caught up. Every shard has one preferred leader, so that the leaders are spread over the
     /// nodes. Call this after [`Self::start_serving`].
     pub fn reclaim_leadership(&self) {
-        self.groups.all().iter().for_each(|group| group.reclaim_leadership());
+        self.shards.all().iter().for_each(|shard| shard.reclaim_leadership());
     }
 
-    /// Deletes the data of a group from which this node was removed, except for its vote, and opens
-    /// the group again, so that the node can rejoin it. After an error it can be retried.
-    pub async fn reopen_group<M: Machine>(
+    /// Deletes the data of a shard from which this node was removed, except for its vote, and opens
+    /// the shard again, so that the node can rejoin it. After an error it can be retried.
+    pub async fn reopen_shard<M: Machine>(
         &self,
-        removed: &Group<M>,
-    ) -> Result<Group<M>, StartError> {
+        removed: &RaftGroup<M>,
+    ) -> Result<RaftGroup<M>, StartError> {
         let id = removed.id();
         self.router.remove(id);
-        self.groups.0.write().remove(&id);
+        self.shards.0.write().remove(&id);
         let (log, rows) =
             removed.close_and_clear().await.map_err(|error| StartError::damaged(id, &error))?;
-        tracing::info!(group = id.0, "removed from the group; deleted the local replica");
-        self.open_group(id, BTreeSet::new(), log, rows).await
+        tracing::info!(shard = id.0, "removed from the shard; deleted the local replica");
+        self.open_shard(id, BTreeSet::new(), log, rows).await
     }
 
-    async fn open_group<M: Machine>(
+    async fn open_shard<M: Machine>(
         &self,
-        id: GroupId,
+        id: ShardId,
         initial_members: BTreeSet<u64>,
-        log: GroupLog,
+        log: ShardLog,
         rows: Arc<dyn RowEngine>,
-    ) -> Result<Group<M>, StartError> {
-        let setup = GroupSetup {
+    ) -> Result<RaftGroup<M>, StartError> {
+        let setup = ShardSetup {
             id,
             node: self.config.node,
             nodes: self.config.members.clone(),
@@ -333,16 +333,16 @@ impl RaftNode {
             transport: Arc::clone(&self.transport),
             catch_up: Arc::clone(&self.catch_up),
             router: Arc::clone(&self.router),
-            outbox_sink: Arc::clone(&self.groups) as Arc<dyn OutboxSink>,
+            outbox_sink: Arc::clone(&self.shards) as Arc<dyn OutboxSink>,
             wall: Arc::clone(&self.config.wall),
             metadata: self.metadata.clone(),
             is_read_only: self.config.data_dir.join(read_only_marker(id)).exists(),
             failed: self.failed.clone(),
         };
-        let group: Group<M> = setup.open().await?;
-        GroupControl::drain(&group, self.is_drained());
-        self.groups.0.write().insert(id, Arc::new(group.clone()));
-        Ok(group)
+        let shard: RaftGroup<M> = setup.open().await?;
+        ShardControl::drain(&shard, self.is_drained());
+        self.shards.0.write().insert(id, Arc::new(shard.clone()));
+        Ok(shard)
     }
 
     /// Completes with the reason when the node has failed: a write or fsync failed, so the content
@@ -366,10 +366,10 @@ impl RaftNode {
         self.config.max_feature_level
     }
 
-    /// The status of every group on this node.
+    /// The status of every shard on this node.
     #[must_use]
-    pub fn status(&self) -> Vec<GroupStatus> {
-        self.groups.0.read().values().map(|group| group.status()).collect()
+    pub fn status(&self) -> Vec<ShardStatus> {
+        self.shards.0.read().values().map(|shard| shard.status()).collect()
     }
 
     /// Returns the p50 and the p99 of the log's fsync times, both as upper bounds in microseconds,
@@ -415,8 +415,8 @@ impl RaftNode {
         self.disk_monitor.health()
     }
 
-    /// The ids and addresses of the nodes of the cluster: the members of all groups, or the initial
-    /// members until a group has some.
+    /// The ids and addresses of the nodes of the cluster: the members of all shards, or the initial
+    /// members until a shard has some.
     #[must_use]
     pub fn nodes(&self) -> BTreeMap<u64, String> {
         let members = self.status().into_iter().flat_map(|status| status.members);
@@ -430,26 +430,26 @@ impl RaftNode {
         self.metadata.started.elapsed()
     }
 
-    /// The applied index of a group, and the hash of all its rows at that index.
-    pub fn state_hash(&self, id: GroupId) -> Result<(u64, Bytes), GroupError> {
-        self.groups.find(id)?.state_hash()
+    /// The applied index of a shard, and the hash of all its rows at that index.
+    pub fn state_hash(&self, id: ShardId) -> Result<(u64, Bytes), ShardError> {
+        self.shards.find(id)?.state_hash()
     }
 
-    /// Transfers the leadership of a group to `to`, or to the voter with the longest log among
+    /// Transfers the leadership of a shard to `to`, or to the voter with the longest log among
     /// those that answer and are not drained.
-    pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), GroupError> {
-        self.groups.find(id)?.transfer_leader(to).await
+    pub async fn transfer_leader(&self, id: ShardId, to: Option<u64>) -> Result<(), ShardError> {
+        self.shards.find(id)?.transfer_leader(to).await
     }
 
-    /// Changes the members of a group that this node leads.
+    /// Changes the members of a shard that this node leads.
     pub async fn change_member(
         &self,
-        id: GroupId,
+        id: ShardId,
         change: MemberChange,
     ) -> Result<(), MemberError> {
-        let group =
-            self.groups.find(id).map_err(|error| MemberError::Invalid(error.to_string()))?;
-        group.change_member(change).await
+        let shard =
+            self.shards.find(id).map_err(|error| MemberError::Invalid(error.to_string()))?;
+        shard.change_member(change).await
     }
 
     /// The cluster epoch as text, which identifies the last disaster recovery. Returns `None` if
@@ -460,22 +460,22 @@ impl RaftNode {
         (cluster_epoch != ClusterEpoch::NONE).then(|| cluster_epoch.to_string())
     }
 
-    /// Makes a recovered group writable again, durably.
-    pub fn clear_read_only(&self, id: GroupId) -> Result<(), GroupError> {
-        let group = self.groups.find(id)?;
+    /// Makes a recovered shard writable again, durably.
+    pub fn clear_read_only(&self, id: ShardId) -> Result<(), ShardError> {
+        let shard = self.shards.find(id)?;
         remove_marker(&self.config.data_dir, &read_only_marker(id))?;
-        group.clear_read_only();
+        shard.clear_read_only();
         Ok(())
     }
 
-    /// Whether an operator has drained this node, so that it leads no group.
+    /// Whether an operator has drained this node, so that it leads no shard.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.config.data_dir.join(DRAINED).exists()
     }
 
     /// Drains or undrains this node. A drained node transfers all its leaderships and takes no new
-    /// ones, even after a restart. An undrained node takes back the groups that prefer it as their
+    /// ones, even after a restart. An undrained node takes back the shards that prefer it as their
     /// leader. After an error nothing has changed.
     pub async fn drain(&self, is_drained: bool) -> Result<(), std::io::Error> {
         let was_drained = self.is_drained();
@@ -484,11 +484,11 @@ impl RaftNode {
         } else {
             remove_marker(&self.config.data_dir, DRAINED)?;
         }
-        let groups = self.groups.all();
-        groups.iter().for_each(|group| group.drain(is_drained));
+        let shards = self.shards.all();
+        shards.iter().for_each(|shard| shard.drain(is_drained));
         if is_drained {
             join_all(
-                groups.iter().map(|group| transfer_and_wait(&**group, DRAIN_TRANSFER_TIMEOUT)),
+                shards.iter().map(|shard| transfer_and_wait(&**shard, DRAIN_TRANSFER_TIMEOUT)),
             )
             .await;
         } else if was_drained {
@@ -497,33 +497,33 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Exports a group for a backup. If `at` is given, the group must be at that index, and the
+    /// Exports a shard for a backup. If `at` is given, the shard must be at that index, and the
     /// first part of the export confirms this. `known_chunks` lists the SHA-256 hashes of the
     /// chunks that the receiver already has. Their bytes are not sent.
     pub fn export(
         &self,
-        id: GroupId,
+        id: ShardId,
         at: Option<u64>,
         known_chunks: Vec<Bytes>,
-    ) -> Result<ExportStream, GroupError> {
-        Ok(self.groups.find(id)?.export(at, known_chunks))
+    ) -> Result<ExportStream, ShardError> {
+        Ok(self.shards.find(id)?.export(at, known_chunks))
     }
 
     /// As [`Self::export`], without the files: the last part has the hash of all rows.
-    pub fn export_hash(&self, id: GroupId, at: Option<u64>) -> Result<ExportStream, GroupError> {
-        Ok(self.groups.find(id)?.export_hash(at))
+    pub fn export_hash(&self, id: ShardId, at: Option<u64>) -> Result<ExportStream, ShardError> {
+        Ok(self.shards.find(id)?.export_hash(at))
     }
 
-    /// Pauses the writes of a group that this node leads, until [`Self::resume_writes`] or for
-    /// `at_most`. Returns the group's last index.
-    pub async fn pause_writes(&self, id: GroupId, at_most: Duration) -> Result<u64, GroupError> {
-        self.groups.find(id)?.pause_writes(at_most).await
+    /// Pauses the writes of a shard that this node leads, until [`Self::resume_writes`] or for
+    /// `at_most`. Returns the shard's last index.
+    pub async fn pause_writes(&self, id: ShardId, at_most: Duration) -> Result<u64, ShardError> {
+        self.shards.find(id)?.pause_writes(at_most).await
     }
 
-    /// Ends a write pause, and returns the group's last index before that. The pause was
+    /// Ends a write pause, and returns the shard's last index before that. The pause was
     /// uninterrupted only if this is the index that [`Self::pause_writes`] returned.
-    pub async fn resume_writes(&self, id: GroupId) -> Result<u64, GroupError> {
-        self.groups.find(id)?.resume_writes().await
+    pub async fn resume_writes(&self, id: ShardId) -> Result<u64, ShardError> {
+        self.shards.find(id)?.resume_writes().await
     }
 
     /// Sets the handler of calls that other nodes forward to this one.
@@ -540,43 +540,43 @@ impl RaftNode {
         within: Duration,
     ) -> Result<Bytes, TransportError> {
         self.transport.register_peer(to.node, &to.address);
-        let payload = Request::ForwardedCall { payload }.encode(GroupId::DIRECTORY);
+        let payload = Request::ForwardedCall { payload }.encode(ShardId::DIRECTORY);
         call(&*self.transport, ConnectionClass::ForwardedCall, &to.address, payload, within).await
     }
 
-    /// The address of a group's leader, if it is known and this node is a member.
+    /// The address of a shard's leader, if it is known and this node is a member.
     #[must_use]
-    pub fn leader_address(&self, id: GroupId) -> Option<String> {
-        let status = self.groups.find(id).ok()?.status();
+    pub fn leader_address(&self, id: ShardId) -> Option<String> {
+        let status = self.shards.find(id).ok()?.status();
         let leader = status.members.into_iter().find(|(node, _, _)| Some(*node) == status.leader);
         leader.map(|(_, address, _)| address)
     }
 
-    /// Flushes the rows of a group and purges its log, except for the newest `kept_entries`. This
+    /// Flushes the rows of a shard and purges its log, except for the newest `kept_entries`. This
     /// also happens automatically. A follower that needs older entries gets a snapshot.
-    pub async fn flush(&self, id: GroupId, kept_entries: u64) -> Result<(), GroupError> {
-        self.groups.find(id)?.flush(kept_entries).await
+    pub async fn flush(&self, id: ShardId, kept_entries: u64) -> Result<(), ShardError> {
+        self.shards.find(id)?.flush(kept_entries).await
     }
 
     /// Transfers all leaderships. Waits at most 250 ms, since the other nodes may be stopping too.
     pub async fn transfer_leaderships(&self) {
-        let groups = self.groups.all();
-        join_all(groups.iter().map(|group| transfer_and_wait(&**group, TRANSFER_TIMEOUT))).await;
+        let shards = self.shards.all();
+        join_all(shards.iter().map(|shard| transfer_and_wait(&**shard, TRANSFER_TIMEOUT))).await;
     }
 
-    /// Transfers all leaderships, then stops the groups. Waits at most one second for the groups.
+    /// Transfers all leaderships, then stops the shards. Waits at most one second for the shards.
     pub async fn stop(&self) {
         self.scrubber.stop().await;
         self.transfer_leaderships().await;
-        let groups = self.groups.all();
-        join_all(groups.iter().map(|group| async {
-            if timeout(SHUTDOWN_TIMEOUT, group.shutdown()).await.is_err() {
-                tracing::warn!("a group did not stop within {SHUTDOWN_TIMEOUT:?}");
+        let shards = self.shards.all();
+        join_all(shards.iter().map(|shard| async {
+            if timeout(SHUTDOWN_TIMEOUT, shard.shutdown()).await.is_err() {
+                tracing::warn!("a shard did not stop within {SHUTDOWN_TIMEOUT:?}");
             }
         }))
         .await;
         self.router.close();
-        self.groups.0.write().clear();
+        self.shards.0.write().clear();
     }
 }
 
@@ -594,18 +594,18 @@ impl Drop for RaftNode {
 async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dyn Transport) {
     let calls = peers.iter().map(|(peer, address)| {
         transport.register_peer(*peer, address);
-        let hello = Request::Hello { node }.encode(GroupId::DIRECTORY);
+        let hello = Request::Hello { node }.encode(ShardId::DIRECTORY);
         call(transport, ConnectionClass::Control, address, hello, ANNOUNCE_TIMEOUT)
     });
     join_all(calls).await;
 }
 
 /// Transfers the leadership, and waits for the new leader.
-async fn transfer_and_wait(group: &dyn GroupControl, within: Duration) {
+async fn transfer_and_wait(shard: &dyn ShardControl, within: Duration) {
     let transferred = async {
-        if group.transfer_leader(None).await.is_ok() {
+        if shard.transfer_leader(None).await.is_ok() {
             loop {
-                let status = group.status();
+                let status = shard.status();
                 if status.role != Role::Leader && status.leader.is_some() {
                     return;
                 }

@@ -12,7 +12,7 @@ use raft_rand::rngs::SmallRng;
 
 use crate::rng;
 
-/// The runtime of every group.
+/// The runtime of every shard.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 

@@ -3,13 +3,13 @@
 //!
 //! ```text
 //!  inspect   reads the log and the rows, and reports what is kept and what may be lost
-//!  recover   set the marker ─> new cluster epoch ─> recover each group ─> remove the marker
+//!  recover   set the marker ─> new cluster epoch ─> recover each shard ─> remove the marker
 //! ```
-//! For each group the recovery
+//! For each shard the recovery
 //!
 //! - applies all entries of the log, since any of them may have been acknowledged;
-//! - restarts the outbox, which carries numbered records to other groups. This node may lack the
-//!   last writes of the group. It could then reuse a sequence number, and the receiving group would
+//! - restarts the outbox, which carries numbered records to other shards. This node may lack the
+//!   last writes of the shard. It could then reuse a sequence number, and the receiving shard would
 //!   drop that record as a duplicate;
 //! - advances the state machine's id sequences, because clients may hold ids that only the lost
 //!   nodes had stored;
@@ -30,16 +30,16 @@ use openraft::impls::BasicNode;
 use openraft::storage::RaftLogStorage as _;
 use openraft::{EntryPayload, Membership};
 use rand::TryRngCore as _;
-use tercet_machine::{FeatureLevel, GroupId, Machine};
+use tercet_machine::{FeatureLevel, Machine, ShardId};
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::data_dir::{
-    DRAINED, LOCK, LOG, RECOVERING, create_marker, group_dir, groups_in, lock_data_dir,
-    read_only_marker, remove_marker,
+    DRAINED, LOCK, LOG, RECOVERING, create_marker, lock_data_dir, read_only_marker, remove_marker,
+    shard_dir, shards_in,
 };
 use crate::errors::StartError;
 use crate::identity::{DataDirIdentity, IdentityFile, NodeMetadata};
-use crate::log::{GroupLog, LogEngine, SegmentLog};
+use crate::log::{LogEngine, SegmentLog, ShardLog};
 use crate::raft_types::{Entry, LogId, StoredMembership};
 use crate::state::{
     AppliedState, Applier, ApplyLoop, Position, RocksBudget, RocksRows, RowEngine as _,
@@ -57,24 +57,24 @@ pub struct Inspection {
     pub node: u64,
     /// Its cluster epoch as text; `none` if it was never recovered.
     pub cluster_epoch: String,
-    /// Its groups, ordered by id.
-    pub groups: Vec<GroupInspection>,
+    /// Its shards, ordered by id.
+    pub shards: Vec<ShardInspection>,
     /// A recovery was started and did not finish.
     pub is_interrupted: bool,
 }
 
-/// The state of one group in a data directory.
+/// The state of one shard in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupInspection {
-    /// The group.
-    pub group: GroupId,
+pub struct ShardInspection {
+    /// The shard.
+    pub shard: ShardId,
     /// Term and index of the last entry.
     pub last: (u64, u64),
     /// A lower bound of the commit index.
     pub committed: u64,
     /// The last entry in the flushed rows. Later ones are only in the log.
     pub applied: u64,
-    /// The members by node id: address, and whether it is a voter. Empty if the group was never
+    /// The members by node id: address, and whether it is a voter. Empty if the shard was never
     /// initialized, or has no replica here.
     pub members: BTreeMap<u64, (String, bool)>,
     /// The node that this one last voted for or followed.
@@ -97,17 +97,17 @@ impl Inspection {
         identity.check_supported(supported)?;
         let log: Arc<dyn LogEngine> =
             Arc::new(SegmentLog::open_read_only(&data_dir.join(LOG)).map_err(StartError::log)?);
-        let mut groups = Vec::new();
-        for group in groups_in(data_dir)? {
+        let mut shards = Vec::new();
+        for shard in shards_in(data_dir)? {
             let inspection =
-                GroupInspection::read(group, &group_dir(data_dir, group), Arc::clone(&log));
-            groups.push(inspection.map_err(|error| StartError::damaged(group, &error))?);
+                ShardInspection::read(shard, &shard_dir(data_dir, shard), Arc::clone(&log));
+            shards.push(inspection.map_err(|error| StartError::damaged(shard, &error))?);
         }
         let is_interrupted = data_dir.join(RECOVERING).exists();
         Ok(Self {
             node: identity.node,
             cluster_epoch: identity.cluster_epoch.to_string(),
-            groups,
+            shards,
             is_interrupted,
         })
     }
@@ -115,29 +115,29 @@ impl Inspection {
     /// Why a recovery is not needed or not possible. Returns `None` if it can run.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
-        let is_only_member = |group: &GroupInspection| {
-            group.members.len() == 1 && group.members.contains_key(&self.node)
+        let is_only_member = |shard: &ShardInspection| {
+            shard.members.len() == 1 && shard.members.contains_key(&self.node)
         };
-        let lacks_replica = |group: &&GroupInspection| !group.members.contains_key(&self.node);
-        if self.groups.is_empty() {
-            Some("the data directory has no group".to_owned())
-        } else if let Some(group) = self.groups.iter().find(lacks_replica) {
+        let lacks_replica = |shard: &&ShardInspection| !shard.members.contains_key(&self.node);
+        if self.shards.is_empty() {
+            Some("the data directory has no shard".to_owned())
+        } else if let Some(shard) = self.shards.iter().find(lacks_replica) {
             Some(format!(
-                "node {} has no replica of group {}, and only a node with all groups can be \
+                "node {} has no replica of shard {}, and only a node with all shards can be \
                  recovered: use such a node, or restore a backup into a new cluster",
-                self.node, group.group.0
+                self.node, shard.shard.0
             ))
-        } else if self.groups.iter().all(is_only_member) && !self.is_interrupted {
-            Some(format!("node {} is the only member of every group: start it", self.node))
+        } else if self.shards.iter().all(is_only_member) && !self.is_interrupted {
+            Some(format!("node {} is the only member of every shard: start it", self.node))
         } else {
             None
         }
     }
 }
 
-impl GroupInspection {
-    fn read(group: GroupId, dir: &Path, log: Arc<dyn LogEngine>) -> io::Result<Self> {
-        let log = GroupLog::open(group, log)?;
+impl ShardInspection {
+    fn read(shard: ShardId, dir: &Path, log: Arc<dyn LogEngine>) -> io::Result<Self> {
+        let log = ShardLog::open(shard, log)?;
         let position = read_position_offline(dir)?.unwrap_or_default();
         let (log_state, applied) =
             (log.state(), position.applied.as_ref().map_or(0, |id| id.index));
@@ -164,7 +164,7 @@ impl GroupInspection {
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         let last = log_state.last.max(position.applied);
         Ok(Self {
-            group,
+            shard,
             last: last.as_ref().map_or((0, 0), |id| (id.leader_id.term, id.index)),
             committed: log_state.committed.as_ref().map_or(0, |id| id.index).max(applied),
             applied,
@@ -183,19 +183,19 @@ impl fmt::Display for Inspection {
         if self.is_interrupted {
             write!(f, "; a recovery was interrupted, and continues if it is run again")?;
         }
-        for group in &self.groups {
+        for shard in &self.shards {
             let ((term, last), maybe_uncommitted) =
-                (group.last, group.last.1.saturating_sub(group.committed));
+                (shard.last, shard.last.1.saturating_sub(shard.committed));
             let describe_member = |(node, (_, is_voter)): (&u64, &(String, bool))| {
                 if *is_voter { node.to_string() } else { format!("{node} (learner)") }
             };
-            let members: Vec<String> = group.members.iter().map(describe_member).collect();
+            let members: Vec<String> = shard.members.iter().map(describe_member).collect();
             write!(
                 f,
-                "\ngroup {}: last entry {last} (term {term}), committed up to {} at least, ",
-                group.group.0, group.committed
+                "\nshard {}: last entry {last} (term {term}), committed up to {} at least, ",
+                shard.shard.0, shard.committed
             )?;
-            write!(f, "flushed up to {}; members {}", group.applied, members.join(", "))?;
+            write!(f, "flushed up to {}; members {}", shard.applied, members.join(", "))?;
             write!(f, "\n  kept: every entry up to {last}")?;
             if maybe_uncommitted > 0 {
                 write!(
@@ -203,7 +203,7 @@ impl fmt::Display for Inspection {
                     ", including the last {maybe_uncommitted}, which may not have been acknowledged"
                 )?;
             }
-            match group.last_leader {
+            match shard.last_leader {
                 Some(node) if node == self.node => {
                     write!(
                         f,
@@ -282,39 +282,39 @@ impl Recovery {
         })
     }
 
-    /// The groups that must be recovered.
-    pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        let groups: Vec<GroupId> =
-            self.inspection.groups.iter().map(|inspected| inspected.group).collect();
-        groups.into_iter()
+    /// The shards that must be recovered.
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let shards: Vec<ShardId> =
+            self.inspection.shards.iter().map(|inspected| inspected.shard).collect();
+        shards.into_iter()
     }
 
-    /// Makes this node the only member of a group. With `is_read_only` the group refuses writes
+    /// Makes this node the only member of a shard. With `is_read_only` the shard refuses writes
     /// until an operator has checked it.
     pub async fn recover<M: Machine>(
         &mut self,
-        id: GroupId,
+        id: ShardId,
         is_read_only: bool,
     ) -> Result<(), StartError> {
-        let result = self.recover_group::<M>(id, is_read_only).await;
+        let result = self.recover_shard::<M>(id, is_read_only).await;
         self.damaged += result
-            .map_err(|error| StartError::RecoveryFailed { group: id, reason: error.to_string() })?;
+            .map_err(|error| StartError::RecoveryFailed { shard: id, reason: error.to_string() })?;
         Ok(())
     }
 
     /// As [`Self::recover`]. Returns how many bodies are damaged.
-    async fn recover_group<M: Machine>(
+    async fn recover_shard<M: Machine>(
         &self,
-        id: GroupId,
+        id: ShardId,
         is_read_only: bool,
     ) -> Result<usize, StartError> {
         let damaged = |error: &dyn fmt::Display| StartError::damaged(id, error);
         if is_read_only {
             create_marker(&self.data_dir, &read_only_marker(id))?;
         }
-        let mut log = GroupLog::open(id, Arc::clone(&self.log)).map_err(|error| damaged(&error))?;
+        let mut log = ShardLog::open(id, Arc::clone(&self.log)).map_err(|error| damaged(&error))?;
         let rows = RocksRows::open(
-            &group_dir(&self.data_dir, id),
+            &shard_dir(&self.data_dir, id),
             self.budget.clone(),
             log.clone(),
             M::DENSE_KEYS,
@@ -336,7 +336,7 @@ impl Recovery {
         log.purge(last_applied).await?;
         for (body, reason) in &damaged_bodies {
             tracing::warn!(
-                group = id.0,
+                shard = id.0,
                 body = body.0,
                 reason,
                 "a body is damaged, and no other replica is left"
@@ -348,8 +348,8 @@ impl Recovery {
     /// Applies the rest of the log, and returns the last applied entry.
     async fn apply_all<M: Machine>(
         &self,
-        id: GroupId,
-        log: &GroupLog,
+        id: ShardId,
+        log: &ShardLog,
         rows: Arc<RocksRows>,
     ) -> Result<LogId, StartError> {
         let damaged = |error: &dyn fmt::Display| StartError::damaged(id, error);
@@ -359,20 +359,20 @@ impl Recovery {
         let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log.clone());
         if let Some(halted) = apply_loop.replay().await.map_err(|error| damaged(&error))? {
             let advice = "recover it with a newer release, or recover another node";
-            return Err(StartError::Recover(format!("group {}: {halted}: {advice}", id.0)));
+            return Err(StartError::Recover(format!("shard {}: {halted}: {advice}", id.0)));
         }
         let applied = state.position.lock().applied;
-        applied.ok_or_else(|| StartError::Recover(format!("group {} is empty", id.0)))
+        applied.ok_or_else(|| StartError::Recover(format!("shard {} is empty", id.0)))
     }
 
     /// A membership with only this node.
-    fn single_member(&self, id: GroupId, log_id: LogId) -> Result<StoredMembership, StartError> {
+    fn single_member(&self, id: ShardId, log_id: LogId) -> Result<StoredMembership, StartError> {
         let node = self.inspection.node;
         let member = self
             .inspection
-            .groups
+            .shards
             .iter()
-            .find(|inspected| inspected.group == id)
+            .find(|inspected| inspected.shard == id)
             .and_then(|inspected| inspected.members.get(&node));
         let (address, _) = member
             .ok_or_else(|| StartError::Recover(format!("the address of node {node} is unknown")))?;
@@ -411,7 +411,7 @@ impl fmt::Display for Recovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "recovered: node {} is the only member of every group, cluster epoch {}",
+            "recovered: node {} is the only member of every shard, cluster epoch {}",
             self.node, self.cluster_epoch
         )?;
         match self.damaged {
@@ -444,26 +444,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_without_all_groups_cannot_be_recovered() {
-        let group = |id: u32, members: &[u64]| GroupInspection {
-            group: GroupId(id),
+    fn node_without_all_shards_cannot_be_recovered() {
+        let shard = |id: u32, members: &[u64]| ShardInspection {
+            shard: ShardId(id),
             last: (1, 9),
             committed: 9,
             applied: 9,
             members: members.iter().map(|node| (*node, (format!("h{node}:1"), true))).collect(),
             last_leader: None,
         };
-        let inspection = |members_of_group_2: &[u64]| Inspection {
+        let inspection = |members_of_shard_2: &[u64]| Inspection {
             node: 3,
             cluster_epoch: "none".to_owned(),
-            groups: vec![group(1, &[1, 2, 3]), group(2, members_of_group_2)],
+            shards: vec![shard(1, &[1, 2, 3]), shard(2, members_of_shard_2)],
             is_interrupted: false,
         };
         assert_eq!(inspection(&[1, 2, 3]).refusal(), None);
-        for members_of_group_2 in [&[][..], &[1, 2, 4]] {
-            let refusal = inspection(members_of_group_2).refusal().expect("a group is missing");
+        for members_of_shard_2 in [&[][..], &[1, 2, 4]] {
+            let refusal = inspection(members_of_shard_2).refusal().expect("a shard is missing");
             assert!(
-                refusal.contains("no replica of group 2") && refusal.contains("restore a backup"),
+                refusal.contains("no replica of shard 2") && refusal.contains("restore a backup"),
                 "{refusal}"
             );
         }
@@ -474,7 +474,7 @@ mod tests {
         let text = |damaged| {
             Recovered { node: 3, cluster_epoch: "1-5f3a".to_owned(), damaged }.to_string()
         };
-        let summary = "recovered: node 3 is the only member of every group, cluster epoch 1-5f3a";
+        let summary = "recovered: node 3 is the only member of every shard, cluster epoch 1-5f3a";
         assert_eq!(text(0), summary);
         assert_eq!(text(2), format!("{summary}; 2 bodies are damaged and cannot be repaired"));
     }

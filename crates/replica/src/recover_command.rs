@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use futures::future::LocalBoxFuture;
-use tercet_machine::{FeatureLevel, GroupId};
+use tercet_machine::{FeatureLevel, ShardId};
 
 use crate::errors::StartError;
 use crate::recover::{Inspection, Recovery};
@@ -17,17 +17,17 @@ const EXIT_NOT_RECOVERABLE: u8 = 1;
 /// Exit code: the data could not be read, or the recovery failed.
 const EXIT_FAILED: u8 = 3;
 
-/// Calls [`Recovery::recover`] with the state machine of a group.
-pub type RecoverGroup = fn(&mut Recovery, GroupId) -> LocalBoxFuture<'_, Result<(), StartError>>;
+/// Calls [`Recovery::recover`] with the state machine of a shard.
+pub type RecoverShard = fn(&mut Recovery, ShardId) -> LocalBoxFuture<'_, Result<(), StartError>>;
 
 /// The subcommand `recover` of one kind of server.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoverCommand {
-    /// Whether the server has the directory group. This identifies the data of another kind of
+    /// Whether the server has the directory shard. This identifies the data of another kind of
     /// server.
-    pub has_directory_group: bool,
-    /// Recovers one group.
-    pub recover_group: RecoverGroup,
+    pub has_directory_shard: bool,
+    /// Recovers one shard.
+    pub recover_shard: RecoverShard,
     /// A line for the operator, printed after a recovery.
     pub next_step: Option<&'static str>,
 }
@@ -60,9 +60,9 @@ impl RecoverCommand {
         is_confirmed: bool,
     ) -> Result<(u8, String), StartError> {
         let inspection = Inspection::read(data_dir, FeatureLevel::LATEST)?;
-        let has_directory_group =
-            inspection.groups.iter().any(|stored| stored.group == GroupId::DIRECTORY);
-        if has_directory_group != self.has_directory_group {
+        let has_directory_shard =
+            inspection.shards.iter().any(|stored| stored.shard == ShardId::DIRECTORY);
+        if has_directory_shard != self.has_directory_shard {
             return Err(StartError::Recover(format!(
                 "{} is not a data directory of this kind of server; check --data",
                 data_dir.display()
@@ -78,8 +78,8 @@ impl RecoverCommand {
             });
         }
         let mut recovery = Recovery::begin(data_dir, FeatureLevel::LATEST)?;
-        for id in recovery.groups() {
-            (self.recover_group)(&mut recovery, id).await?;
+        for id in recovery.shards() {
+            (self.recover_shard)(&mut recovery, id).await?;
         }
         let mut lines = vec![inspection.to_string(), recovery.end()?.to_string()];
         lines.extend(self.next_step.map(str::to_owned));
@@ -95,8 +95,8 @@ mod tests {
     async fn a_folder_without_data_fails() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let command = RecoverCommand {
-            has_directory_group: false,
-            recover_group: |_, _| panic!("the folder has no group"),
+            has_directory_shard: false,
+            recover_shard: |_, _| panic!("the folder has no shard"),
             next_step: None,
         };
         for is_confirmed in [false, true] {

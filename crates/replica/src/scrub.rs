@@ -4,7 +4,7 @@
 //! Otherwise damage to a message would be found only when the message is read. That may be a month
 //! later, when its other two copies may be lost too.
 //!
-//! One pass reads the closed segments of the log, and then the message bodies in each group's row
+//! One pass reads the closed segments of the log, and then the message bodies in each shard's row
 //! store. If a log entry is damaged, the damaged bodies in it are fetched from other replicas, and
 //! the log is purged up to that entry. If a body in the row store is damaged, the replica stops, as
 //! it does when a client reads that body.
@@ -14,16 +14,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::blocking;
 use crate::clock::WallClock;
-use crate::group::GroupControl;
 use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
 use crate::log::{LogEngine, ScrubPosition};
+use crate::shard::ShardControl;
 use crate::state::StoreScrubStep;
 
 /// How often and how fast a node scrubs.
@@ -70,7 +70,7 @@ pub struct ScrubStats {
 /// What is scrubbed, and how.
 pub(crate) struct ScrubConfig {
     pub log: Weak<dyn LogEngine>,
-    pub groups: Box<dyn Fn() -> Vec<Arc<dyn GroupControl>> + Send + Sync>,
+    pub shards: Box<dyn Fn() -> Vec<Arc<dyn ShardControl>> + Send + Sync>,
     pub schedule: ScrubSchedule,
     pub wall: WallClock,
 }
@@ -155,14 +155,14 @@ impl ScrubTask {
             next_start = step.next;
             self.count_and_throttle(step.bytes).await?;
         }
-        for group in (self.config.groups)() {
+        for shard in (self.config.shards)() {
             let mut next_start = Some(0);
             while let Some(from) = next_start {
-                let store = Arc::clone(&group);
+                let store = Arc::clone(&shard);
                 let step = run_blocking(move || store.scrub_store(from, SCRUB_STEP_BYTES)).await?;
                 let step = step.unwrap_or_else(|error| {
-                    let id = group.status().group.0;
-                    tracing::error!(group = id, %error, "a stored body is damaged");
+                    let id = shard.status().shard.0;
+                    tracing::error!(shard = id, %error, "a stored body is damaged");
                     self.stats.lock().damaged += 1;
                     StoreScrubStep::default()
                 });
@@ -173,18 +173,18 @@ impl ScrubTask {
         Ok(())
     }
 
-    /// Reports damaged log entries to their groups.
-    async fn report_damage(&self, damaged: Vec<(GroupId, u64)>) -> Result<(), Stopped> {
+    /// Reports damaged log entries to their shards.
+    async fn report_damage(&self, damaged: Vec<(ShardId, u64)>) -> Result<(), Stopped> {
         self.stats.lock().damaged += damaged.len() as u64;
-        let mut by_group: BTreeMap<GroupId, BTreeSet<u64>> = BTreeMap::new();
-        for (group, entry) in damaged {
-            by_group.entry(group).or_default().insert(entry);
+        let mut by_shard: BTreeMap<ShardId, BTreeSet<u64>> = BTreeMap::new();
+        for (shard, entry) in damaged {
+            by_shard.entry(shard).or_default().insert(entry);
         }
-        for group in (self.config.groups)() {
-            let id = group.status().group;
-            let Some(entries) = by_group.remove(&id) else { continue };
-            if let Err(error) = run_blocking(move || group.on_damaged_entries(&entries)).await? {
-                tracing::error!(group = id.0, %error, "bodies in damaged entries cannot be checked");
+        for shard in (self.config.shards)() {
+            let id = shard.status().shard;
+            let Some(entries) = by_shard.remove(&id) else { continue };
+            if let Err(error) = run_blocking(move || shard.on_damaged_entries(&entries)).await? {
+                tracing::error!(shard = id.0, %error, "bodies in damaged entries cannot be checked");
             }
         }
         Ok(())

@@ -118,7 +118,7 @@ struct StoreIdState {
     /// The peer that showed that this directory was replaced, and how it differs.
     replaced: Option<(u64, &'static str)>,
     warned_at: Option<Instant>,
-    /// Receives the reason that stops the process. It is `None` while the groups are being opened,
+    /// Receives the reason that stops the process. It is `None` while the shards are being opened,
     /// because they call [`StoreIds::check`] themselves.
     failed: Option<watch::Sender<Option<String>>>,
 }
@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
 
-    /// A node with all groups open.
+    /// A node with all shards open.
     struct Running {
         ids: StoreIds,
         node: u64,

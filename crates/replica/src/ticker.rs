@@ -1,8 +1,8 @@
 //! The shared timer of a node's periodic tasks.
 //!
 //! Waking a thread costs much more than the checks that an idle node makes. So all tasks of all
-//! groups sleep until the same instants, one heartbeat interval apart, and share one wakeup.
-//! Heartbeats of different groups then also share their network packets.
+//! shards sleep until the same instants, one heartbeat interval apart, and share one wakeup.
+//! Heartbeats of different shards then also share their network packets.
 
 use std::time::Duration;
 

@@ -77,7 +77,7 @@ pub struct VolumeSpace {
     pub reserve_bytes: u64,
 }
 
-/// The sizes of the log that all groups share, in bytes.
+/// The sizes of the log that all shards share, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogSizes {
     /// A purge leaves this much.

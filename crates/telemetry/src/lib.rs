@@ -19,7 +19,7 @@ mod subscriber;
 
 pub use exporter::{SpanCounts, is_tracing, span_counts};
 pub use metrics_access::MetricsAccess;
-pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, group_label, seconds};
+pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, seconds, shard_label};
 pub use node_status::node_status;
 pub use proposal_spans::Proposal;
 pub use subscriber::{LogFormat, TelemetryArgs, TelemetryError, start_log, start_quiet_log};

@@ -16,10 +16,10 @@ use prometheus_client::registry::{Metric, Registry};
 /// The names and values of the labels of one series.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// The label `group`.
+/// The label `shard`.
 #[must_use]
-pub fn group_label(group: tercet_machine::GroupId) -> Labels {
-    vec![("group", group.0.to_string())]
+pub fn shard_label(shard: tercet_machine::ShardId) -> Labels {
+    vec![("shard", shard.0.to_string())]
 }
 
 /// Converts milliseconds to seconds, the unit of all times in Prometheus.

@@ -1,4 +1,4 @@
-//! The metrics that the queue server and the payment server both have: Raft groups, disk, TLS and
+//! The metrics that the queue server and the payment server both have: shards, disk, TLS and
 //! traces. `docs/metrics.md` lists them.
 
 use std::fmt;
@@ -7,9 +7,9 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use tercet_admin::health::HealthReport;
 use tercet_net::{Acceptor, TlsIdentity};
-use tercet_replica::{FsyncDurations, GroupStatus, RaftNode, Role};
+use tercet_replica::{FsyncDurations, RaftNode, Role, ShardStatus};
 
-use crate::{MetricsPage, group_label, seconds, span_counts};
+use crate::{MetricsPage, seconds, shard_label, span_counts};
 
 impl MetricsPage {
     /// Adds the metrics that every node has.
@@ -19,9 +19,9 @@ impl MetricsPage {
         identity: &TlsIdentity,
         listeners: &[&Acceptor],
     ) {
-        let mut groups = replica.status();
-        groups.retain(|group| !group.is_non_member);
-        self.add_groups(&groups);
+        let mut shards = replica.status();
+        shards.retain(|shard| !shard.is_non_member);
+        self.add_shards(&shards);
         self.add_disk(replica);
         self.add_tls(identity, listeners);
         if let Some(spans) = span_counts() {
@@ -44,34 +44,34 @@ impl MetricsPage {
         self.gauges("cluster_problem", "1 for each reason and warning of the health", series);
     }
 
-    fn add_groups(&mut self, groups: &[GroupStatus]) {
-        let mut gauge = |name, help, value: fn(&GroupStatus) -> u64| {
+    fn add_shards(&mut self, shards: &[ShardStatus]) {
+        let mut gauge = |name, help, value: fn(&ShardStatus) -> u64| {
             self.gauges(
                 name,
                 help,
-                groups.iter().map(|status| (group_label(status.group), value(status))),
+                shards.iter().map(|status| (shard_label(status.shard), value(status))),
             );
         };
-        gauge("group_leader", "1 if this node leads the group", |status| {
+        gauge("shard_leader", "1 if this node leads the shard", |status| {
             (status.role == Role::Leader).into()
         });
-        gauge("group_term", "Raft term", |status| status.term);
-        gauge("group_last_index", "Last entry in the log of this node", |status| status.last);
-        gauge("group_applied_index", "Last entry applied on this node", |status| status.applied);
-        gauge("group_feature_level", "Feature level that all members support", |status| {
+        gauge("shard_term", "Raft term", |status| status.term);
+        gauge("shard_last_index", "Last entry in the log of this node", |status| status.last);
+        gauge("shard_applied_index", "Last entry applied on this node", |status| status.applied);
+        gauge("shard_feature_level", "Feature level that all members support", |status| {
             status.feature_level.into()
         });
         gauge(
-            "group_repairing",
+            "shard_repairing",
             "1 while a damaged replica is repaired from its peers",
             |status| status.repairing.is_some().into(),
         );
-        let halted = groups.iter().map(|status| {
-            let mut labels = group_label(status.group);
+        let halted = shards.iter().map(|status| {
+            let mut labels = shard_label(status.shard);
             labels.extend(status.halted.clone().map(|reason| ("reason", reason)));
             (labels, u64::from(status.halted.is_some()))
         });
-        self.gauges("group_halted", "1 while the replica applies no entries", halted);
+        self.gauges("shard_halted", "1 while the replica applies no entries", halted);
     }
 
     fn add_disk(&mut self, replica: &RaftNode) {

@@ -1,21 +1,21 @@
 //! The status of a node, as far as the queue server and the payment server have it in common.
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_net::TlsIdentity;
 use tercet_proto::admin::v1::{
-    CertificateStatus, DiskHealth, FsyncStatus, GroupKind, GroupStatus, Member, Role, ScrubStatus,
+    CertificateStatus, DiskHealth, FsyncStatus, Member, Role, ScrubStatus, ShardKind, ShardStatus,
     StatusReply,
 };
 use tercet_replica::{RaftNode, ScrubStats};
 
-/// The status of a node. `name` gives the name of a node, and `kind` the state machine of a group.
+/// The status of a node. `name` gives the name of a node, and `kind` the state machine of a shard.
 /// This does not wait for a write to the disk.
 #[must_use]
 pub fn node_status(
     replica: &RaftNode,
     identity: &TlsIdentity,
     name: fn(u64) -> String,
-    kind: fn(GroupId) -> GroupKind,
+    kind: fn(ShardId) -> ShardKind,
 ) -> StatusReply {
     let (p50_us, p99_us, count) = replica.fsyncs();
     let (disk_free_bytes, disk_bytes) = replica.disk();
@@ -26,13 +26,13 @@ pub fn node_status(
         tercet_replica::DiskHealth::Hanging => DiskHealth::Hanging,
     };
     let ScrubStats { bytes, damaged, passed_ms } = replica.scrub_stats();
-    let (remote_groups, groups): (Vec<_>, Vec<_>) =
+    let (remote_shards, shards): (Vec<_>, Vec<_>) =
         replica.status().into_iter().partition(|status| status.is_non_member);
     StatusReply {
         node: name(replica.node()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        groups: groups.into_iter().map(|status| group_status(status, name, kind)).collect(),
-        remote_groups: remote_groups.into_iter().map(|status| status.group.0).collect(),
+        shards: shards.into_iter().map(|status| shard_status(status, name, kind)).collect(),
+        remote_shards: remote_shards.into_iter().map(|status| status.shard.0).collect(),
         fsync: Some(FsyncStatus { count, p50_us, p99_us }),
         scrub: Some(ScrubStatus { bytes, damaged, passed_ms }),
         disk_free_bytes,
@@ -53,11 +53,11 @@ pub fn node_status(
     }
 }
 
-fn group_status(
-    status: tercet_replica::GroupStatus,
+fn shard_status(
+    status: tercet_replica::ShardStatus,
     name: fn(u64) -> String,
-    kind: fn(GroupId) -> GroupKind,
-) -> GroupStatus {
+    kind: fn(ShardId) -> ShardKind,
+) -> ShardStatus {
     let role = match status.role {
         tercet_replica::Role::Leader => Role::Leader,
         tercet_replica::Role::Follower => Role::Follower,
@@ -72,9 +72,9 @@ fn group_status(
         is_voter: voters.contains(&node),
         matched_index,
     };
-    GroupStatus {
-        group: status.group.0,
-        kind: kind(status.group).into(),
+    ShardStatus {
+        shard: status.shard.0,
+        kind: kind(status.shard).into(),
         role: role.into(),
         term: status.term,
         last_index: status.last,

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use opentelemetry::trace::{SpanBuilder, SpanKind, Status, TraceContextExt as _};
 use opentelemetry::{Context, KeyValue, global};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::traces;
 use tercet_replica::Fsyncs;
 use tracing::Span;
@@ -18,10 +18,10 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
 use crate::exporter::SCOPE;
 
-/// A command that was proposed to a Raft group, and has just succeeded or failed.
+/// A command that was proposed to a shard, and has just succeeded or failed.
 pub struct Proposal<'a> {
-    /// The group to which it was proposed.
-    pub group: GroupId,
+    /// The shard to which it was proposed.
+    pub shard: ShardId,
     /// The index of its log entry, or `None` if the proposal failed.
     pub index: Option<u64>,
     /// When it was proposed.
@@ -55,15 +55,15 @@ impl Proposal<'_> {
     }
 
     fn record_in(&self, parent: &Context, ended: Instant) {
-        let group = KeyValue::new("tercet.group", i64::from(self.group.0));
+        let shard = KeyValue::new("tercet.shard", i64::from(self.shard.0));
         let index = self.index.map(|index| KeyValue::new("tercet.index", index.cast_signed()));
         let status = if index.is_some() { Status::Unset } else { Status::error("") };
         let propose =
-            SpanBuilder::from_name("propose").with_attributes([group].into_iter().chain(index));
+            SpanBuilder::from_name("propose").with_attributes([shard].into_iter().chain(index));
         let propose = record_span(propose, parent, self.began..ended, status);
         // The local fsync may not have ended yet, because the two other replicas can commit an
         // entry without this one.
-        if let Some(fsync) = self.index.and_then(|index| self.fsyncs.of(self.group, index)) {
+        if let Some(fsync) = self.index.and_then(|index| self.fsyncs.of(self.shard, index)) {
             let span = SpanBuilder::from_name("fsync");
             record_span(span, &propose, fsync.began..fsync.ended, Status::Unset);
         }

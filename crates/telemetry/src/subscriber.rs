@@ -151,8 +151,8 @@ where
     }
 }
 
-/// Whether the event is openraft's error about a request or a heartbeat for a stopped group.
-/// If a failure has stopped the group, openraft logs that failure in another event.
+/// Whether the event is openraft's error about a request or a heartbeat for a stopped shard.
+/// If a failure has stopped the shard, openraft logs that failure in another event.
 fn is_stop_error(event: &Event<'_>) -> bool {
     let metadata = event.metadata();
     let Some(module) = metadata.target().strip_prefix("openraft::") else { return false };

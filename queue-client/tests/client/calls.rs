@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::fake::{
-    GROUP, Node, RecordedCall, Scripted, TIMEOUT, client, expect_unknown, message,
+    Node, RecordedCall, SHARD, Scripted, TIMEOUT, client, expect_unknown, message,
     with_test_timeout,
 };
 
@@ -54,7 +54,7 @@ async fn unknown_is_repeated_under_the_same_id() {
     let sends = node.calls("Send");
     assert_eq!(sends.len(), 3);
     assert!(sends.iter().all(|send| send.request == sends[0].request), "{sends:?}");
-    assert_eq!((reply.ids.len(), sends[0].request.group), (1, GROUP));
+    assert_eq!((reply.ids.len(), sends[0].request.shard), (1, SHARD));
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn calls_go_to_the_next_node_when_the_leader_is_down() {
     assert_eq!(
         other_node.calls("Send").last().map(|send| send.request.session),
         Some(1),
-        "the session belongs to the group, not the node"
+        "the session belongs to the shard, not the node"
     );
 }
 
@@ -275,8 +275,8 @@ async fn a_refusal_by_the_api_layer_does_not_resolve_an_unknown_call() {
     for status in cases {
         let node = Node::start();
         let client = client(&[&node]);
-        with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 1");
-        *node.state.group.lock() = 2;
+        with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to shard 1");
+        *node.state.shard.lock() = 2;
         node.script(
             "Send",
             Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
@@ -322,15 +322,15 @@ async fn an_evicted_session_is_replaced() {
 async fn a_migrated_queue_is_located_again() {
     let node = Node::start();
     let client = client(&[&node]);
-    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 1");
-    *node.state.group.lock() = 2;
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to shard 1");
+    *node.state.shard.lock() = 2;
     node.script(
         "Send",
-        Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
+        Scripted::Fail(outcome::not_applied("moved", Hint { shard: Some(2), ..Hint::default() })),
     );
-    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 2");
-    let groups: Vec<u32> = node.calls("Send").iter().map(|send| send.request.group).collect();
-    assert_eq!(groups, [1, 1, 2]);
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to shard 2");
+    let shards: Vec<u32> = node.calls("Send").iter().map(|send| send.request.shard).collect();
+    assert_eq!(shards, [1, 1, 2]);
     assert_eq!(
         node.calls("OpenSession").iter().map(|open| open.numbers[0]).collect::<Vec<_>>(),
         [1, 2]
@@ -338,37 +338,37 @@ async fn a_migrated_queue_is_located_again() {
 }
 
 #[tokio::test]
-async fn a_deletion_with_an_unknown_outcome_is_repeated_in_the_same_group() {
+async fn a_deletion_with_an_unknown_outcome_is_repeated_in_the_same_shard() {
     let node = Node::start();
     let client = client(&[&node]);
-    let other_group = outcome::not_applied(
-        "the id belongs to another group",
-        Hint { group: Some(2), ..Hint::default() },
+    let other_shard = outcome::not_applied(
+        "the id belongs to another shard",
+        Hint { shard: Some(2), ..Hint::default() },
     );
-    node.script("DeleteQueue", Scripted::Fail(other_group));
+    node.script("DeleteQueue", Scripted::Fail(other_shard));
     node.script(
         "DeleteQueue",
         Scripted::Fail(outcome::unknown("no majority answered in time", Hint::default())),
     );
     with_test_timeout(client.delete_queue("q")).await.expect("the retry succeeds");
     let requests: Vec<_> = node.calls("DeleteQueue").iter().map(|call| call.request).collect();
-    assert_eq!(requests.iter().map(|request| request.group).collect::<Vec<_>>(), [0, 2, 2]);
+    assert_eq!(requests.iter().map(|request| request.shard).collect::<Vec<_>>(), [0, 2, 2]);
     assert_eq!(requests[1], requests[2], "the retry must keep the request id");
 }
 
 #[tokio::test]
-async fn only_the_group_of_the_request_id_resolves_an_unknown_call() {
+async fn only_the_shard_of_the_request_id_resolves_an_unknown_call() {
     let node = Node::start();
     let client = client(&[&node]);
-    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 1");
-    *node.state.group.lock() = 2;
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to shard 1");
+    *node.state.shard.lock() = 2;
     node.script(
         "Send",
         Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
     );
     node.script(
         "Send",
-        Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
+        Scripted::Fail(outcome::not_applied("moved", Hint { shard: Some(2), ..Hint::default() })),
     );
     node.script(
         "Send",
@@ -378,33 +378,33 @@ async fn only_the_group_of_the_request_id_resolves_an_unknown_call() {
             "the queue has migrated",
         )),
     );
-    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 2");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to shard 2");
     let requests: Vec<_> = node.calls("Send").iter().map(|send| send.request).collect();
     assert_eq!(
         (requests[1], requests[2]),
         (requests[2], requests[3]),
         "a redirect must not resolve an unknown call"
     );
-    assert_eq!(requests.iter().map(|request| request.group).collect::<Vec<_>>(), [1, 1, 1, 1, 2]);
+    assert_eq!(requests.iter().map(|request| request.shard).collect::<Vec<_>>(), [1, 1, 1, 1, 2]);
 }
 
 #[tokio::test]
-async fn a_repeat_goes_to_its_group_after_the_queue_has_migrated() {
+async fn a_repeat_goes_to_its_shard_after_the_queue_has_migrated() {
     let node = Node::start();
     let client = client(&[&node]);
     node.script("Send", Scripted::Hang);
     let error =
         with_test_timeout(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
     let request = expect_unknown(error.expect_err("the call times out"));
-    *node.state.group.lock() = 2;
+    *node.state.shard.lock() = 2;
     node.script(
         "Send",
-        Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
+        Scripted::Fail(outcome::not_applied("moved", Hint { shard: Some(2), ..Hint::default() })),
     );
-    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 2");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to shard 2");
     with_test_timeout(client.repeating(request).send("q", vec![message(1)]))
         .await
-        .expect("the retry in group 1 succeeds");
+        .expect("the retry in shard 1 succeeds");
     assert_eq!(node.calls("Send").last().map(|send| send.request), Some(request));
 }
 
@@ -412,11 +412,11 @@ async fn a_repeat_goes_to_its_group_after_the_queue_has_migrated() {
 async fn an_unanswered_deletion_can_be_repeated() {
     let node = Node::start();
     let client = client(&[&node]);
-    let other_group = outcome::not_applied(
-        "the id belongs to another group",
-        Hint { group: Some(2), ..Hint::default() },
+    let other_shard = outcome::not_applied(
+        "the id belongs to another shard",
+        Hint { shard: Some(2), ..Hint::default() },
     );
-    node.script("DeleteQueue", Scripted::Fail(other_group));
+    node.script("DeleteQueue", Scripted::Fail(other_shard));
     node.script("DeleteQueue", Scripted::Hang);
     let error = with_test_timeout(client.with_timeout(4 * SHORT_TIMEOUT).delete_queue("q")).await;
     let request = expect_unknown(error.expect_err("the call times out"));
@@ -424,7 +424,7 @@ async fn an_unanswered_deletion_can_be_repeated() {
         .await
         .expect("the retry succeeds");
     assert_eq!(
-        (request.group, node.calls("DeleteQueue").last().map(|call| call.request)),
+        (request.shard, node.calls("DeleteQueue").last().map(|call| call.request)),
         (2, Some(request))
     );
 }
@@ -639,14 +639,14 @@ async fn every_request_reaches_the_node() {
         .expect("release");
     assert_eq!(node.calls("Release")[0].delay_ms, 300);
     with_test_timeout(client.delete_queue("q")).await.expect("delete");
-    for (call, group) in [
+    for (call, shard) in [
         ("CreateQueue", 0),
         ("DeleteQueue", 0),
-        ("SetQueueAttributes", GROUP),
-        ("PurgeQueue", GROUP),
+        ("SetQueueAttributes", SHARD),
+        ("PurgeQueue", SHARD),
     ] {
         let request = node.calls(call)[0].request;
-        assert_eq!((request.group, request.session > 0), (group, true), "{call}");
+        assert_eq!((request.shard, request.session > 0), (shard, true), "{call}");
     }
 }
 

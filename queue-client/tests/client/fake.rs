@@ -26,8 +26,8 @@ use service::Fake;
 
 /// Timeout for everything that a test waits for.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
-/// The group of all queues, unless a test changes it.
-pub(crate) const GROUP: u32 = 1;
+/// The shard of all queues, unless a test changes it.
+pub(crate) const SHARD: u32 = 1;
 
 /// What the node does with a call, instead of answering it at once.
 pub(crate) enum Scripted {
@@ -51,7 +51,7 @@ pub(crate) struct RecordedCall {
     /// Its request id.
     pub(crate) request: RequestId,
     /// The receipts of an ack, extend or release; the message count of a send; `max_messages` of a
-    /// receive; the group of a session.
+    /// receive; the shard of a session.
     pub(crate) numbers: Vec<u64>,
     /// Whether a release marks the message as failed.
     pub(crate) failed: bool,
@@ -69,8 +69,8 @@ pub(crate) struct NodeState {
     /// The messages that each request has leased, by session and sequence number.
     pub(crate) leased_by_request: Mutex<BTreeMap<(u64, u64), Vec<Message>>>,
     pub(crate) message_added: Notify,
-    /// The Raft group that `Locate` reports for every queue.
-    pub(crate) group: Mutex<u32>,
+    /// The shard that `Locate` reports for every queue.
+    pub(crate) shard: Mutex<u32>,
     /// Number of partitions of every queue.
     pub(crate) partitions: Mutex<u32>,
     /// The receipts that the node refuses.
@@ -97,7 +97,7 @@ impl Node {
             messages: Mutex::default(),
             leased_by_request: Mutex::default(),
             message_added: Notify::new(),
-            group: Mutex::new(GROUP),
+            shard: Mutex::new(SHARD),
             partitions: Mutex::new(1),
             expired_receipts: Mutex::default(),
             empty_polls: Mutex::default(),

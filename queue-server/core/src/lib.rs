@@ -4,22 +4,7 @@
 //! randomness, I/O or floats: time is a field of the log entry, and rows are read before a command
 //! is applied (the command lists the keys to prefetch).
 //!
-//! Terms:
-//!
-//! - A *replication group* is a set of replicas with one log and one state machine. In comments,
-//!   "group" alone means this. A *message group* is a key that orders messages within a queue, as
-//!   in SQS FIFO queues. *Group batches* and `dedup_per_group` refer to message groups.
-//! - A *position* (`seq` in the code) locates a message within its queue. It is unrelated to the
-//!   *FIFO sequence number* (`sequence`), which clients see on messages of a message group.
-//! - A *lane* is an ordered list of the messages of a queue that have the same priority, tenant and
-//!   message group. Most queues have only the default lane. See `lanes`.
-//! - A *tick* is a command that the leader proposes for work that depends on time, such as expired
-//!   leases.
-//! - A *retained* message was acked, and is kept so that a *rewind* can deliver it again.
-//! - An *unsettled* message was received and not acked, or is a half message.
-//! - A *half message* is a transactional message that is neither committed nor rolled back yet.
-//! - A *dropped* message is logically deleted. A later tick *erases* its row and body. Until then
-//!   it is *stale*.
+//! The glossary in `ARCHITECTURE.md` defines the terms.
 //!
 //! ```text
 //!  Command ──> QueueMachine ──> Queue ──> lanes: ready positions, message ids
@@ -62,6 +47,7 @@ pub use directory::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     QueueLocation,
 };
+pub use directory::key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permission, is_key_id};
 pub use directory::machine::DirectoryMachine;
 pub use directory::partition_counts::SetPartitions;
 pub use history::find_message::{LocatedMessage, MessageLookup};
@@ -79,7 +65,6 @@ pub use model::attributes::{
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::FilterKind;
 pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
-pub use model::key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permission, Secret, is_key_id};
 pub use model::message::{Header, MessageRow, Origin, TopicOrigin};
 pub use model::message_attributes::{MessageAttribute, append_attributes};
 pub use model::metadata::Metadata;
@@ -88,6 +73,7 @@ pub use model::partition::{partition_address, partition_name, split_partition_na
 pub use model::redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use model::refusal::Refusal;
 pub use model::retry::{RetryStrategy, next_retry};
+pub use model::secret::Secret;
 pub use model::subscription::{
     DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionChanges,
     SubscriptionEndpoint,

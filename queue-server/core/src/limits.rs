@@ -8,17 +8,17 @@
 /// Names of queues, partitions and topics in the directory: about 200 bytes of memory each.
 pub const MAX_NAMES: usize = 100_000;
 /// How long after its assignment, or after its queue or topic was deleted, a name is checked and
-/// freed if it is unused. Until then, a retry of the call still finds the group with its reply.
+/// freed if it is unused. Until then, a retry of the call still finds the shard with its reply.
 pub const NAME_CHECK_DELAY_MS: u64 = 60_000;
 /// Names that one tick of the directory checks.
 pub const MAX_TICK_NAME_CHECKS: usize = 256;
-/// Queues of one replication group: a queue takes about 5 KiB of memory.
+/// Queues of one shard: a queue takes about 5 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
-/// Topics of one replication group (CMQ: 1000 per account).
+/// Topics of one shard (CMQ: 1000 per account).
 pub const MAX_TOPICS: usize = 1_000;
 /// Subscriptions of one topic (CMQ, 2023: 500).
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
-/// Subscriptions of one replication group: each has a queue.
+/// Subscriptions of one shard: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
 /// Live queues, queues of subscriptions, and deleted queues that are not erased yet.
 pub const MAX_QUEUE_SLOTS: usize = 2 * (MAX_QUEUES + MAX_SUBSCRIPTIONS);
@@ -40,8 +40,8 @@ pub const ID_BLOCK_BITS: u32 = 26;
 /// Messages after which a queue or partition gets no further ids, so that its positions cannot
 /// overflow: 412 billion, or 3,000 a second for four years.
 pub const MAX_MESSAGES_PER_QUEUE_LIFE: u64 = (1 << LANE_NUMBER_BITS) - (2 << MESSAGE_BITS);
-/// Bits of the replication group in a message id.
-pub const GROUP_BITS: u32 = 8;
+/// Bits of the shard in a message id.
+pub const SHARD_BITS: u32 = 8;
 /// Bits of the per-queue counter in a message id.
 pub const MESSAGE_BITS: u32 = 36;
 /// Bits of the per-queue counter in a delivery number.
@@ -54,7 +54,7 @@ pub const ID_SKIP_DIVISOR: u64 = 16;
 pub const LANE_BITS: u32 = 25;
 /// Bits of the number within the lane in a position.
 pub const LANE_NUMBER_BITS: u32 = 39;
-/// Lanes of all queues of a replication group together, besides their default lanes: 40 to 70 bytes
+/// Lanes of all queues of a shard together, besides their default lanes: 40 to 70 bytes
 /// of memory each. Each combination of priority, tenant and message group that has messages needs
 /// one. A queue leaves as many lanes free as it has, so a single one gets half of them.
 pub const MAX_LANES: u64 = 32_000_000;
@@ -111,7 +111,7 @@ pub const MAX_METADATA_KEYS: usize = 256;
 pub const MAX_METADATA_KEY_BYTES: usize = 1_024;
 /// Bytes of the keys and values in the metadata of one queue.
 pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
-/// Bytes of the metadata of all queues of a replication group, which is held in memory. A queue
+/// Bytes of the metadata of all queues of a shard, which is held in memory. A queue
 /// that is migrated here is accepted even if it exceeds this limit.
 pub const MAX_METADATA_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum and default of a topic's `retention_s` (CMQ: one day).
@@ -166,12 +166,12 @@ pub const MAX_REDRIVE_SCAN: usize = 1_024;
 pub const MAX_REDRIVE_CANDIDATES: usize = 64;
 /// Maximum rate of a redrive. Units: messages per second.
 pub const MAX_REDRIVE_RATE: u32 = 100_000;
-/// How often a redrive checks whether other replication groups have replied.
+/// How often a redrive checks whether other shards have replied.
 pub const REDRIVE_POLL_MS: u64 = 1_000;
 /// Delay after which a redrive tries again if its target is missing or full.
 pub const REDRIVE_RETRY_MS: u64 = 5_000;
-/// Outgoing migrations of one replication group, about 150 bytes each. Finished ones count, since
-/// they stay as redirects to the new group until their queues are deleted.
+/// Outgoing migrations of one shard, about 150 bytes each. Finished ones count, since
+/// they stay as redirects to the new shard until their queues are deleted.
 pub const MAX_MIGRATIONS: usize = 10_000;
 /// Messages that one step of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;
@@ -201,7 +201,7 @@ pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
 /// Messages of one queue that were received and are not acked: leased, or ready again.
 pub const MAX_UNSETTLED_PER_QUEUE: u64 = 200_000;
-/// Unsettled messages of all queues of a replication group together: about 150 bytes of memory
+/// Unsettled messages of all queues of a shard together: about 150 bytes of memory
 /// each.
 pub const MAX_UNSETTLED: u64 = 2_000_000;
 /// Half messages of one queue. They also count towards `MAX_UNSETTLED`, which limits their number
@@ -257,11 +257,11 @@ pub const MAX_TICK_EVENT_ERASES: usize = 4;
 pub const MAX_TICK_ERASES: usize = 4;
 /// Messages that one item of a tick erases.
 pub const MAX_ERASED_MESSAGES: usize = 4_096;
-/// Bytes of the bodies that one tick sends to other replication groups. The last body may exceed
+/// Bytes of the bodies that one tick sends to other shards. The last body may exceed
 /// the limit. Forwarded and redriven messages, and dead letters by age, are added only while less
 /// than half of the limit is used.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
-/// Messages of one queue on their way to other replication groups. Further ones wait in the queue.
+/// Messages of one queue on their way to other shards. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
 /// Transfers that one outbox record accepts. The record is encoded again for each.
 pub const MAX_ACCEPTED_PER_RECORD: usize = 16;
@@ -295,7 +295,7 @@ const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_W
     + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
 
 // Ids.
-const _: () = assert!(GROUP_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);
+const _: () = assert!(SHARD_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);
 const _: () = assert!(QUEUE_ID_BITS + DELIVERY_BITS == u64::BITS);
 const _: () = assert!(LANE_BITS + LANE_NUMBER_BITS == u64::BITS && MAX_LANES < 1 << LANE_BITS);
 const _: () = assert!(MESSAGE_BITS < LANE_NUMBER_BITS);

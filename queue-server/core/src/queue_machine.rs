@@ -1,9 +1,9 @@
-//! The state machine that holds the queues of one replication group, and how queues are found in
+//! The state machine that holds the queues of one shard, and how queues are found in
 //! it. The commands are in other files, see `apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 
 use crate::migration::state::{IncomingMigration, OutgoingMigration};
 use crate::model::ids::{QueueId, TopicId};
@@ -15,7 +15,7 @@ use crate::model::topic::Topic;
 use crate::queue::state::Queue;
 use crate::storage::rows::MachineRow;
 
-/// All queues and topics of one replication group.
+/// All queues and topics of one shard.
 ///
 /// Invariant: its state is a function of its rows. The rows of messages, and bodies, are not in
 /// memory.
@@ -26,8 +26,8 @@ pub struct QueueMachine {
     /// Live queues by name.
     pub(crate) names: BTreeMap<String, QueueId>,
     pub(crate) row: MachineRow,
-    /// The groups of queues that were looked for here, see `name_release`.
-    pub(crate) located: BTreeMap<String, GroupId>,
+    /// The shards of queues that were looked for here, see `name_release`.
+    pub(crate) located: BTreeMap<String, ShardId>,
     /// The number of unacked deliveries and half messages of all queues, see `Queue::unsettled`.
     pub(crate) unsettled: u64,
     pub(crate) topics: Topics,
@@ -35,9 +35,9 @@ pub struct QueueMachine {
     pub(crate) redrives: BTreeMap<QueueId, RedriveJob>,
     /// The redrives before the last one, newest first.
     pub(crate) earlier_redrives: BTreeMap<QueueId, Vec<RedriveJob>>,
-    /// Migrations to other replication groups, by name. A finished one redirects to the new group.
+    /// Migrations to other shards, by name. A finished one redirects to the new shard.
     pub(crate) outgoing: BTreeMap<String, OutgoingMigration>,
-    /// Migrations from other replication groups that have not finished.
+    /// Migrations from other shards that have not finished.
     pub(crate) incoming: BTreeMap<QueueId, IncomingMigration>,
     /// The number of lanes of all queues (see `lanes`), without their default lanes.
     pub(crate) lanes: u64,
@@ -48,7 +48,7 @@ pub struct QueueMachine {
     pub(crate) due_queues: BTreeSet<(TimestampMs, QueueId)>,
 }
 
-/// All topics of a replication group.
+/// All topics of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topics {
     pub(crate) by_id: BTreeMap<TopicId, Topic>,
@@ -59,7 +59,7 @@ pub(crate) struct Topics {
 }
 
 impl QueueMachine {
-    /// A queue that is neither deleted nor migrated to another replication group.
+    /// A queue that is neither deleted nor migrated to another shard.
     pub(crate) fn live_queue(&self, id: QueueId) -> Option<&Queue> {
         self.queues.get(&id).filter(|queue| !queue.definition.is_deleted && !queue.is_cut_over)
     }
@@ -70,7 +70,7 @@ impl QueueMachine {
         self.names.get(stored_name(name)).copied()
     }
 
-    /// Whether the queue `name` is in this group, or was migrated from here and has a redirect.
+    /// Whether the queue `name` is in this shard, or was migrated from here and has a redirect.
     pub(crate) fn has_queue_or_redirect(&self, name: &str) -> bool {
         self.queue_id(name).is_some() || self.redirect(name).is_some()
     }
@@ -97,7 +97,7 @@ impl QueueMachine {
     }
 
     /// The finished or cut-over migration of the queue `name`, if any. It redirects requests to the
-    /// replication group that owns the queue now.
+    /// shard that owns the queue now.
     pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
         self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
     }

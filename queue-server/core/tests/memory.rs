@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, FeatureLevel, GroupId, Host, LogIndex, Machine as _, MemoryStore, Rows, TimestampMs,
+    Context, FeatureLevel, Host, LogIndex, Machine as _, MemoryStore, Rows, ShardId, TimestampMs,
 };
 use tercet_queue_core::limits::{MAX_BATCH, MAX_QUEUES};
 use tercet_queue_core::{
@@ -73,7 +73,7 @@ const MILLION: usize = 1_000_000;
 /// its rows.
 fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
     let mut store = MemoryStore::default();
-    let mut host: Host<QueueMachine> = store.host(GroupId(7)).expect("empty store");
+    let mut host: Host<QueueMachine> = store.host(ShardId(7)).expect("empty store");
     let mut index = 0;
     let mut run = |command: &Command| {
         index += 1;
@@ -100,7 +100,7 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
     }
     drop(host);
     let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
-    let host: Host<QueueMachine> = store.host(GroupId(7)).expect("rows are valid");
+    let host: Host<QueueMachine> = store.host(ShardId(7)).expect("rows are valid");
     let bytes = ALLOCATED_BYTES.load(Ordering::Relaxed) - before;
     let counts = host.machine().status(QUEUE).expect("the queue exists").counts;
     assert_eq!(counts.visible + counts.delayed, count as u64, "all are counted");
@@ -110,7 +110,7 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
 /// The memory of a state machine with as many empty queues as it may have.
 fn bytes_of_queues() -> usize {
     let mut store = MemoryStore::default();
-    let mut host: Host<QueueMachine> = store.host(GroupId(7)).expect("empty store");
+    let mut host: Host<QueueMachine> = store.host(ShardId(7)).expect("empty store");
     for index in (1..).take(MAX_QUEUES) {
         let name = format!("celery-worker-{index}-pidbox");
         let create = Command::CreateQueue { name, attributes: Attributes::default(), token: 0 };
@@ -118,7 +118,7 @@ fn bytes_of_queues() -> usize {
     }
     drop(host);
     let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
-    let host: Host<QueueMachine> = store.host(GroupId(7)).expect("rows are valid");
+    let host: Host<QueueMachine> = store.host(ShardId(7)).expect("rows are valid");
     assert_eq!(host.machine().queue_names().count(), MAX_QUEUES, "all were created");
     ALLOCATED_BYTES.load(Ordering::Relaxed) - before
 }
@@ -141,8 +141,8 @@ struct RunningQueue {
 
 impl RunningQueue {
     fn run(&mut self, command: Command) -> Reply {
-        let (group, index, feature_level) = (GroupId(7), LogIndex(1), FeatureLevel::LATEST);
-        let context = Context { group, index, now: self.now, seed: 1, feature_level };
+        let (shard, index, feature_level) = (ShardId(7), LogIndex(1), FeatureLevel::LATEST);
+        let context = Context { shard, index, now: self.now, seed: 1, feature_level };
         let mut rows = Rows::default();
         let reply = self.machine.apply(&context, command, &mut rows);
         self.machine.save(&mut rows);

@@ -1,5 +1,5 @@
-//! Pushes the messages of topics to HTTP subscribers (webhooks), on the leader of the topic's Raft
-//! group.
+//! Pushes the messages of topics to HTTP subscribers (webhooks), on the leader of the topic's
+//! shard.
 //!
 //! ```text
 //!  hidden queue of a subscription ──receive──> worker ──POST──> endpoint

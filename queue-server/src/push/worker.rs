@@ -1,5 +1,5 @@
 //! Delivers the messages of HTTP subscriptions. Each subscription keeps its messages in an internal
-//! queue. Each Raft group has a dispatcher, which starts a worker for every subscription that has
+//! queue. Each shard has a dispatcher, which starts a worker for every subscription that has
 //! visible messages.
 //!
 //! ```text
@@ -26,7 +26,7 @@ use tercet_queue_core::{
     Command, LeasedMessage, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy, Secret,
     SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId, next_retry,
 };
-use tercet_replica::{Group, View};
+use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -57,7 +57,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The addresses from the last successful lookup of each node's name.
 type NodeAddresses = BTreeMap<String, Vec<SocketAddr>>;
 
-/// Pushes for every group this node leads, until `stopped` is true. `configured_nodes` has the
+/// Pushes for every shard this node leads, until `stopped` is true. `configured_nodes` has the
 /// addresses of the nodes from the command line.
 pub(crate) async fn run(
     node: Arc<Node>,
@@ -73,21 +73,21 @@ pub(crate) async fn run(
         _ = stopped.wait_for(|stopped| *stopped) => return,
     }
     let permit_pool = Arc::new(Semaphore::new(MAX_PERMITS));
-    let pusher = |group| {
+    let pusher = |shard| {
         let (tls, permit_pool, request_counters) =
             (tls.clone(), Arc::clone(&permit_pool), Arc::clone(node.request_counters()));
-        Pusher { group, filter: filter.clone(), tls, permit_pool, request_counters }
+        Pusher { shard, filter: filter.clone(), tls, permit_pool, request_counters }
     };
-    let dispatchers = node.groups().into_iter().map(|group| {
-        let (node, mut pusher) = (Arc::clone(&node), pusher(group));
+    let dispatchers = node.shards().into_iter().map(|shard| {
+        let (node, mut pusher) = (Arc::clone(&node), pusher(shard));
         tokio::spawn(async move {
-            // If this node is removed from the group, the group is reopened and dispatching
+            // If this node is removed from the shard, the shard is reopened and dispatching
             // continues with the new handle.
             loop {
                 dispatch(pusher.clone()).await;
                 sleep(POLL_INTERVAL).await;
-                let Some(group) = node.group(pusher.group.id()) else { return };
-                pusher.group = group;
+                let Some(shard) = node.shard(pusher.shard.id()) else { return };
+                pusher.shard = shard;
             }
         })
     });
@@ -111,8 +111,8 @@ async fn resolve_nodes(
     configured_nodes: &[String],
     addresses: &mut NodeAddresses,
 ) {
-    let groups = node.replica().status();
-    let members = groups.into_iter().flat_map(|group| group.members);
+    let shards = node.replica().status();
+    let members = shards.into_iter().flat_map(|shard| shard.members);
     let names: BTreeSet<String> =
         members.map(|(_, address, _)| address).chain(configured_nodes.iter().cloned()).collect();
     update_addresses(addresses, names).await;
@@ -130,10 +130,10 @@ async fn update_addresses(addresses: &mut NodeAddresses, names: BTreeSet<String>
     }
 }
 
-/// What the dispatcher and the workers of one Raft group share.
+/// What the dispatcher and the workers of one shard share.
 #[derive(Clone)]
 struct Pusher {
-    group: Group<QueueMachine>,
+    shard: RaftGroup<QueueMachine>,
     filter: AddressFilter,
     tls: TlsClient,
     permit_pool: Arc<Semaphore>,
@@ -145,11 +145,11 @@ struct Pusher {
 /// message. Returns when the replica stops.
 async fn dispatch(pusher: Pusher) {
     let workers = Arc::new(ActiveWorkers::default());
-    let mut applied = pusher.group.applied_index();
+    let mut applied = pusher.shard.applied_index();
     loop {
         applied.mark_unchanged();
-        let ready = if pusher.group.is_leader() {
-            pusher.group.read_stale(|view| view.machine.pushable()).unwrap_or_default()
+        let ready = if pusher.shard.is_leader() {
+            pusher.shard.read_stale(|view| view.machine.pushable()).unwrap_or_default()
         } else {
             Vec::new()
         };
@@ -170,7 +170,7 @@ async fn dispatch(pusher: Pusher) {
                 }
             }
             () = workers.ended.notified() => {}
-            () = pusher.group.wait_closed() => return,
+            () = pusher.shard.wait_closed() => return,
         }
     }
 }
@@ -252,7 +252,7 @@ impl Pusher {
         loop {
             let free_slots = concurrency.saturating_sub(in_flight.len());
             let subscriber =
-                self.group.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
+                self.shard.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
             if let Some(subscriber) = subscriber.filter(|_| free_slots > 0 && self.has_ready(queue))
             {
                 let pushes = self.receive(&Arc::new(subscriber), free_slots).await;
@@ -276,7 +276,7 @@ impl Pusher {
     }
 
     fn has_ready(&self, queue: QueueId) -> bool {
-        self.group.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false)
+        self.shard.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false)
     }
 
     /// Leases and reads up to `count` messages.
@@ -291,12 +291,12 @@ impl Pusher {
             return Vec::new();
         }
         let command = Command::Receive { queue: subscriber.queue, count, lease_ms };
-        let Ok(applied) = self.group.propose(RequestId::NONE, &command).await else {
+        let Ok(applied) = self.shard.propose(RequestId::NONE, &command).await else {
             return Vec::new();
         };
         let Reply::Received { deliveries } = applied.reply else { return Vec::new() };
         let notifications =
-            self.group.read_stale(|view| read_notifications(view, subscriber, &deliveries));
+            self.shard.read_stale(|view| read_notifications(view, subscriber, &deliveries));
         let notifications = match notifications {
             Ok(Ok(notifications)) => notifications,
             Ok(Err(failure)) => {
@@ -331,12 +331,12 @@ impl Pusher {
             .await;
             return false;
         };
-        let (group, topic) = (self.group.id(), subscriber.topic_id.0);
-        self.request_counters.count(group, topic, CountedRequest::Push);
+        let (shard, topic) = (self.shard.id(), subscriber.topic_id.0);
+        self.request_counters.count(shard, topic, CountedRequest::Push);
         let signed = (&push.notification, &*subscriber.secrets);
         let posted = post(url, signed, &self.filter, &self.tls).await;
         if posted.is_ok() {
-            self.request_counters.count(group, topic, CountedRequest::PushSucceeded);
+            self.request_counters.count(shard, topic, CountedRequest::PushSucceeded);
         }
         let receipts = vec![push.delivery.receipt];
         let command = match &posted {
@@ -365,7 +365,7 @@ impl Pusher {
         let deadline = Instant::now() + LEASE.saturating_sub(POST_TIMEOUT);
         let time_left = || deadline.saturating_duration_since(Instant::now());
         while let Err(error) =
-            self.group.propose_via_leader(RequestId::NONE, &command, time_left()).await
+            self.shard.propose_via_leader(RequestId::NONE, &command, time_left()).await
         {
             if Instant::now() >= deadline {
                 tracing::debug!(%error, "cannot settle a push; it will be repeated");

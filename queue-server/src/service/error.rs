@@ -28,12 +28,12 @@ pub(crate) enum ServiceError {
     /// state machine. Refusals of sessions start at 10,000, and [`ServiceRefusal`]s at 20,000.
     #[error("{text}")]
     Refused { number: u16, text: String },
-    /// Not applied: the call reached a node that does not lead the group of the queue.
-    #[error("another node leads the group, or none does")]
+    /// Not applied: the call reached a node that does not lead the shard of the queue.
+    #[error("another node leads the shard, or none does")]
     NotLeader { leader: Option<String> },
-    /// Not applied: the queue is in another group now, or is being migrated.
-    #[error("the queue is being migrated to another group; retry")]
-    Migrated { group: Option<u32> },
+    /// Not applied: the queue is in another shard now, or is being migrated.
+    #[error("the queue is being migrated to another shard; retry")]
+    Migrated { shard: Option<u32> },
     /// Not applied: the key pair has exceeded its rate limit.
     #[error("the key pair has exceeded its rate limit; retry later")]
     RateLimited { retry_after: Duration },
@@ -59,8 +59,8 @@ pub(crate) enum ServiceRefusal {
     ValueMissing = 4,
     #[error("the page size is too large or the cursor is invalid")]
     BadPage = 5,
-    #[error("there is no such group of queues")]
-    GroupNotFound = 8,
+    #[error("there is no such shard of queues")]
+    ShardNotFound = 8,
     #[error("the cluster has too many queues and topics; delete unused ones")]
     DirectoryFull = 9,
     #[error("a stream may have at most 10000 unused credits")]
@@ -131,10 +131,10 @@ impl ServiceError {
         ServiceRefusal::QueueNotFound.because(Refusal::TopicMissing)
     }
 
-    /// The queue is in `group`, but the call's request id belongs to a different group.
-    pub(crate) fn other_group(group: u32) -> Self {
-        let hint = Hint { group: Some(group), ..Hint::default() };
-        Self::NotApplied { text: "the request id belongs to another group".to_owned(), hint }
+    /// The queue is in `shard`, but the call's request id belongs to a different shard.
+    pub(crate) fn other_shard(shard: u32) -> Self {
+        let hint = Hint { shard: Some(shard), ..Hint::default() };
+        Self::NotApplied { text: "the request id belongs to another shard".to_owned(), hint }
     }
 
     /// Whether this error is the given refusal.
@@ -208,7 +208,7 @@ impl From<DirectoryRefusal> for ServiceError {
         match refusal {
             DirectoryRefusal::NameInvalid => Refusal::NameInvalid.into(),
             DirectoryRefusal::TooManyPartitions => ServiceRefusal::PartitionsOutOfRange.into(),
-            DirectoryRefusal::NoGroup | DirectoryRefusal::DirectoryFull => {
+            DirectoryRefusal::NoShard | DirectoryRefusal::DirectoryFull => {
                 ServiceRefusal::DirectoryFull.into()
             }
         }
@@ -353,7 +353,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::RedriveMissing
         | Refusal::QueueMigrated
         | Refusal::QueueMigrating
-        | Refusal::MigrationToSameGroup
+        | Refusal::MigrationToSameShard
         | Refusal::MigrationMissing
         | Refusal::TokenFenced
         | Refusal::MigrationCutOver => Code::FailedPrecondition,
@@ -389,7 +389,7 @@ mod tests {
     fn an_error_after_a_change_does_not_claim_that_nothing_was_applied() {
         for error in [
             ServiceError::NotLeader { leader: None },
-            ServiceError::Migrated { group: None },
+            ServiceError::Migrated { shard: None },
             ServiceError::not_applied("overloaded"),
         ] {
             let after = error.clone().after_change();

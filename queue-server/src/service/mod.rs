@@ -1,17 +1,17 @@
 //! The queue service: the operations that all protocols of a node share.
 //!
 //! ```text
-//!  api/grpc ────┐                         ┌─> local copy of the directory: name -> group
+//!  api/grpc ────┐                         ┌─> local copy of the directory: name -> shard
 //!  api/sqs ─────┼─> QueueService::call ───┤
-//!  api/cmq_* ───┤   audit log, permission └─> group's leader ─┬─ this node: wait, propose, read
+//!  api/cmq_* ───┤   audit log, permission └─> shard's leader ─┬─ this node: wait, propose, read
 //!  api/console ─┘                                             └─ another node: forward
 //! ```
 //!
 //! Requests and replies are the messages of `tercet_proto::queue::v1` and `tercet_proto::admin::v1`. A request
-//! for a queue or a topic runs at the leader of the Raft group that holds it. The leader's reply or
+//! for a queue or a topic runs at the leader of the shard that holds it. The leader's reply or
 //! refusal reaches the caller unchanged.
 //!
-//! A method with the suffix `_in` runs *in* one group, on that group's leader: `send` runs on any
+//! A method with the suffix `_in` runs *in* one shard, on that shard's leader: `send` runs on any
 //! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
 //! `calls/table.rs` maps each request to its `_in` method.
 //!
@@ -56,7 +56,7 @@ pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
 pub(crate) use self::calls::operations::ServiceOperation;
 use self::calls::router::Router;
 pub(crate) use self::calls::table::calls;
-pub(crate) use self::cluster::nodes::LedGroup;
+pub(crate) use self::cluster::nodes::LedShard;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult};
 pub(crate) use self::messages::receive::Undelivered;
 use self::messages::waiters::Waiters;

@@ -20,12 +20,12 @@ pub(crate) struct TestNode {
 }
 
 impl TestNode {
-    /// A node that accepts calls but has not opened its groups yet.
+    /// A node that accepts calls but has not opened its shards yet.
     pub(crate) fn starting() -> (Self, Config) {
-        Self::starting_with_groups(1)
+        Self::starting_with_shards(1)
     }
 
-    fn starting_with_groups(groups: u32) -> (Self, Config) {
+    fn starting_with_shards(shards: u32) -> (Self, Config) {
         let data = tempfile::tempdir().expect("a temporary folder can be made");
         let folder = data.path().display().to_string();
         let flags = ["--node", "1", "--member", "1=127.0.0.1:1", "--data", &folder];
@@ -34,7 +34,7 @@ impl TestNode {
         let args = flags.into_iter().chain(addresses.iter().map(String::as_str));
         let config = Config::try_parse_from(std::iter::once("queue-server").chain(args));
         let mut config = config.expect("the flags are valid");
-        config.groups = groups;
+        config.shards = shards;
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
         let replica =
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
@@ -44,14 +44,14 @@ impl TestNode {
 
     /// Starts a node and waits until it serves. It needs a runtime with several threads.
     pub(crate) async fn start() -> Self {
-        Self::start_with_groups(1).await
+        Self::start_with_shards(1).await
     }
 
-    /// As [`Self::start`], with this many Raft groups for queues.
-    pub(crate) async fn start_with_groups(groups: u32) -> Self {
-        let (test_node, config) = Self::starting_with_groups(groups);
+    /// As [`Self::start`], with this many shards for queues.
+    pub(crate) async fn start_with_shards(shards: u32) -> Self {
+        let (test_node, config) = Self::starting_with_shards(shards);
         let node = test_node.service.node();
-        node.open_groups(&config).await.expect("the groups open");
+        node.open_shards(&config).await.expect("the shards open");
         let until = Instant::now() + Duration::from_secs(20);
         while !node.not_ready_reasons().is_empty() {
             assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());

@@ -23,14 +23,14 @@ impl TestNode {
         self.run(CreateQueueRequest { request: None, queue, attributes, partitions }).await;
     }
 
-    /// The first request id of a new session in the group of a queue.
+    /// The first request id of a new session in the shard of a queue.
     async fn new_request_id(&self, queue: &str) -> RequestId {
         let locate = LocateRequest { queue: queue.to_owned(), ..Default::default() };
-        let group = self.run(locate).await.group;
+        let shard = self.run(locate).await.shard;
         let caller = Caller::keyless("test");
-        let opened = self.service.open_session(&caller, OpenSessionRequest { group }).await;
+        let opened = self.service.open_session(&caller, OpenSessionRequest { shard }).await;
         let session = opened.expect("the session opens").session;
-        RequestId { session, sequence: 1, group, ..Default::default() }
+        RequestId { session, sequence: 1, shard, ..Default::default() }
     }
 }
 
@@ -228,7 +228,7 @@ async fn a_waiting_receive_leases_a_burst_in_the_log_entry_of_its_sends() {
     node.create("q", QueueAttributes::default(), 1).await;
     let test = async move {
         let route = node.service.router().resolve(NameKind::Queue, "q").await.expect("it exists");
-        let ready = || route.group.with_machine(|machine| machine.ready(machine.queue_id("q")?));
+        let ready = || route.shard.with_machine(|machine| machine.ready(machine.queue_id("q")?));
         for (max_messages, sends, left) in
             [(1, &[1][..], 0), (10, &[2, 1, 4], 0), (5, &[2, 4, 1], 2)]
         {
@@ -334,9 +334,9 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
     let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
     assert_eq!(counters.map(|counters| counters.rewound), Some(0), "a refusal changes nothing");
 
-    let group =
-        node.service.node().group(tercet_machine::GroupId(request.group)).expect("it is open");
-    let mut applied = group.applied_index();
+    let shard =
+        node.service.node().shard(tercet_machine::ShardId(request.shard)).expect("it is open");
+    let mut applied = shard.applied_index();
     applied.mark_unchanged();
     tokio::select! {
         biased;
@@ -402,12 +402,12 @@ async fn an_applied_change_of_attributes_is_not_refused_after_the_queue_is_delet
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_request_id_of_the_old_group_is_refused_after_the_first_partition_has_migrated() {
-    let node = TestNode::start_with_groups(2).await;
+async fn a_new_request_id_of_the_old_shard_is_refused_after_the_first_partition_has_migrated() {
+    let node = TestNode::start_with_shards(2).await;
     node.create("q", QueueAttributes::default(), 2).await;
     let (queue, request) = (|| "q".to_owned(), node.new_request_id("q").await);
-    let group = if request.group == 1 { 2 } else { 1 };
-    node.run(MigrateQueueRequest { request: None, queue: queue(), group }).await;
+    let shard = if request.shard == 1 { 2 } else { 1 };
+    node.run(MigrateQueueRequest { request: None, queue: queue(), shard }).await;
     let migrated = async {
         let progress = GetMigrationRequest { queue: queue() };
         while node.run(progress.clone()).await.phase() != MigrationPhase::Done {
@@ -416,7 +416,7 @@ async fn a_new_request_id_of_the_old_group_is_refused_after_the_first_partition_
     };
     timeout(Duration::from_secs(30), migrated).await.expect("the migration ends");
 
-    // After this refusal a client retries with a request id of the new group.
+    // After this refusal a client retries with a request id of the new shard.
     let purge = PurgeQueueRequest { request: Some(request), queue: queue() };
     let reply = node.service.call(&Caller::keyless("test"), purge).await;
     assert_eq!(reply, Err(Refusal::QueueMigrated.into()));
@@ -438,25 +438,25 @@ async fn an_invalid_queue_or_topic_takes_no_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
-    let node = TestNode::start_with_groups(2).await;
+    let node = TestNode::start_with_shards(2).await;
     let (queue, topic) = (|| "q".to_owned(), || "t".to_owned());
     let create_queue = CreateQueueRequest { queue: queue(), ..Default::default() };
     let create_topic = CreateTopicRequest { topic: topic(), ..Default::default() };
-    let groups = [node.run(create_queue).await.group, node.run(create_topic).await.group];
-    let [not_of_queue, not_of_topic] = groups.map(|group| {
+    let shards = [node.run(create_queue).await.shard, node.run(create_topic).await.shard];
+    let [not_of_queue, not_of_topic] = shards.map(|shard| {
         node.service
             .router()
-            .group(tercet_machine::GroupId(3 - group))
-            .expect("there are two groups")
+            .shard(tercet_machine::ShardId(3 - shard))
+            .expect("there are two shards")
     });
     let send = SendRequest { queue: queue(), ..Default::default() };
     let publish = PublishRequest { topic: topic(), ..Default::default() };
     let errors = [
-        node.service.in_group(not_of_queue.id(), &send).await.err(),
-        node.service.in_group(not_of_topic.id(), &publish).await.err(),
+        node.service.in_shard(not_of_queue.id(), &send).await.err(),
+        node.service.in_shard(not_of_topic.id(), &publish).await.err(),
     ];
-    let moved = |group| Some(super::ServiceError::Migrated { group: Some(group) });
-    assert_eq!(errors, groups.map(moved));
+    let moved = |shard| Some(super::ServiceError::Migrated { shard: Some(shard) });
+    assert_eq!(errors, shards.map(moved));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -466,6 +466,6 @@ async fn a_deletion_includes_the_partitions_of_an_interrupted_scaling() {
     // As if the node had died before it counted the partitions.
     node.service.router().set_partitions("q", 0).await.expect("the directory serves");
     node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
-    let group = node.service.router().group(tercet_machine::GroupId(1)).expect("it exists");
-    assert_eq!(group.with_machine(|machine| machine.queue_names().count()), Ok(0));
+    let shard = node.service.router().shard(tercet_machine::ShardId(1)).expect("it exists");
+    assert_eq!(shard.with_machine(|machine| machine.queue_names().count()), Ok(0));
 }

@@ -1,5 +1,5 @@
 //! The calls that manage topics and subscriptions, and publish messages. A topic and its
-//! subscriptions are in one Raft group, and a method with the suffix `_in` runs on that group's
+//! subscriptions are in one shard, and a method with the suffix `_in` runs on that shard's
 //! leader (see `forwarding.rs`). Each subscription is stored as an internal queue.
 
 use tercet_proto::queue::v1::*;
@@ -7,7 +7,7 @@ use tercet_queue_core::{
     Assignment, Command, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionStatus,
     TopicAttributes as Attributes, TopicCommand, is_queue_name, matches_search,
 };
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use super::QueueService;
 use super::calls::forwarding::{propose, propose_change, request_id};
@@ -18,7 +18,7 @@ use super::metrics::request_counters::CountedRequest;
 use super::queues::lists::{page, page_limit};
 use crate::push::generate_secret;
 
-/// Creates a topic in the group that the directory has assigned. Only nodes send it.
+/// Creates a topic in the shard that the directory has assigned. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct FencedCreateTopic {
     #[prost(message, required, tag = "1")]
@@ -39,22 +39,22 @@ impl QueueService {
         requested_attributes(&call).check()?;
         let Assignment { location, token } =
             self.router().place(NameKind::Topic, &call.topic, "").await?;
-        // Fails early if the request id belongs to another group.
-        request_id(call.request, location.group)?;
-        self.in_group(location.group, &FencedCreateTopic { call, token }).await
+        // Fails early if the request id belongs to another shard.
+        request_id(call.request, location.shard)?;
+        self.in_shard(location.shard, &FencedCreateTopic { call, token }).await
     }
 
     pub(super) async fn create_topic_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         FencedCreateTopic { call, token }: FencedCreateTopic,
     ) -> ServiceResult<CreateTopicReply> {
-        let request = request_id(call.request, group.id())?;
+        let request = request_id(call.request, shard.id())?;
         let attributes = requested_attributes(&call);
         let command = TopicCommand::Create { name: call.topic, attributes, token };
-        match propose(group, request, &Command::Topic(command)).await?.reply {
+        match propose(shard, request, &Command::Topic(command)).await?.reply {
             Reply::TopicCreated { topic } => {
-                Ok(CreateTopicReply { topic_id: topic.0, group: group.id().0 })
+                Ok(CreateTopicReply { topic_id: topic.0, shard: shard.id().0 })
             }
             other => Err(other.into()),
         }
@@ -62,51 +62,51 @@ impl QueueService {
 
     pub(super) async fn get_topic_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: GetTopicRequest,
     ) -> ServiceResult<GetTopicReply> {
         let lookup =
-            group.read(|view| view.machine.topic_status(view.machine.topic_id(&call.topic)?));
+            shard.read(|view| view.machine.topic_status(view.machine.topic_id(&call.topic)?));
         let status = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
-        Ok(convert::topic(status, group.id()))
+        Ok(convert::topic(status, shard.id()))
     }
 
     pub(super) async fn set_topic_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SetTopicAttributesRequest,
     ) -> ServiceResult<SetTopicAttributesReply> {
         let changes = call.attributes.as_ref().map(convert::topic_changes).unwrap_or_default();
         let command = TopicCommand::Set { name: call.topic, changes };
-        change_topic(group, call.request, command).await?;
+        change_topic(shard, call.request, command).await?;
         Ok(SetTopicAttributesReply {})
     }
 
     pub(super) async fn delete_topic_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: DeleteTopicRequest,
     ) -> ServiceResult<DeleteTopicReply> {
-        change_topic(group, call.request, TopicCommand::Delete { name: call.topic }).await?;
+        change_topic(shard, call.request, TopicCommand::Delete { name: call.topic }).await?;
         Ok(DeleteTopicReply {})
     }
 
     /// Adds a subscription, which receives the messages published from now on.
     pub(super) async fn subscribe_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SubscribeRequest,
     ) -> ServiceResult<SubscribeReply> {
-        let request = request_id(call.request, group.id())?;
+        let request = request_id(call.request, shard.id())?;
         let requested = call.subscription.unwrap_or_default();
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
         let attributes = convert::subscription_attributes(requested, queues, generate_secret())?;
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes });
-        match propose(group, request, &command).await.map_err(unify_topic_not_found)?.reply {
+        match propose(shard, request, &command).await.map_err(unify_topic_not_found)?.reply {
             Reply::Subscribed { queue } => {
-                let secret = stored_secret(group, &call.topic, &call.name)?;
+                let secret = stored_secret(shard, &call.topic, &call.name)?;
                 Ok(SubscribeReply { subscription_id: queue.0, secret })
             }
             other => Err(other.into()),
@@ -115,7 +115,7 @@ impl QueueService {
 
     pub(super) async fn set_subscription_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SetSubscriptionRequest,
     ) -> ServiceResult<SetSubscriptionReply> {
         let requested = call.subscription.unwrap_or_default();
@@ -129,9 +129,9 @@ impl QueueService {
         let changes = convert::subscription_changes(requested, queues, replaced);
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = TopicCommand::SetSubscription { topic, name, changes };
-        change_topic(group, call.request, command).await?;
+        change_topic(shard, call.request, command).await?;
         let secret = if call.renew_secret {
-            stored_secret(group, &call.topic, &call.name)?
+            stored_secret(shard, &call.topic, &call.name)?
         } else {
             String::new()
         };
@@ -140,21 +140,21 @@ impl QueueService {
 
     pub(super) async fn unsubscribe_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: UnsubscribeRequest,
     ) -> ServiceResult<UnsubscribeReply> {
         let command = TopicCommand::Unsubscribe { topic: call.topic, name: call.name };
-        change_topic(group, call.request, command).await?;
+        change_topic(shard, call.request, command).await?;
         Ok(UnsubscribeReply {})
     }
 
     pub(super) async fn list_subscriptions_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ListSubscriptionsRequest,
     ) -> ServiceResult<ListSubscriptionsReply> {
         let limit = page_limit(call.limit)?;
-        let lookup = group.read(|view| {
+        let lookup = shard.read(|view| {
             let topic = view.machine.topic_id(&call.topic)?;
             let names = view.machine.subscription_names(topic);
             let matching = names.filter(|(_, name)| matches_search(name, &call.search));
@@ -176,10 +176,10 @@ impl QueueService {
 
     pub(super) async fn get_subscription_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: GetSubscriptionRequest,
     ) -> ServiceResult<GetSubscriptionReply> {
-        let lookup = group.read(|view| {
+        let lookup = shard.read(|view| {
             let topic = view.machine.topic_id(&call.topic);
             topic.map(|_| find_subscription(view.machine, &call.topic, &call.name))
         });
@@ -190,32 +190,32 @@ impl QueueService {
     /// Copies messages to every subscription with a matching filter, atomically.
     pub(super) async fn publish_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: PublishRequest,
     ) -> ServiceResult<PublishReply> {
-        let request = request_id(call.request, group.id())?;
-        let topic = match group.with_machine(|machine| machine.topic_id(&call.topic))? {
+        let request = request_id(call.request, shard.id())?;
+        let topic = match shard.with_machine(|machine| machine.topic_id(&call.topic))? {
             Some(topic) => topic,
             // A new leader may not have applied the creation of the topic yet.
-            None => match group.read(|view| view.machine.topic_id(&call.topic)).await? {
+            None => match shard.read(|view| view.machine.topic_id(&call.topic)).await? {
                 Some(topic) => topic,
                 None => {
                     let missing = ServiceError::topic_not_found();
-                    return Err(self.confirm_missing(group.id(), &call, missing).await);
+                    return Err(self.confirm_missing(shard.id(), &call, missing).await);
                 }
             },
         };
-        group.check_disk_space().map_err(ServiceError::not_applied)?;
+        shard.check_disk_space().map_err(ServiceError::not_applied)?;
         let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
         let counters = self.node().request_counters();
-        counters.count(group.id(), topic.0, CountedRequest::publish(call.messages.len()));
-        counters.add(group.id(), topic.0, CountedRequest::PublishBytes, bytes);
+        counters.count(shard.id(), topic.0, CountedRequest::publish(call.messages.len()));
+        counters.add(shard.id(), topic.0, CountedRequest::PublishBytes, bytes);
         let messages = call.messages.into_iter().map(convert::publication).collect();
         let command = match call.idempotency_key {
             key if key.is_empty() => TopicCommand::Publish { topic, messages },
             key => TopicCommand::PublishWithKey { topic, key, messages },
         };
-        let applied = propose(group, request, &Command::Topic(command)).await?;
+        let applied = propose(shard, request, &Command::Topic(command)).await?;
         match applied.reply {
             Reply::Published { ids, .. } => Ok(PublishReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
@@ -239,12 +239,12 @@ fn unify_topic_not_found(error: ServiceError) -> ServiceError {
 }
 
 async fn change_topic(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     request: Option<RequestId>,
     command: TopicCommand,
 ) -> ServiceResult<()> {
-    let request = request_id(request, group.id())?;
-    propose_change(group, request, &Command::Topic(command)).await.map_err(unify_topic_not_found)
+    let request = request_id(request, shard.id())?;
+    propose_change(shard, request, &Command::Topic(command)).await.map_err(unify_topic_not_found)
 }
 
 fn find_subscription(
@@ -259,8 +259,12 @@ fn find_subscription(
 /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
 /// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
 /// from the state machine. It is empty if the subscription was removed meanwhile.
-fn stored_secret(group: &Group<QueueMachine>, topic: &str, name: &str) -> ServiceResult<String> {
-    let lookup = group.with_machine(|machine| find_subscription(machine, topic, name));
+fn stored_secret(
+    shard: &RaftGroup<QueueMachine>,
+    topic: &str,
+    name: &str,
+) -> ServiceResult<String> {
+    let lookup = shard.with_machine(|machine| find_subscription(machine, topic, name));
     let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status.map_or_else(String::new, |status| status.attributes.secret.expose().to_owned()))
 }

@@ -226,7 +226,7 @@ fn account_record(number: u128, account: &GetAccountReply) -> Record {
         .with_money("incoming_fen", account.incoming_fen)
         .with_money("ceiling_fen", account.ceiling_fen)
         .with_time("opened_ms", account.opened_ms)
-        .with("group", account.group)
+        .with("shard", account.shard)
         .with("journal", account.journal)
 }
 

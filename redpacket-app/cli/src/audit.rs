@@ -1,6 +1,6 @@
 //! `redpacket-app audit`: checks that the books of the payment server are consistent. One of its nodes (an
 //! app node) checks the numbered accounting invariants. That node cannot see the other replicas. So
-//! with `--full` this command also compares the replicas of each Raft group, and adds the result.
+//! with `--full` this command also compares the replicas of each shard, and adds the result.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use clap::Args;
 use redpacket_proto::admin::v1::audits_client::AuditsClient;
 use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
 use serde_json::Value;
-use tercet_admin::replica_check::{self, GroupHashes, ReplicaHash};
+use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
 use tonic::{Response, Status};
 
 use tercet_cli::admin;
@@ -20,7 +20,7 @@ use tercet_cli::target::CommonOptions;
 
 use crate::money::WithMoney as _;
 
-/// The number of the invariant that all replicas of a group are equal.
+/// The number of the invariant that all replicas of a shard are equal.
 const REPLICAS_EQUAL_INVARIANT: u32 = 12;
 
 /// Options of `redpacket-app audit`.
@@ -119,28 +119,28 @@ async fn compare_replicas(nodes: &[NodeEntry]) -> (AuditItem, bool) {
         Ok(hashes) => evaluate_replicas(nodes.len(), &hashes),
         Err(reason) => (false, format!("no replica responds: {reason}")),
     };
-    let name = "the replicas of each group are equal".to_owned();
+    let name = "the replicas of each shard are equal".to_owned();
     (AuditItem { number: REPLICAS_EQUAL_INVARIANT, name, ok, detail }, is_complete)
 }
 
-/// Whether the compared replicas are equal and a majority of each group responds, and a text with
+/// Whether the compared replicas are equal and a majority of each shard responds, and a text with
 /// the details.
-fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
+fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
     let majority = node_count / 2 + 1;
     let (mut violations, mut skipped): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
-    for (group, replicas) in hashes {
+    for (shard, replicas) in hashes {
         if let Some((first, other)) = replicas.difference() {
             let index = replicas.index;
-            violations.push(format!("group {group}: {first} and {other} differ at index {index}"));
+            violations.push(format!("shard {shard}: {first} and {other} differ at index {index}"));
         }
         let answers = replicas.replicas.values();
         let responding =
             answers.filter(|answer| !matches!(answer, ReplicaHash::Unreachable(_))).count();
         if responding < majority {
-            violations.push(format!("group {group}: only {responding} replicas respond"));
+            violations.push(format!("shard {shard}: only {responding} replicas respond"));
         }
         if let Some(reason) = replicas.missing() {
-            skipped.push(format!("group {group} was not fully compared: {reason}"));
+            skipped.push(format!("shard {shard} was not fully compared: {reason}"));
         }
     }
     if hashes.is_empty() {
@@ -149,8 +149,8 @@ fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, GroupHashes>) -> 
     if !violations.is_empty() {
         return (false, violations.join("; "));
     }
-    let equal_groups = hashes.len() - skipped.len();
-    let mut text = format!("{equal_groups} of {} groups are equal on all replicas", hashes.len());
+    let equal_shards = hashes.len() - skipped.len();
+    let mut text = format!("{equal_shards} of {} shards are equal on all replicas", hashes.len());
     if let Some(first) = skipped.first() {
         text += &format!("; {first}");
     }
@@ -222,17 +222,17 @@ mod tests {
         let late = || ReplicaHash::NotCompared("late".to_owned());
         let down = || ReplicaHash::Unreachable("down".to_owned());
         let table = [
-            (vec![hash(1), hash(1), hash(1)], true, "1 of 1 groups are equal"),
-            (vec![hash(1), late(), hash(1)], true, "0 of 1 groups are equal"),
+            (vec![hash(1), hash(1), hash(1)], true, "1 of 1 shards are equal"),
+            (vec![hash(1), late(), hash(1)], true, "0 of 1 shards are equal"),
             (vec![hash(1), hash(1), down()], true, "not fully compared: node a3: down"),
-            (vec![hash(1), hash(2), hash(1)], false, "group 1: a1 and a2 differ at index 5"),
-            (vec![hash(1), down(), down()], false, "group 1: only 1 replicas respond"),
+            (vec![hash(1), hash(2), hash(1)], false, "shard 1: a1 and a2 differ at index 5"),
+            (vec![hash(1), down(), down()], false, "shard 1: only 1 replicas respond"),
         ];
         for (answers, ok, text) in table {
             let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
             let (is_ok, detail) = evaluate_replicas(
                 3,
-                &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]),
+                &BTreeMap::from([(1, ShardHashes { index: 5, replicas: answers })]),
             );
             assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
         }

@@ -34,14 +34,14 @@ pub(crate) async fn run(options: &CommonOptions) -> Result<bool, Error> {
         let audit = reply.audit.unwrap_or_default();
         audit::print(options.output, &audit);
         let has_passed = audit::audit_passed(&audit);
-        let groups: Vec<String> = reply.unlocked.iter().map(u32::to_string).collect();
-        let text = match (has_passed, groups.is_empty()) {
-            (true, true) => "no group is read-only".to_owned(),
-            (true, false) => format!("groups {} accept commands again", groups.join(", ")),
-            (false, _) => "the groups stay read-only".to_owned(),
+        let shards: Vec<String> = reply.unlocked.iter().map(u32::to_string).collect();
+        let text = match (has_passed, shards.is_empty()) {
+            (true, true) => "no shard is read-only".to_owned(),
+            (true, false) => format!("shards {} accept commands again", shards.join(", ")),
+            (false, _) => "the shards stay read-only".to_owned(),
         };
         let record = Record::default().with("node", node.node.as_str());
-        let record = record.with("unlocked_groups", reply.unlocked).with("ok", has_passed);
+        let record = record.with("unlocked_shards", reply.unlocked).with("ok", has_passed);
         options.output.result(&format!("node {}: {text}", node.node), &record);
         all_passed = Some(all_passed.unwrap_or(true) && has_passed);
     }

@@ -90,7 +90,7 @@ impl BatchSender {
             Ok(BatchResult { transfers, may_have_happened }) => {
                 (transfers.into_iter().map(Result::ok).collect(), may_have_happened)
             }
-            // One leaderless group fails the whole call, so each transfer is retried alone.
+            // One leaderless shard fails the whole call, so each transfer is retried alone.
             Err(_) => (vec![None; batch.len()], true),
         };
         for (queued, receipt) in batch.into_iter().zip(receipts) {

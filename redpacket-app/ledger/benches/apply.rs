@@ -19,8 +19,8 @@ use redpacket_ledger::{
     OpenAccount, Operation, Transfer, TransferId,
 };
 use tercet_machine::{
-    BodyRef, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex, MemoryStore,
-    RequestId, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs, mix_bits,
+    BodyRef, EntryWriter, FeatureLevel, Host, Key, Layout, LogIndex, MemoryStore, RequestId,
+    RowSource, RowVisitor, ScanRange, ShardId, StoreFailure, TimestampMs, mix_bits,
 };
 
 const BATCH_TRANSFERS: u64 = 8_000;
@@ -76,7 +76,7 @@ struct Cost {
 impl Shard {
     fn with_accounts(accounts: u64) -> Self {
         let store = MemoryStore::with_feature_level(FeatureLevel::LATEST);
-        let host = store.host(GroupId(1)).expect("an empty store loads");
+        let host = store.host(ShardId(1)).expect("an empty store loads");
         let mut shard = Self { store, host, index: 0 };
         let mut cost = Cost::default();
         for first in (0..accounts).step_by(4_000) {

@@ -6,7 +6,7 @@
 //!
 //! Invariant: an account's row does not grow with the number of its journal entries.
 
-use tercet_machine::{GroupId, Tagged, TimestampMs};
+use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::ids::{AccountId, PacketId};
 use crate::limits::{MAX_BALANCE_FEN, MAX_CURRENCIES};
@@ -38,7 +38,7 @@ pub enum AccountKey {
     /// What this shard owes to the given shard. It is negative if that shard owes money to this
     /// one.
     #[bilrost(tag(3), message)]
-    Clearing(GroupId, Currency),
+    Clearing(ShardId, Currency),
     /// The counterpart of top-ups and withdrawals. A top-up debits it, so its balance is minus the
     /// net amount that has entered the ledger through this shard.
     #[bilrost(4)]
@@ -51,7 +51,7 @@ pub enum AccountKey {
 tercet_machine::layout!(enum AccountKey {
     CUSTOMER => Customer(account),
     ESCROW => Escrow(packet),
-    CLEARING => Clearing(group, currency),
+    CLEARING => Clearing(shard, currency),
     ISSUE => Issue(currency),
     SUSPENSE => Suspense(currency),
 });
@@ -69,9 +69,9 @@ impl AccountKey {
                 key.u8(ESCROW);
                 key.u128(packet.0);
             }
-            Self::Clearing(group, currency) => {
+            Self::Clearing(shard, currency) => {
                 key.u8(CLEARING);
-                key.u32(group.0);
+                key.u32(shard.0);
                 key.u16(currency.0);
             }
             Self::Issue(currency) => {
@@ -176,9 +176,9 @@ pub enum AccountBody {
     /// its direction.
     #[bilrost(tag(3), message)]
     Clearing {
-        /// Payments sent to the other group.
+        /// Payments sent to the other shard.
         sent: u64,
-        /// Payments received from the other group.
+        /// Payments received from the other shard.
         received: u64,
     },
     /// For [`AccountKey::Issue`] and [`AccountKey::Suspense`].

@@ -18,7 +18,7 @@ mod totals;
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{GroupId, LoadError, Tagged, prefix_end};
+use tercet_machine::{LoadError, ShardId, Tagged, prefix_end};
 
 use self::checksum::Checksums;
 use crate::account::{Account, AccountKey};
@@ -50,9 +50,9 @@ pub struct AuditCheckpoint {
     #[bilrost(encoding(map<general, tercet_machine::Wide>))]
     balances: BTreeMap<AccountKey, i128>,
     /// The number of payments to each other shard.
-    pub sent: BTreeMap<(GroupId, Currency), u64>,
+    pub sent: BTreeMap<(ShardId, Currency), u64>,
     /// The number of payments from each other shard.
-    pub received: BTreeMap<(GroupId, Currency), u64>,
+    pub received: BTreeMap<(ShardId, Currency), u64>,
     /// The checksum of the balances of all escrows.
     #[bilrost(encoding(tercet_machine::Wide))]
     escrows: u128,
@@ -135,7 +135,7 @@ impl LedgerView<'_> {
     }
 
     /// Whether this shard has sent the payment that the shard `target` has booked as `received`.
-    pub fn has_sent(&self, target: GroupId, received: &JournalEntry) -> Result<bool, LoadError> {
+    pub fn has_sent(&self, target: ShardId, received: &JournalEntry) -> Result<bool, LoadError> {
         let key = match received.received_payment() {
             Some((_, PaymentId::Share(share))) => IdempotencyKey::Credit(share),
             Some((_, PaymentId::Transfer(id))) => IdempotencyKey::Client(id),
@@ -152,7 +152,7 @@ impl LedgerView<'_> {
 impl JournalEntry {
     /// The source and the id of the payment from another shard that this entry books.
     #[must_use]
-    pub const fn received_payment(&self) -> Option<(GroupId, PaymentId)> {
+    pub const fn received_payment(&self) -> Option<(ShardId, PaymentId)> {
         match self.key {
             IdempotencyKey::IncomingShare(source, share) => Some((source, PaymentId::Share(share))),
             IdempotencyKey::IncomingTransfer(source, id) => Some((source, PaymentId::Transfer(id))),

@@ -51,7 +51,7 @@ pub struct DueHold {
 
 impl Command {
     /// Whether the command has more items than allowed. Such a command still decodes, so that it is
-    /// refused and does not halt the group.
+    /// refused and does not halt the shard.
     pub(crate) const fn is_too_large(&self) -> bool {
         match self {
             Self::Single(_) | Self::Published(_) => false,
@@ -105,12 +105,12 @@ impl Operation {
             Self::Hold(hold) => {
                 add(customer(hold.debit));
                 add(customer(hold.credit));
-                add(account(AccountKey::Clearing(hold.to_group, hold.money.currency)));
+                add(account(AccountKey::Clearing(hold.to_shard, hold.money.currency)));
             }
             Self::CrossShardTransfer(body) => {
                 add(customer(body.transfer.debit));
                 let currency = body.transfer.money.currency;
-                add(account(AccountKey::Clearing(body.to_group, currency)));
+                add(account(AccountKey::Clearing(body.to_shard, currency)));
             }
             Self::PostHold(post) => {
                 add(rows::hold(post.hold));
@@ -141,7 +141,7 @@ impl Operation {
                 add(rows::order(pay.order));
                 add(customer(pay.payer));
                 add(customer(pay.merchant));
-                add(account(AccountKey::Clearing(pay.to_group, pay.money.currency)));
+                add(account(AccountKey::Clearing(pay.to_shard, pay.money.currency)));
                 add(rows::spending_limit(pay.payer));
             }
             Self::RefundOrder(refund) => {
@@ -149,7 +149,7 @@ impl Operation {
                 add(rows::order(refund.order));
                 add(customer(refund.merchant));
                 add(customer(refund.payer));
-                add(account(AccountKey::Clearing(refund.to_group, currency)));
+                add(account(AccountKey::Clearing(refund.to_shard, currency)));
                 add(account(AccountKey::Suspense(currency)));
             }
             Self::SetPasswordHash(set) => {
@@ -179,7 +179,7 @@ impl Operation {
             Self::RetrySuspenseItem(retry) => {
                 add(rows::suspense_item(retry.item));
                 add(account(AccountKey::Suspense(retry.currency)));
-                add(account(AccountKey::Clearing(retry.to_group, retry.currency)));
+                add(account(AccountKey::Clearing(retry.to_shard, retry.currency)));
                 add(customer(retry.account));
             }
         }
@@ -203,20 +203,20 @@ impl Operation {
     }
 }
 
-/// Adds the keys that a `CreditShare` reads. The payee may be in this group or in another one. The
-/// id of this group is not available here, so the rows of both cases are declared.
+/// Adds the keys that a `CreditShare` reads. The payee may be in this shard or in another one. The
+/// id of this shard is not available here, so the rows of both cases are declared.
 fn add_credit_share_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
-    let CreditShare { share, payer, account, to_group, money } = *credit;
+    let CreditShare { share, payer, account, to_shard, money } = *credit;
     for key in [
         AccountKey::Escrow(share.packet),
         AccountKey::Customer(payer),
         AccountKey::Customer(account),
-        AccountKey::Clearing(to_group, money.currency),
+        AccountKey::Clearing(to_shard, money.currency),
         AccountKey::Suspense(money.currency),
     ] {
         add(rows::account(key));
     }
-    // The pending credit is read only if the payee is in this group. Then `to_group` is this group,
+    // The pending credit is read only if the payee is in this shard. Then `to_shard` is this shard,
     // and so it is also the source of the credit.
-    add(rows::pending_credit(&PendingCreditKey { account, source: to_group, share }));
+    add(rows::pending_credit(&PendingCreditKey { account, source: to_shard, share }));
 }

@@ -21,7 +21,7 @@
 //! record blocks all records after it.
 
 use bytes::Bytes;
-use tercet_machine::{Destination, GroupId, Key, Layout, OutboxStream, Tagged, TimestampMs};
+use tercet_machine::{Destination, Key, Layout, OutboxStream, ShardId, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
@@ -63,7 +63,7 @@ tercet_machine::tagged_enum!(PaymentId::Share(share));
 impl PaymentId {
     /// The idempotency key in the shard that receives the payment from `source`.
     #[must_use]
-    pub const fn incoming_key(self, source: GroupId) -> IdempotencyKey {
+    pub const fn incoming_key(self, source: ShardId) -> IdempotencyKey {
         match self {
             Self::Share(share) => IdempotencyKey::IncomingShare(source, share),
             Self::Transfer(id) => IdempotencyKey::IncomingTransfer(source, id),
@@ -79,8 +79,8 @@ pub enum LedgerRecord {
     /// [`crate::LedgerView::paid_packet`].
     #[bilrost(tag(1), message)]
     PacketPaid {
-        /// The group with the escrow.
-        group: GroupId,
+        /// The shard with the escrow.
+        shard: ShardId,
         /// The packet.
         packet: PacketId,
     },
@@ -88,7 +88,7 @@ pub enum LedgerRecord {
     #[bilrost(tag(2), message)]
     Payment {
         /// The shard that sent it.
-        source: GroupId,
+        source: ShardId,
         /// The payment.
         payment_id: PaymentId,
         /// The account that pays. For a share, it is the packet's payer. For a reversal or a
@@ -113,8 +113,8 @@ pub enum LedgerRecord {
     /// An event for the app's servers: an order was paid.
     #[bilrost(tag(3), message)]
     OrderPaid {
-        /// The merchant's group.
-        group: GroupId,
+        /// The merchant's shard.
+        shard: ShardId,
         /// The order.
         order: OrderId,
         /// Its merchant.
@@ -131,8 +131,8 @@ pub enum LedgerRecord {
     /// An event for the app's servers: an order was refunded in whole or in part.
     #[bilrost(tag(4), message)]
     OrderRefunded {
-        /// The merchant's group.
-        group: GroupId,
+        /// The merchant's shard.
+        shard: ShardId,
         /// The order.
         order: OrderId,
         /// Its merchant.
@@ -150,7 +150,7 @@ pub enum LedgerRecord {
     },
 }
 
-tercet_machine::tagged_enum!(LedgerRecord::PacketPaid { group, packet });
+tercet_machine::tagged_enum!(LedgerRecord::PacketPaid { shard, packet });
 impl Tagged for LedgerRecord {}
 
 /// Appends the keys of the rows that [`Transaction::receive`] reads for `record`.
@@ -177,10 +177,10 @@ pub(crate) fn record_keys(record: &Bytes, keys: &mut Vec<Key>) {
     }
 }
 
-/// Checks that a group can hold customers' accounts. Refuses: `GroupInvalid`.
-pub(crate) fn check_group(group: GroupId) -> Result<(), Refusal> {
-    if [GroupId::DIRECTORY, GroupId::OUTSIDE].contains(&group) {
-        Err(Refusal::GroupInvalid)
+/// Checks that a shard can hold customers' accounts. Refuses: `ShardInvalid`.
+pub(crate) fn check_shard(shard: ShardId) -> Result<(), Refusal> {
+    if [ShardId::DIRECTORY, ShardId::OUTSIDE].contains(&shard) {
+        Err(Refusal::ShardInvalid)
     } else {
         Ok(())
     }
@@ -189,14 +189,14 @@ pub(crate) fn check_group(group: GroupId) -> Result<(), Refusal> {
 /// A payment to another shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutgoingPayment {
-    /// The posting that credits the clearing account for `to_group`. `send_payment` sets its serial
+    /// The posting that credits the clearing account for `to_shard`. `send_payment` sets its serial
     /// number.
     pub(crate) posting: Posting,
-    pub(crate) to_group: GroupId,
+    pub(crate) to_shard: ShardId,
     pub(crate) payment_id: PaymentId,
     /// The account that pays.
     pub(crate) from: AccountId,
-    /// The account in `to_group` that is paid.
+    /// The account in `to_shard` that is paid.
     pub(crate) account: AccountId,
     /// See [`LedgerRecord::Payment`].
     pub(crate) limit_day: u64,
@@ -204,25 +204,25 @@ pub(crate) struct OutgoingPayment {
 
 impl Transaction<'_> {
     pub(crate) fn cross_shard_transfer(&mut self, body: &CrossShardTransfer) -> OperationResult {
-        let CrossShardTransfer { transfer, to_group } = *body;
+        let CrossShardTransfer { transfer, to_shard } = *body;
         let Transfer { id, debit, credit, money, code, memo } = transfer;
         money.amount.check_amount()?;
-        check_group(to_group)?;
-        if to_group == self.context.group {
-            return Err(Refusal::GroupInvalid);
+        check_shard(to_shard)?;
+        if to_shard == self.context.shard {
+            return Err(Refusal::ShardInvalid);
         }
         if debit == credit {
             return Err(Refusal::SameAccount);
         }
         let payer = AccountKey::Customer(debit);
-        let clearing = AccountKey::Clearing(to_group, money.currency);
+        let clearing = AccountKey::Clearing(to_shard, money.currency);
         let (payer_row, _) = self.transfer_accounts(payer, clearing, money.currency)?;
         payer_row.check_available(money.amount)?;
         check_code(code)?;
         let posting = Posting::new(IdempotencyKey::Client(id), payer, clearing, money);
         let payment = OutgoingPayment {
             posting: Posting { code, memo, ..posting },
-            to_group,
+            to_shard,
             payment_id: PaymentId::Transfer(id),
             from: debit,
             account: credit,
@@ -231,7 +231,7 @@ impl Transaction<'_> {
         self.send_payment(&payment, payer_row).map(Effect::Sent)
     }
 
-    /// Books a payment into the clearing account of the other group, and puts it into the outbox.
+    /// Books a payment into the clearing account of the other shard, and puts it into the outbox.
     ///
     /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
     pub(crate) fn send_payment(
@@ -239,9 +239,9 @@ impl Transaction<'_> {
         payment: &OutgoingPayment,
         payer: Account,
     ) -> Result<JournalNumber, Refusal> {
-        let OutgoingPayment { posting, to_group, payment_id, from, account, limit_day } = *payment;
+        let OutgoingPayment { posting, to_shard, payment_id, from, account, limit_day } = *payment;
         let Posting { money, code, memo, .. } = posting;
-        let mut clearing = self.account(posting.credit).ok_or(Refusal::GroupInvalid)?;
+        let mut clearing = self.account(posting.credit).ok_or(Refusal::ShardInvalid)?;
         let mut serial = 0;
         if let AccountBody::Clearing { sent, .. } = &mut clearing.body {
             *sent = sent.saturating_add(1);
@@ -249,7 +249,7 @@ impl Transaction<'_> {
         }
         let number = self.book(&Posting { serial, ..posting }, payer, clearing)?;
         let record = LedgerRecord::Payment {
-            source: self.context.group,
+            source: self.context.shard,
             payment_id,
             from,
             account,
@@ -259,19 +259,19 @@ impl Transaction<'_> {
             serial,
             limit_day,
         };
-        self.send(to_group, record.to_bytes());
+        self.send(to_shard, record.to_bytes());
         Ok(number)
     }
 
     pub(crate) fn send_order_event(&mut self, event: &LedgerRecord) {
-        let stream = Destination { group: GroupId::OUTSIDE, stream: ORDER_EVENTS };
+        let stream = Destination { shard: ShardId::OUTSIDE, stream: ORDER_EVENTS };
         self.send(stream, event.to_bytes());
     }
 
     /// Applies a payment from another shard once. Fails if the record does not decode (a newer
     /// release may have written it), is not a payment from `source`, or cannot be booked. The
     /// record then stays in the outbox of its source.
-    pub(crate) fn receive(&mut self, source: GroupId, record: &Bytes) -> Result<(), String> {
+    pub(crate) fn receive(&mut self, source: ShardId, record: &Bytes) -> Result<(), String> {
         let payment = LedgerRecord::from_bytes(record).map_err(|error| error.to_string())?;
         let LedgerRecord::Payment {
             source: sender,
@@ -288,7 +288,7 @@ impl Transaction<'_> {
             return Err("the record is not a payment".to_owned());
         };
         if sender != source {
-            return Err(format!("the record names group {} as its source", sender.0));
+            return Err(format!("the record names shard {} as its source", sender.0));
         }
         let key = payment_id.incoming_key(source);
         let slot = self.result_slot(key);
@@ -343,7 +343,7 @@ impl Transaction<'_> {
         // Payer and payee are swapped.
         let payment = OutgoingPayment {
             posting: Posting { code: reason.number(), memo: posting.memo, ..reversal },
-            to_group: source,
+            to_shard: source,
             payment_id: PaymentId::Reversal(id),
             from: account,
             account: payer,

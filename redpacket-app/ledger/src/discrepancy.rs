@@ -1,7 +1,7 @@
 //! The findings of an audit, which recomputes the ledger's invariants from its rows. Money in
 //! transit between shards is normal, so it is not a finding.
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
@@ -134,10 +134,10 @@ pub enum Discrepancy {
     },
     /// Two shards have different entries for a payment between them.
     PaymentDiffers {
-        /// The group that sent it.
-        source: GroupId,
-        /// The group that received it.
-        target: GroupId,
+        /// The shard that sent it.
+        source: ShardId,
+        /// The shard that received it.
+        target: ShardId,
         /// Its serial number.
         serial: u64,
     },
@@ -151,8 +151,8 @@ impl core::fmt::Display for Hex<AccountKey> {
         match self.0 {
             AccountKey::Customer(AccountId(id)) => write!(f, "account {id:x}"),
             AccountKey::Escrow(PacketId(id)) => write!(f, "the escrow of packet {id:x}"),
-            AccountKey::Clearing(group, currency) => {
-                write!(f, "the clearing account for group {}, currency {}", group.0, currency.0)
+            AccountKey::Clearing(shard, currency) => {
+                write!(f, "the clearing account for shard {}, currency {}", shard.0, currency.0)
             }
             AccountKey::Issue(currency) => {
                 write!(f, "the issue account of currency {}", currency.0)
@@ -172,18 +172,18 @@ impl core::fmt::Display for Hex<IdempotencyKey> {
             IdempotencyKey::Credit(ShareId { packet, share }) => {
                 write!(f, "the credit of share {share} of packet {:x}", packet.0)
             }
-            IdempotencyKey::IncomingShare(group, ShareId { packet, share }) => {
-                write!(f, "share {share} of packet {:x} from group {}", packet.0, group.0)
+            IdempotencyKey::IncomingShare(shard, ShareId { packet, share }) => {
+                write!(f, "share {share} of packet {:x} from shard {}", packet.0, shard.0)
             }
             IdempotencyKey::Refund(PacketId(id)) => write!(f, "the refund of packet {id:x}"),
-            IdempotencyKey::IncomingTransfer(group, TransferId(id)) => {
-                write!(f, "transfer {id:x} from group {}", group.0)
+            IdempotencyKey::IncomingTransfer(shard, TransferId(id)) => {
+                write!(f, "transfer {id:x} from shard {}", shard.0)
             }
-            IdempotencyKey::Reversal(group, TransferId(id)) => {
-                write!(f, "the reversal of transfer {id:x} to group {}", group.0)
+            IdempotencyKey::Reversal(shard, TransferId(id)) => {
+                write!(f, "the reversal of transfer {id:x} to shard {}", shard.0)
             }
-            IdempotencyKey::IncomingReversal(group, TransferId(id)) => {
-                write!(f, "the reversal of transfer {id:x} from group {}", group.0)
+            IdempotencyKey::IncomingReversal(shard, TransferId(id)) => {
+                write!(f, "the reversal of transfer {id:x} from shard {}", shard.0)
             }
         }
     }
@@ -254,7 +254,7 @@ impl core::fmt::Display for Discrepancy {
             }
             Self::PaymentDiffers { source, target, serial } => write!(
                 f,
-                "payment {serial} from group {} to group {} differs between the two",
+                "payment {serial} from shard {} to shard {} differs between the two",
                 source.0, target.0
             ),
         }

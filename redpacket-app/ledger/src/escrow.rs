@@ -3,11 +3,11 @@
 //!
 //! ```text
 //!  PayPacket     payer ──> escrow(packet)        stores the details, sends `PacketPaid`
-//!  CreditShare   escrow ─> account               or ─> clearing(to_group), for another shard
+//!  CreditShare   escrow ─> account               or ─> clearing(to_shard), for another shard
 //!  RefundPacket  escrow ─> payer                 once
 //! ```
 //!
-//! The escrow is in the group of the payer, so the payment is one journal entry and needs no lock.
+//! The escrow is in the shard of the payer, so the payment is one journal entry and needs no lock.
 //! The `packets` state machine decides the amount of each share. The ledger only ensures that an
 //! escrow never pays more than it holds.
 //!
@@ -16,10 +16,10 @@
 //! lost, repeated or forged message cannot change what was paid.
 
 use bytes::Bytes;
-use tercet_machine::{Count as _, GroupId, Layout, LoadError, Tagged, TimestampMs, prefix_end};
+use tercet_machine::{Count as _, Layout, LoadError, ShardId, Tagged, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountBody, AccountKey};
-use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
+use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, OrderId, PacketId};
 use crate::limits::MAX_DETAILS_BYTES;
@@ -88,8 +88,8 @@ impl Transaction<'_> {
         self.state.counts.packets = self.state.counts.packets.saturating_add(1);
         let row = PaidPacketRow { order, details: details.clone() };
         self.put(rows::paid_packet(packet), row.to_bytes());
-        let record = LedgerRecord::PacketPaid { group: self.context.group, packet };
-        self.send(GroupId::OUTSIDE, record.to_bytes());
+        let record = LedgerRecord::PacketPaid { shard: self.context.shard, packet };
+        self.send(ShardId::OUTSIDE, record.to_bytes());
         Ok(Effect::Booked(number))
     }
 
@@ -106,23 +106,23 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn credit_share(&mut self, credit: &CreditShare) -> OperationResult {
-        let CreditShare { share, payer, account, to_group, money } = *credit;
+        let CreditShare { share, payer, account, to_shard, money } = *credit;
         money.amount.check_amount()?;
-        check_group(to_group)?;
+        check_shard(to_shard)?;
         let escrow = self.escrow(share.packet, payer, money.currency)?;
         let empties_escrow = escrow.balance == money.amount;
         let (key, payment_id) = (IdempotencyKey::Credit(share), PaymentId::Share(share));
         let from = AccountKey::Escrow(share.packet);
-        let effect = if to_group == self.context.group {
+        let effect = if to_shard == self.context.shard {
             let posting = Posting::new(key, from, AccountKey::Customer(account), money);
-            let credit = IncomingCredit { posting, source: to_group, payment_id, account };
+            let credit = IncomingCredit { posting, source: to_shard, payment_id, account };
             self.credit_or_suspend(&credit, escrow)?
         } else {
-            let clearing = AccountKey::Clearing(to_group, money.currency);
+            let clearing = AccountKey::Clearing(to_shard, money.currency);
             let posting = Posting::new(key, from, clearing, money);
             let payment = OutgoingPayment {
                 posting,
-                to_group,
+                to_shard,
                 payment_id,
                 from: payer,
                 account,

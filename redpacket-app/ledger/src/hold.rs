@@ -1,20 +1,20 @@
 //! Holds: money that is reserved for another account until the hold is posted (paid), is voided
 //! (cancelled) or expires.
 //!
-//! A hold is in the group of its debit account. If the credit account is in the same group, the
+//! A hold is in the shard of its debit account. If the credit account is in the same shard, the
 //! held amount already counts towards the maximum balance of that account, so `PostHold` needs no
-//! such check. If the credit account is in another group, `PostHold` sends a payment between
+//! such check. If the credit account is in another shard, `PostHold` sends a payment between
 //! shards.
 //!
 //! A hold cannot be posted once machine time has reached its deadline. Its money stays reserved
 //! until a `Tick` command from the leader deletes the hold. So a late tick keeps money reserved for
 //! longer, but it never allows the money to be spent twice.
 
-use tercet_machine::{Count as _, GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, ShardId, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey};
 use crate::command::DueHold;
-use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
+use crate::cross_shard::{OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, TransferId};
 use crate::limits::MAX_HOLD_MS;
@@ -33,8 +33,8 @@ pub struct ActiveHold {
     pub debit: AccountId,
     /// The account that will be paid.
     pub credit: AccountId,
-    /// The group of the credit account, or `None` if that account is in this shard.
-    pub to_group: Option<GroupId>,
+    /// The shard of the credit account, or `None` if that account is in this shard.
+    pub to_shard: Option<ShardId>,
     /// The reserved amount.
     pub money: Money,
     /// Machine time at which the hold expires.
@@ -50,11 +50,11 @@ impl Tagged for ActiveHold {}
 
 impl ActiveHold {
     /// The account of this shard that is credited when the hold is posted: the payee, or the
-    /// clearing account for the payee's group.
+    /// clearing account for the payee's shard.
     #[must_use]
     pub const fn credit_key(&self) -> AccountKey {
-        match self.to_group {
-            Some(group) => AccountKey::Clearing(group, self.money.currency),
+        match self.to_shard {
+            Some(shard) => AccountKey::Clearing(shard, self.money.currency),
             None => AccountKey::Customer(self.credit),
         }
     }
@@ -72,18 +72,18 @@ impl Tagged for HoldAccounts {}
 
 impl Transaction<'_> {
     pub(crate) fn hold(&mut self, hold: &Hold) -> OperationResult {
-        let Hold { id, debit, credit, to_group, money, hold_ms, code, memo } = *hold;
+        let Hold { id, debit, credit, to_shard, money, hold_ms, code, memo } = *hold;
         money.amount.check_amount()?;
         if hold_ms == 0 || hold_ms > MAX_HOLD_MS {
             return Err(Refusal::DurationInvalid);
         }
-        check_group(to_group)?;
+        check_shard(to_shard)?;
         if debit == credit {
             return Err(Refusal::SameAccount);
         }
         let deadline = self.context.now.plus(hold_ms);
-        let to_group = Some(to_group).filter(|group| *group != self.context.group);
-        let active = ActiveHold { debit, credit, to_group, money, deadline, code, memo };
+        let to_shard = Some(to_shard).filter(|shard| *shard != self.context.shard);
+        let active = ActiveHold { debit, credit, to_shard, money, deadline, code, memo };
         let credit_key = active.credit_key();
         let (payer, payee) =
             self.transfer_slots(AccountKey::Customer(debit), credit_key, money.currency)?;
@@ -94,7 +94,7 @@ impl Transaction<'_> {
             customer.held = Fen(customer.held.0.saturating_add(money.amount.0));
             customer.holds = customer.holds.saturating_add(1);
         });
-        if to_group.is_none() {
+        if to_shard.is_none() {
             self.update_customer(credit, |customer| {
                 customer.incoming = Fen(customer.incoming.0.saturating_add(money.amount.0));
                 customer.holds = customer.holds.saturating_add(1);
@@ -123,10 +123,10 @@ impl Transaction<'_> {
         let money = Money { amount, ..active.money };
         let posting = Posting::new(IdempotencyKey::Client(post.id), debit, credit, money);
         let posting = Posting { code: active.code, memo: post.hold.0, ..posting };
-        let (number, effect) = if let Some(to_group) = active.to_group {
+        let (number, effect) = if let Some(to_shard) = active.to_shard {
             let payment = OutgoingPayment {
                 posting,
-                to_group,
+                to_shard,
                 payment_id: PaymentId::Transfer(post.id),
                 from: active.debit,
                 account: active.credit,
@@ -197,7 +197,7 @@ impl Transaction<'_> {
         if let (Some(mut payer), Some(mut payee)) = (self.account(debit), self.account(credit)) {
             release_reservation(active, &mut payer, &mut payee);
             self.put_account(debit, payer);
-            if active.to_group.is_none() {
+            if active.to_shard.is_none() {
                 self.put_account(credit, payee);
             }
         }

@@ -5,7 +5,7 @@
 //! the key of a share's credit, for example.
 
 use sha2::{Digest, Sha256};
-use tercet_machine::{DecodeError, GroupId, Layout, Reader, Writer};
+use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
 
 use crate::ids::{OrderId, PacketId, ShareId, TransferId};
 use crate::reply::Effect;
@@ -18,19 +18,19 @@ pub enum IdempotencyKey {
     Client(TransferId),
     /// The payment of a packet, or its cancellation.
     Order(OrderId),
-    /// The credit of a share from the packet's escrow. It is stored in the group of the escrow.
+    /// The credit of a share from the packet's escrow. It is stored in the shard of the escrow.
     Credit(ShareId),
-    /// The credit of a share that arrives from another group.
-    IncomingShare(GroupId, ShareId),
+    /// The credit of a share that arrives from another shard.
+    IncomingShare(ShardId, ShareId),
     /// The refund of a packet.
     Refund(PacketId),
-    /// A transfer that arrives from another group.
-    IncomingTransfer(GroupId, TransferId),
-    /// The reversal that this group sends when it cannot credit an incoming transfer. The group id
+    /// A transfer that arrives from another shard.
+    IncomingTransfer(ShardId, TransferId),
+    /// The reversal that this shard sends when it cannot credit an incoming transfer. The shard id
     /// is that of the payer.
-    Reversal(GroupId, TransferId),
-    /// A reversal that arrives in the payer's group. The group id is that of the sender.
-    IncomingReversal(GroupId, TransferId),
+    Reversal(ShardId, TransferId),
+    /// A reversal that arrives in the payer's shard. The shard id is that of the sender.
+    IncomingReversal(ShardId, TransferId),
 }
 
 /// The encoding is written by hand and not derived, because journal entries store the kind in three
@@ -72,15 +72,15 @@ impl IdempotencyKey {
                 key.u128(share.packet.0);
                 key.u32(share.share);
             }
-            Self::IncomingShare(group, share) => {
-                key.u32(group.0);
+            Self::IncomingShare(shard, share) => {
+                key.u32(shard.0);
                 key.u128(share.packet.0);
                 key.u32(share.share);
             }
-            Self::IncomingTransfer(group, id)
-            | Self::Reversal(group, id)
-            | Self::IncomingReversal(group, id) => {
-                key.u32(group.0);
+            Self::IncomingTransfer(shard, id)
+            | Self::Reversal(shard, id)
+            | Self::IncomingReversal(shard, id) => {
+                key.u32(shard.0);
                 key.u128(id.0);
             }
         }
@@ -103,11 +103,11 @@ impl IdempotencyKey {
             0 => Layout::decode(input).map(Self::Client),
             1 => Layout::decode(input).map(Self::Order),
             2 => Layout::decode(input).map(Self::Credit),
-            3 => Layout::decode(input).map(|(group, share)| Self::IncomingShare(group, share)),
+            3 => Layout::decode(input).map(|(shard, share)| Self::IncomingShare(shard, share)),
             4 => Layout::decode(input).map(Self::Refund),
-            5 => Layout::decode(input).map(|(group, id)| Self::IncomingTransfer(group, id)),
-            6 => Layout::decode(input).map(|(group, id)| Self::Reversal(group, id)),
-            7 => Layout::decode(input).map(|(group, id)| Self::IncomingReversal(group, id)),
+            5 => Layout::decode(input).map(|(shard, id)| Self::IncomingTransfer(shard, id)),
+            6 => Layout::decode(input).map(|(shard, id)| Self::Reversal(shard, id)),
+            7 => Layout::decode(input).map(|(shard, id)| Self::IncomingReversal(shard, id)),
             tag => Err(DecodeError::Unknown { what: "idempotency key", tag }),
         }
     }

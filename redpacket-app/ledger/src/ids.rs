@@ -1,6 +1,6 @@
 //! The identifiers of the ledger, and the function that assigns an account to a shard.
 
-use tercet_machine::{GroupId, mix_bits};
+use tercet_machine::{ShardId, mix_bits};
 
 /// A customer's account. Any number, chosen by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,28 +56,28 @@ tercet_machine::layout!(struct ShareId { packet, share });
 pub struct PendingCreditKey {
     /// The account that will be credited. It is in this shard.
     pub account: AccountId,
-    /// The group of the packet's payer, which may be this group.
-    pub source: GroupId,
+    /// The shard of the packet's payer, which may be this shard.
+    pub source: ShardId,
     /// The share.
     pub share: ShareId,
 }
 
 tercet_machine::layout!(struct PendingCreditKey { account, source, share });
 
-/// Selects the group that holds `account`. The order of `groups` does not matter. If `groups` is
-/// empty, returns [`GroupId::DIRECTORY`], which holds no accounts.
+/// Selects the shard that holds `account`. The order of `shards` does not matter. If `shards` is
+/// empty, returns [`ShardId::DIRECTORY`], which holds no accounts.
 ///
-/// Invariant: the result never changes for the same groups. When a group is added, an account
-/// either stays in its group or moves to the new one. Source: rendezvous hashing (Thaler,
+/// Invariant: the result never changes for the same shards. When a shard is added, an account
+/// either stays in its shard or moves to the new one. Source: rendezvous hashing (Thaler,
 /// Ravishankar 1996).
 #[must_use]
-pub fn shard_for(account: AccountId, groups: &[GroupId]) -> GroupId {
+pub fn shard_for(account: AccountId, shards: &[ShardId]) -> ShardId {
     let bytes = account.0.to_be_bytes();
     let (high, low) = bytes.split_at(8);
     let account_hash = big_endian_u64(low).wrapping_add(mix(big_endian_u64(high)));
     let weight =
-        |group: &GroupId| (mix(account_hash ^ mix(u64::from(group.0).wrapping_add(1))), *group);
-    groups.iter().map(weight).max().map_or(GroupId::DIRECTORY, |(_, group)| group)
+        |shard: &ShardId| (mix(account_hash ^ mix(u64::from(shard.0).wrapping_add(1))), *shard);
+    shards.iter().map(weight).max().map_or(ShardId::DIRECTORY, |(_, shard)| shard)
 }
 
 fn big_endian_u64(bytes: &[u8]) -> u64 {

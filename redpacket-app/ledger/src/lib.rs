@@ -1,8 +1,8 @@
 //! The ledger: one shard of a double-entry ledger, as a deterministic state machine.
 //!
-//! Every account lives in one shard (a Raft group), and every journal entry touches one shard only.
+//! Every account lives in one shard, and every journal entry touches one shard only.
 //! Money moves between shards through two clearing accounts and an outbox (a queue that is written
-//! atomically with the rows), so no lock and no transaction spans two groups.
+//! atomically with the rows), so no lock and no transaction spans two shards.
 //!
 //! ```text
 //!  Fund        issue ──────> customer          Transfer  customer ───────> customer

@@ -10,7 +10,7 @@
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, Tagged};
+use tercet_machine::{ShardId, Tagged};
 
 use crate::account::{AccountKey, CustomerKind};
 use crate::idempotency::{Fingerprint, IdempotencyKey};
@@ -314,24 +314,24 @@ pub struct Transfer {
 /// Moves money from a customer of this shard to one of another shard. If the other shard cannot
 /// credit the account, the money is returned.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `SameAccount`,
+/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `ShardInvalid`, `SameAccount`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
 /// `CodeReserved`, `BalanceLimit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CrossShardTransfer {
     /// The transfer. Only its debit account is in this shard.
     pub transfer: Transfer,
-    /// The group of the credit account. It must differ from this group.
-    pub to_group: GroupId,
+    /// The shard of the credit account. It must differ from this shard.
+    pub to_shard: ShardId,
 }
 
 /// Reserves money of the debit account for the credit account, until the hold is posted (paid), is
 /// voided (cancelled) or expires.
 ///
-/// If the credit account is in another group, it is not checked here. When the hold is posted, the
-/// money is sent to that group. It is returned if the account cannot be credited.
+/// If the credit account is in another shard, it is not checked here. When the hold is posted, the
+/// money is sent to that shard. It is returned if the account cannot be credited.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DurationInvalid`, `GroupInvalid`,
+/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DurationInvalid`, `ShardInvalid`,
 /// `SameAccount`, `DebitUnknown`, `CreditUnknown`, `DebitClosed`, `CreditClosed`, `DebitFrozen`,
 /// `CurrencyMismatch`, `InsufficientFunds`, `MaxBalanceExceeded`, `CodeReserved`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
@@ -342,8 +342,8 @@ pub struct Hold {
     pub debit: AccountId,
     /// The account that will be paid.
     pub credit: AccountId,
-    /// The group of the credit account: this one, or another.
-    pub to_group: GroupId,
+    /// The shard of the credit account: this one, or another.
+    pub to_shard: ShardId,
     /// The maximum that can be posted.
     pub money: Money,
     /// Duration in milliseconds of machine time.
@@ -414,7 +414,7 @@ pub struct PayPacket {
 /// If the account cannot be credited, the money goes to the suspense account; the operation still
 /// succeeds.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `PacketUnknown`,
+/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `ShardInvalid`, `PacketUnknown`,
 /// `CurrencyMismatch`, `PayerDiffers`, `InsufficientEscrow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CreditShare {
@@ -424,8 +424,8 @@ pub struct CreditShare {
     pub payer: AccountId,
     /// The account that receives the share.
     pub account: AccountId,
-    /// The group of that account: this one, or another.
-    pub to_group: GroupId,
+    /// The shard of that account: this one, or another.
+    pub to_shard: ShardId,
     /// The amount.
     pub money: Money,
 }
@@ -464,10 +464,10 @@ pub struct AddPendingCredit {
 /// Pays out a suspense item (money that could not be credited) to its original account or to
 /// another one, on behalf of an operator.
 ///
-/// If the account is in another group and cannot be credited, the money returns to the item's
+/// If the account is in another shard and cannot be credited, the money returns to the item's
 /// original account, or becomes a suspense item again.
 ///
-/// Refuses: `IdReused`, `GroupInvalid`, `SuspenseItemUnknown`, `CreditUnknown`, `CreditClosed`,
+/// Refuses: `IdReused`, `ShardInvalid`, `SuspenseItemUnknown`, `CreditUnknown`, `CreditClosed`,
 /// `CurrencyMismatch`, `MaxBalanceExceeded`, `BalanceLimit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RetrySuspenseItem {
@@ -477,8 +477,8 @@ pub struct RetrySuspenseItem {
     pub item: JournalNumber,
     /// The account that is credited.
     pub account: AccountId,
-    /// The group of that account: this one, or another.
-    pub to_group: GroupId,
+    /// The shard of that account: this one, or another.
+    pub to_shard: ShardId,
     /// The currency of the item.
     pub currency: Currency,
 }
@@ -506,7 +506,7 @@ pub struct PlaceOrder {
 /// Pays an order. If the order is in another shard and can no longer be paid, the money is
 /// returned.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `SameAccount`,
+/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `ShardInvalid`, `SameAccount`,
 /// `DebitUnknown`, `CreditUnknown`, `DebitClosed`, `CreditClosed`, `DebitFrozen`,
 /// `CurrencyMismatch`, `InsufficientFunds`, `MaxBalanceExceeded`, `PaymentLimit`, `DayLimit`,
 /// `BalanceLimit`; for an order in this shard also `OrderUnknown`, `MerchantDiffers`,
@@ -521,8 +521,8 @@ pub struct PayOrder {
     pub payer: AccountId,
     /// The account that is paid.
     pub merchant: AccountId,
-    /// The group of the merchant: this one, or another.
-    pub to_group: GroupId,
+    /// The shard of the merchant: this one, or another.
+    pub to_shard: ShardId,
     /// The amount of the order.
     pub money: Money,
 }
@@ -544,7 +544,7 @@ pub struct CloseOrder {
 /// If the payer's account cannot be credited, the money goes to the suspense account; the operation
 /// still succeeds.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`, `GroupInvalid`,
+/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`, `ShardInvalid`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
 /// `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`, `OrderDiffers`, `RefundTooLarge`.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
@@ -557,8 +557,8 @@ pub struct RefundOrder {
     pub merchant: AccountId,
     /// The account that paid.
     pub payer: AccountId,
-    /// The group of the payer: this one, or another.
-    pub to_group: GroupId,
+    /// The shard of the payer: this one, or another.
+    pub to_shard: ShardId,
     /// The amount.
     pub money: Money,
     /// The merchant's refund number. The ledger only forwards it.

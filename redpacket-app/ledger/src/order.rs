@@ -17,10 +17,10 @@
 //! exceed the payment.
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{Layout, ShardId, Tagged, TimestampMs};
 
 use crate::account::{AccountKey, CustomerKind};
-use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
+use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
 use crate::limits::{
@@ -46,8 +46,8 @@ const _: () = assert!(MAX_CODE < PAYMENT_CODE && MAX_CODE < REFUND_CODE);
 pub struct OrderPayment {
     /// The account that paid.
     pub payer: AccountId,
-    /// The payer's group.
-    pub from: GroupId,
+    /// The payer's shard.
+    pub from: ShardId,
     /// The journal entry that credited the merchant.
     pub entry: JournalNumber,
     /// Machine time of that entry.
@@ -132,7 +132,7 @@ impl Order {
             return Err(Refusal::MerchantDiffers);
         }
         let OrderState::Paid(payment) = self.state else { return Err(Refusal::OrderUnpaid) };
-        if (payment.payer, payment.from) != (refund.payer, refund.to_group)
+        if (payment.payer, payment.from) != (refund.payer, refund.to_shard)
             || self.money.currency != refund.money.currency
         {
             return Err(Refusal::OrderDiffers);
@@ -183,18 +183,18 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn pay_order(&mut self, pay: &PayOrder) -> OperationResult {
-        let PayOrder { id, order, payer, merchant, to_group, money } = *pay;
+        let PayOrder { id, order, payer, merchant, to_shard, money } = *pay;
         money.amount.check_amount()?;
-        check_group(to_group)?;
+        check_shard(to_shard)?;
         if payer == merchant {
             return Err(Refusal::SameAccount);
         }
-        let is_local = to_group == self.context.group;
+        let is_local = to_shard == self.context.shard;
         let from = AccountKey::Customer(payer);
         let to = if is_local {
             AccountKey::Customer(merchant)
         } else {
-            AccountKey::Clearing(to_group, money.currency)
+            AccountKey::Clearing(to_shard, money.currency)
         };
         let (debit, credit) = self.transfer_accounts(from, to, money.currency)?;
         debit.check_available(money.amount)?;
@@ -205,12 +205,12 @@ impl Transaction<'_> {
         let effect = if is_local {
             self.check_payable(order, merchant, money)?;
             let number = self.book(&posting, debit, credit)?;
-            self.mark_order_paid(order, payer, to_group, number);
+            self.mark_order_paid(order, payer, to_shard, number);
             Effect::Booked(number)
         } else {
             let payment = OutgoingPayment {
                 posting,
-                to_group,
+                to_shard,
                 payment_id: PaymentId::Transfer(id),
                 from: payer,
                 account: merchant,
@@ -249,15 +249,15 @@ impl Transaction<'_> {
         &mut self,
         order: OrderId,
         payer: AccountId,
-        from: GroupId,
+        from: ShardId,
         entry: JournalNumber,
     ) {
         let Some(row) = self.get::<Order>(rows::order(order)) else { return };
-        let (group, at) = (self.context.group, self.context.now);
+        let (shard, at) = (self.context.shard, self.context.now);
         let (merchant, money, number) = (row.merchant, row.money, row.number.clone());
         let state = OrderState::Paid(OrderPayment { payer, from, entry, at, refunded: Fen::ZERO });
         self.put(rows::order(order), Order { state, ..row }.to_bytes());
-        let event = LedgerRecord::OrderPaid { group, order, merchant, payer, money, at, number };
+        let event = LedgerRecord::OrderPaid { shard, order, merchant, payer, money, at, number };
         self.send_order_event(&event);
     }
 
@@ -278,36 +278,36 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn refund_order(&mut self, refund: &RefundOrder) -> OperationResult {
-        let RefundOrder { id, order, merchant, payer, to_group, money, number: ref refund_number } =
+        let RefundOrder { id, order, merchant, payer, to_shard, money, number: ref refund_number } =
             *refund;
         money.amount.check_amount()?;
         if refund_number.len() > MAX_ORDER_NUMBER_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
-        check_group(to_group)?;
+        check_shard(to_shard)?;
         let debit = self.debit_account(merchant, money.currency)?;
         debit.check_available(money.amount)?;
         let row: Order = self.get(rows::order(order)).ok_or(Refusal::OrderUnknown)?;
         let payment = row.refundable_payment(refund)?;
         let refunded = payment.refunded.plus(money.amount).filter(|sum| *sum <= row.money.amount);
         let refunded = refunded.ok_or(Refusal::RefundTooLarge)?;
-        let is_local = to_group == self.context.group;
+        let is_local = to_shard == self.context.shard;
         let to = if is_local {
             AccountKey::Customer(payer)
         } else {
-            AccountKey::Clearing(to_group, money.currency)
+            AccountKey::Clearing(to_shard, money.currency)
         };
         let key = IdempotencyKey::Client(id);
         let posting = Posting::new(key, AccountKey::Customer(merchant), to, money);
         let posting = Posting { code: REFUND_CODE, memo: order.0, ..posting };
         let payment_id = PaymentId::Transfer(id);
         let effect = if is_local {
-            let credit = IncomingCredit { posting, source: to_group, payment_id, account: payer };
+            let credit = IncomingCredit { posting, source: to_shard, payment_id, account: payer };
             self.credit_or_suspend(&credit, debit)?
         } else {
             let payment = OutgoingPayment {
                 posting,
-                to_group,
+                to_shard,
                 payment_id,
                 from: merchant,
                 account: payer,
@@ -316,7 +316,7 @@ impl Transaction<'_> {
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
         let event = LedgerRecord::OrderRefunded {
-            group: self.context.group,
+            shard: self.context.shard,
             order,
             merchant,
             money,

@@ -33,7 +33,7 @@ impl Transaction<'_> {
     /// effect of that booking is returned.
     pub(crate) fn add_pending_credit(&mut self, add: &AddPendingCredit) -> OperationResult {
         let AddPendingCredit { key, money } = *add;
-        let booking_key = if key.source == self.context.group {
+        let booking_key = if key.source == self.context.shard {
             IdempotencyKey::Credit(key.share)
         } else {
             IdempotencyKey::IncomingShare(key.source, key.share)

@@ -35,9 +35,9 @@ tercet_machine::refusals! {
     DurationInvalid = 10, "the duration is zero or too long";
     /// The limit is negative, or above the highest possible balance.
     LimitInvalid = 11, "the limit is negative or too high";
-    /// The target group cannot hold customers' accounts, or a cross-shard transfer names its own
+    /// The target shard cannot hold customers' accounts, or a cross-shard transfer names its own
     /// shard.
-    GroupInvalid = 12, "the group holds no accounts";
+    ShardInvalid = 12, "the shard holds no accounts";
     /// Debit and credit account are the same.
     SameAccount = 13, "the debit and credit accounts are the same";
     /// This shard has no escrow for the packet.

@@ -15,7 +15,7 @@ pub enum Effect {
     /// The money is in the credit account.
     #[bilrost(1)]
     Booked(JournalNumber),
-    /// The money was debited and is on its way to another group.
+    /// The money was debited and is on its way to another shard.
     #[bilrost(2)]
     Sent(JournalNumber),
     /// The account could not be credited. The money waits in the suspense account for an operator.
@@ -45,7 +45,7 @@ pub enum Effect {
     /// The account's limits or password hash are set.
     #[bilrost(tag(11), message)]
     Updated,
-    /// The payment from another group could not be credited and is on its way back.
+    /// The payment from another shard could not be credited and is on its way back.
     #[bilrost(12)]
     Reversed(JournalNumber),
     /// Stored for a hold that was posted, with the journal entry that `PostHold` booked. Never

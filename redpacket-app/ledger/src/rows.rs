@@ -220,7 +220,7 @@ pub(crate) fn scan<K: Layout, V: Layout>(
 
 #[cfg(test)]
 mod tests {
-    use tercet_machine::GroupId;
+    use tercet_machine::ShardId;
 
     use super::*;
     use crate::ids::ShareId;
@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn rows_that_a_client_sees_belong_to_its_account() {
         let (id, share) = (AccountId(7), ShareId { packet: PacketId(8), share: 1 });
-        let credit = PendingCreditKey { account: id, source: GroupId(1), share };
+        let credit = PendingCreditKey { account: id, source: ShardId(1), share };
         let table = [
             (account(AccountKey::Customer(id)), Some(id)),
             (pending_credit(&credit), Some(id)),

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, DenseKeyRange, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure,
+    Context, DenseKeyRange, Key, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure,
     TimestampMs,
 };
 
@@ -132,7 +132,7 @@ impl Machine for LedgerMachine {
     fn deliver(
         &mut self,
         context: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {

@@ -5,10 +5,10 @@
 //! ledger's own account for such money. It stays there as a [`SuspenseItem`] until an operator
 //! retries the credit. This is rare, because an account with pending credits cannot be closed.
 
-use tercet_machine::{Count as _, GroupId, Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, ShardId, Tagged, TimestampMs};
 
 use crate::account::{Account, AccountKey, Customer};
-use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
+use crate::cross_shard::{OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId, PendingCreditKey};
 use crate::money::Money;
@@ -22,8 +22,8 @@ use crate::transaction::{Posting, Transaction};
 /// Money in the suspense account. The key of the row is the journal entry that put it there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SuspenseItem {
-    /// The group that sent the payment.
-    pub source: GroupId,
+    /// The shard that sent the payment.
+    pub source: ShardId,
     /// The payment.
     pub payment_id: PaymentId,
     /// The account that should have been credited.
@@ -43,7 +43,7 @@ impl Tagged for SuspenseItem {}
 pub(crate) struct IncomingCredit {
     /// The posting that credits `account`.
     pub(crate) posting: Posting,
-    pub(crate) source: GroupId,
+    pub(crate) source: ShardId,
     pub(crate) payment_id: PaymentId,
     pub(crate) account: AccountId,
 }
@@ -127,16 +127,16 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn retry_suspense_item(&mut self, retry: &RetrySuspenseItem) -> OperationResult {
-        let RetrySuspenseItem { id, item: number, account, to_group, currency } = *retry;
-        check_group(to_group)?;
+        let RetrySuspenseItem { id, item: number, account, to_shard, currency } = *retry;
+        check_shard(to_shard)?;
         let item: SuspenseItem =
             self.get(rows::suspense_item(number)).ok_or(Refusal::SuspenseItemUnknown)?;
-        let is_local = to_group == self.context.group;
+        let is_local = to_shard == self.context.shard;
         let suspense = AccountKey::Suspense(currency);
         let target = if is_local {
             AccountKey::Customer(account)
         } else {
-            AccountKey::Clearing(to_group, currency)
+            AccountKey::Clearing(to_shard, currency)
         };
         let money = item.money;
         let (debit, credit) = self.transfer_accounts(suspense, target, money.currency)?;
@@ -148,7 +148,7 @@ impl Transaction<'_> {
         } else {
             let (payment_id, from) = (PaymentId::Transfer(id), item.account);
             let payment =
-                OutgoingPayment { posting, to_group, payment_id, from, account, limit_day: 0 };
+                OutgoingPayment { posting, to_shard, payment_id, from, account, limit_day: 0 };
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
         self.delete(rows::suspense_item(number));

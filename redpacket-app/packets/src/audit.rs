@@ -1,4 +1,4 @@
-//! The audit of one Raft group of packets. [`audit`] reads all rows. [`audit_since`] reads only the
+//! The audit of one shard of packets. [`audit`] reads all rows. [`audit_since`] reads only the
 //! packets that can have changed since an earlier audit.
 //!
 //! Both pass each packet with its shares to the caller, for the comparison with the ledger.
@@ -20,7 +20,7 @@ type PacketVisitor<'a> = &'a mut dyn FnMut(&PacketView) -> Result<(), LoadError>
 /// The kinds of invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
-    /// The amounts of a packet and the counts of the group add up.
+    /// The amounts of a packet and the counts of the shard add up.
     Sums,
     /// Lists and indexes match the packets and claims.
     Lists,
@@ -31,7 +31,7 @@ pub enum Invariant {
 /// A violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvariantViolation {
-    /// The packet, or `None` if the invariant is about the whole group.
+    /// The packet, or `None` if the invariant is about the whole shard.
     pub packet: Option<PacketId>,
     /// The kind of invariant.
     pub invariant: Invariant,
@@ -42,7 +42,7 @@ pub struct InvariantViolation {
 /// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditReport {
-    /// The counts of the group. [`audit`] calculates them from the rows.
+    /// The counts of the shard. [`audit`] calculates them from the rows.
     pub counts: PacketCounts,
     /// The first [`MAX_VIOLATIONS`] violations.
     pub violations: Vec<InvariantViolation>,
@@ -74,7 +74,7 @@ impl AuditReport {
     }
 }
 
-/// Audits all rows of a group, which must not change meanwhile.
+/// Audits all rows of a shard, which must not change meanwhile.
 pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditReport, LoadError> {
     let dropped = retention::dropped(source)?;
     let mut report = AuditReport { counts: dropped.counts, ..AuditReport::default() };

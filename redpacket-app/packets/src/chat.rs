@@ -1,7 +1,7 @@
 //! Chats. The members of a chat see its packets and can open them.
 //!
-//! Like users, chats are copied to every Raft group of packets, so that opening a packet needs only
-//! one group. Members cannot leave a chat, so a user that may open a packet may still do so when
+//! Like users, chats are copied to every shard of packets, so that opening a packet needs only
+//! one shard. Members cannot leave a chat, so a user that may open a packet may still do so when
 //! the request is repeated.
 
 use bytes::Bytes;

@@ -106,7 +106,7 @@ pub struct Credit {
     /// When the share was claimed.
     pub claimed: TimestampMs,
     /// The account that paid for the packet. The packet's escrow account is in the same ledger
-    /// group.
+    /// shard.
     pub payer: AccountId,
     /// The user with this share.
     pub user: UserId,

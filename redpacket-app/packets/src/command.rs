@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{GroupId, Key, Tagged, TimestampMs};
+use tercet_machine::{Key, ShardId, Tagged, TimestampMs};
 
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
@@ -57,7 +57,7 @@ impl OrphanedPayment {
     }
 }
 
-/// A command to a Raft group of packets. The "Refuses" lists name variants of [`Refusal`].
+/// A command to a shard of packets. The "Refuses" lists name variants of [`Refusal`].
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
     /// Registers a user. Refuses: `AlreadyExists`, `BadName`.
@@ -97,7 +97,7 @@ pub enum Command {
         packet: PacketId,
         /// The terms of the packet.
         terms: Box<PacketTerms>,
-        /// The number of packets that the group had created before the server saw money in the
+        /// The number of packets that the shard had created before the server saw money in the
         /// packet's escrow. See [`crate::retention`].
         fence: u64,
     },
@@ -135,7 +135,7 @@ pub enum Command {
         /// The packets.
         packets: Vec<SettledPacket>,
         /// See [`crate::retention::DroppedPackets::audited`].
-        audited: BTreeMap<GroupId, u64>,
+        audited: BTreeMap<ShardId, u64>,
     },
     /// Closes the listed packets that have expired. Only the first [`MAX_TICK_PACKETS`] are
     /// checked.

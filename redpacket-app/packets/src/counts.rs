@@ -1,4 +1,4 @@
-//! Totals over all users, chats and packets of one Raft group. They are the only state that the
+//! Totals over all users, chats and packets of one shard. They are the only state that the
 //! state machine keeps in memory.
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
@@ -10,7 +10,7 @@ use crate::fen::Fen;
 use crate::packet::PacketPhase;
 use crate::read::PacketView;
 
-/// The amounts of all packets of a group.
+/// The amounts of all packets of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct PacketAmounts {
     /// The total of all packets ever created.
@@ -27,7 +27,7 @@ pub struct PacketAmounts {
     pub refunded: Fen,
 }
 
-/// The counts of a group.
+/// The counts of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct PacketCounts {
     /// Registered users.

@@ -1,4 +1,4 @@
-//! Identifiers, and the function that assigns a packet to a Raft group.
+//! Identifiers, and the function that assigns a packet to a shard.
 //!
 //! The ids of a packet's transfers in the ledger are derived from the packet id. A credit pays one
 //! user's share, and the refund returns the unclaimed money.
@@ -13,7 +13,7 @@
 //! share number for a credit, and the packet for a refund. So the ledger books each of these
 //! transfers once. Invariant: the derivation never changes.
 
-use tercet_machine::{DecodeError, GroupId, Layout, Reader, Writer, mix_bits};
+use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer, mix_bits};
 
 /// A user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -102,20 +102,20 @@ pub const fn refund_id(packet: PacketId) -> TransferId {
     TransferId(packet.0 | TRANSFER_BITS)
 }
 
-/// The Raft group that stores `packet`. `groups` lists all packet groups in any order, and must not
+/// The shard that stores `packet`. `shards` lists all packet shards in any order, and must not
 /// be empty.
 ///
-/// If a group is added, each packet either keeps its group or is assigned to the new one. Source:
+/// If a shard is added, each packet either keeps its shard or is assigned to the new one. Source:
 /// rendezvous hashing (Thaler, Ravishankar 1996).
 #[must_use]
-pub fn group_for(packet: PacketId, groups: &[GroupId]) -> GroupId {
-    let best = groups.iter().copied().max_by_key(|group| (weight(packet, *group), *group));
-    assert!(best.is_some(), "there are no groups for packets");
-    best.unwrap_or(GroupId::DIRECTORY)
+pub fn shard_for(packet: PacketId, shards: &[ShardId]) -> ShardId {
+    let best = shards.iter().copied().max_by_key(|shard| (weight(packet, *shard), *shard));
+    assert!(best.is_some(), "there are no shards for packets");
+    best.unwrap_or(ShardId::DIRECTORY)
 }
 
-fn weight(packet: PacketId, group: GroupId) -> u64 {
-    let mut weight = mix_bits(u64::from(group.0));
+fn weight(packet: PacketId, shard: ShardId) -> u64 {
+    let mut weight = mix_bits(u64::from(shard.0));
     for part in packet.0.to_be_bytes().as_chunks::<8>().0 {
         weight = mix_bits(weight ^ u64::from_be_bytes(*part));
     }

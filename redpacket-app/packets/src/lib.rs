@@ -1,10 +1,10 @@
-//! The deterministic state machine of one Raft group of red packets, with users, logins and chats.
+//! The deterministic state machine of one shard of red packets, with users, logins and chats.
 //!
 //! A red packet is an amount of money that is divided into shares. A user opens the packet to claim
 //! one share. The transfer of a share to the user's account is called a credit. Money that is
 //! unclaimed when the packet expires is refunded to the payer.
 //!
-//! Each packet lives in one group. Its shares are assigned in the order of the Raft log, without
+//! Each packet lives in one shard. Its shares are assigned in the order of the Raft log, without
 //! locks. The state machine does not move money: it records that a credit or a refund is due, the
 //! ledger (another state machine) books the transfer, and a later command marks it as booked.
 //!
@@ -57,7 +57,7 @@ pub use create::check_terms;
 pub use draw::{bounds, draw_equal, draw_lucky};
 pub use fen::Fen;
 pub use ids::{
-    AccountId, ChatId, OrderId, PacketId, TransferId, UserId, credit_id, group_for, refund_id,
+    AccountId, ChatId, OrderId, PacketId, TransferId, UserId, credit_id, refund_id, shard_for,
 };
 pub use login::{Login, LoginSession, Passkey};
 pub use machine::PacketsMachine;

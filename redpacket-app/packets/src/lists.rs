@@ -1,7 +1,7 @@
 //! Lists of packets and shares, newest first, in pages.
 //!
-//! The packets of a list are spread over several Raft groups. A cursor consists of a time and a
-//! packet, so it is valid in every group. Servers read a page from each group with the same cursor
+//! The packets of a list are spread over several shards. A cursor consists of a time and a
+//! packet, so it is valid in every shard. Servers read a page from each shard with the same cursor
 //! and merge the pages.
 
 use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
@@ -33,7 +33,7 @@ pub struct ListPage<T> {
 }
 
 impl<T> ListPage<T> {
-    /// Merges the pages of several groups into one page with at most `limit` items. The pages must
+    /// Merges the pages of several shards into one page with at most `limit` items. The pages must
     /// have been read with the same `limit`, between 1 and [`MAX_PAGE_ITEMS`]. Otherwise items are
     /// skipped.
     #[must_use]

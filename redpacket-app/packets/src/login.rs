@@ -2,7 +2,7 @@
 //!
 //! The servers hash and verify credentials. The state machine only replaces a login by
 //! compare-and-swap on its revision, and keeps usernames unique. All logins are stored in the first
-//! packet group, so that one group can check that a username is unique.
+//! packet shard, so that one shard can check that a username is unique.
 
 use bytes::Bytes;
 use tercet_machine::{Layout, Tagged, TimestampMs};

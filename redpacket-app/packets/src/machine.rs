@@ -1,4 +1,4 @@
-//! The state machine of one Raft group of packets. It implements [`Machine`], through which a
+//! The state machine of one shard of packets. It implements [`Machine`], through which a
 //! replica applies commands, and passes each command to the module that handles it.
 
 use tercet_machine::{
@@ -11,7 +11,7 @@ use crate::ids::{ChatId, UserId};
 use crate::refusal::Refusal;
 use crate::{chat, claim, create, expiry, login, open, retention, rows, user};
 
-/// One group of red packets. Only the counts are in memory; packets, users and claims are rows.
+/// One shard of red packets. Only the counts are in memory; packets, users and claims are rows.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PacketsMachine {
     counts: PacketCounts,
@@ -20,7 +20,7 @@ pub struct PacketsMachine {
 }
 
 impl PacketsMachine {
-    /// The counts of the group.
+    /// The counts of the shard.
     #[must_use]
     pub const fn counts(&self) -> &PacketCounts {
         &self.counts
@@ -86,7 +86,7 @@ fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Re
 pub(crate) struct CommandContext<'a> {
     /// The context of the log entry.
     pub(crate) entry: &'a Context,
-    /// The counts of the group.
+    /// The counts of the shard.
     pub(crate) counts: &'a mut PacketCounts,
     /// The rows that the command listed in `Command::keys`. They are loaded before it is applied.
     pub(crate) rows: &'a mut Rows,

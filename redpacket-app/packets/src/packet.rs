@@ -129,7 +129,7 @@ pub struct Packet {
     pub created: TimestampMs,
     /// Its terms.
     pub terms: PacketTerms,
-    /// Its position among all packets that the group has created, from 1.
+    /// Its position among all packets that the shard has created, from 1.
     pub number: u64,
 }
 
@@ -172,7 +172,7 @@ pub struct LargestShare {
 /// When a packet became settled, see [`PacketProgress::is_settled`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Settled {
-    /// Its position among all settled packets of the group, from 1.
+    /// Its position among all settled packets of the shard, from 1.
     pub number: u64,
     /// The time.
     pub at: TimestampMs,

@@ -63,7 +63,7 @@ impl PacketView {
     }
 }
 
-/// Statistics of a user for one year, over the packets of one group.
+/// Statistics of a user for one year, over the packets of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct YearView {
     /// Counts and amounts.
@@ -155,7 +155,7 @@ pub(crate) fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>,
     rows::scan(source, range, ScanDirection::Forward, limit, |_, value| from_slice(value))
 }
 
-/// A user. The yearly totals include only the packets of this Raft group.
+/// A user. The yearly totals include only the packets of this shard.
 pub fn user(source: &dyn RowSource, id: UserId) -> Result<Option<User>, LoadError> {
     rows::read(source, &rows::user(id))
 }
@@ -185,7 +185,7 @@ pub fn is_member(source: &dyn RowSource, chat: ChatId, user: UserId) -> Result<b
     Ok(source.get(&rows::member(chat, user))?.is_some())
 }
 
-/// The counts of the group.
+/// The counts of the shard.
 pub fn counts(source: &dyn RowSource) -> Result<PacketCounts, LoadError> {
     Ok(rows::read(source, &rows::counts())?.unwrap_or_default())
 }

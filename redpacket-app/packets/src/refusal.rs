@@ -1,4 +1,4 @@
-//! The reasons for which a Raft group of packets refuses a command. A refused command changed
+//! The reasons for which a shard of packets refuses a command. A refused command changed
 //! nothing.
 //!
 //! Invariant: the number of a refusal never changes. Most checks run in the order of the numbers.
@@ -7,7 +7,7 @@ tercet_machine::refusals! {
     /// Why a command was refused. If there are several reasons, the first check decides.
     pub enum Refusal;
 
-    /// The packet does not exist in this group.
+    /// The packet does not exist in this shard.
     PacketUnknown = 1, "no such packet";
     /// The share is not claimed.
     ClaimUnknown = 2, "the share is not claimed";

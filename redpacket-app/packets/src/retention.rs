@@ -1,18 +1,18 @@
 //! Drops packets some time after they were settled. A packet is *settled* when it has ended and the
 //! ledger has booked all its credits and its refund. Only settled packets are dropped.
 //!
-//! All rows of the packet are deleted. Its amounts stay in the counts of the group and in the
+//! All rows of the packet are deleted. Its amounts stay in the counts of the shard and in the
 //! totals of its users. The ledger keeps the journal, and the packet's empty escrow account.
 //!
 //! A dropped packet must never be created again. A server creates a packet only after it has seen
 //! money in the escrow, but its command may arrive much later. So the command carries a *fence*:
-//! the number of packets that the group had created before the server saw the money. If the packet
+//! the number of packets that the shard had created before the server saw the money. If the packet
 //! was created and dropped meanwhile, its number is above the fence, and the command is refused.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
+use tercet_machine::{Key, Layout, LoadError, RowSource, ShardId, Tagged, TimestampMs};
 
 use crate::claim::Share;
 use crate::command::{Command, Reply};
@@ -26,10 +26,10 @@ use crate::refusal::Refusal;
 use crate::rows::{self, ScanDirection};
 use crate::user::year_of;
 
-/// What remains of all dropped packets of a group.
+/// What remains of all dropped packets of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DroppedPackets {
-    /// Their part of the counts of the group.
+    /// Their part of the counts of the shard.
     pub counts: PacketCounts,
     /// How many of them had a luckiest user.
     pub luckiest: u64,
@@ -39,7 +39,7 @@ pub struct DroppedPackets {
     pub last_settled: u64,
     /// For each ledger shard, the journal entry up to which an audit had compared the journal with
     /// these packets. No later entry belongs to a dropped packet.
-    pub audited: BTreeMap<GroupId, u64>,
+    pub audited: BTreeMap<ShardId, u64>,
 }
 
 impl Tagged for DroppedPackets {}
@@ -80,7 +80,7 @@ pub fn drop_command(
     source: &dyn RowSource,
     before: TimestampMs,
     settled: u64,
-    audited: &BTreeMap<GroupId, u64>,
+    audited: &BTreeMap<ShardId, u64>,
 ) -> Result<Option<Command>, LoadError> {
     let from = rows::settled_after(dropped(source)?.last_settled.min(settled));
     let range = (&*from, &*rows::settled_after(settled));
@@ -125,7 +125,7 @@ pub(crate) fn check_fence(context: &CommandContext<'_>, fence: u64) -> Result<()
 pub(crate) fn drop_packets(
     context: &mut CommandContext<'_>,
     packets: &[SettledPacket],
-    audited: &BTreeMap<GroupId, u64>,
+    audited: &BTreeMap<ShardId, u64>,
 ) -> Reply {
     let before = rows::get::<DroppedPackets>(context.rows, &rows::dropped()).unwrap_or_default();
     let mut dropped = before.clone();
@@ -146,8 +146,8 @@ pub(crate) fn drop_packets(
         dropped.last_settled = dropped.last_settled.max(settled.number);
     }
     if dropped != before {
-        for (group, entry) in audited {
-            let stored = dropped.audited.entry(*group).or_default();
+        for (shard, entry) in audited {
+            let stored = dropped.audited.entry(*shard).or_default();
             *stored = (*stored).max(*entry);
         }
         context.rows.put(rows::dropped(), dropped.to_bytes());

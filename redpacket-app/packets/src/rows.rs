@@ -1,4 +1,4 @@
-//! The keys of all rows in a group's key-value store, and functions that read rows.
+//! The keys of all rows in a shard's key-value store, and functions that read rows.
 //!
 //! Each item of the table has the tag (the first byte of the key, in hexadecimal), the other parts
 //! of the key, and the type of the value. For an index row, it has the purpose of the index
@@ -192,7 +192,7 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
 /// `Command::keys`. Panics if the row does not decode.
 pub(crate) fn get<T: Layout>(rows: &Rows, key: &[u8]) -> Option<T> {
     let decoded = T::from_bytes(rows.get(key)?);
-    assert!(decoded.is_ok(), "a row of a packet group does not decode");
+    assert!(decoded.is_ok(), "a row of a packet shard does not decode");
     decoded.ok()
 }
 

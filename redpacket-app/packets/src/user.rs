@@ -1,8 +1,8 @@
 //! Users, with totals per calendar year.
 //!
-//! Servers copy each user from the first packet group to all other packet groups. So opening a
-//! packet needs only the group that stores the packet. Each copy of a user counts only the packets
-//! of its own group, and servers add up the totals of all copies.
+//! Servers copy each user from the first packet shard to all other packet shards. So opening a
+//! packet needs only the shard that stores the packet. Each copy of a user counts only the packets
+//! of its own shard, and servers add up the totals of all copies.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub struct YearTotals {
 }
 
 impl YearTotals {
-    /// The sum of these totals and those of another group.
+    /// The sum of these totals and those of another shard.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {

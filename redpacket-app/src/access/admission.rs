@@ -36,7 +36,7 @@ use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
 /// A request that is being processed. Dropping it frees its permit.
 pub(crate) struct AdmittedRequest {
     _permit: OwnedSemaphorePermit,
-    /// The request's priority level, for load shedding in the groups that it calls.
+    /// The request's priority level, for load shedding in the shards that it calls.
     pub(crate) level: u32,
 }
 

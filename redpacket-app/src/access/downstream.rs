@@ -1,4 +1,4 @@
-//! Load shedding for calls to a group's leader.
+//! Load shedding for calls to a shard's leader.
 //!
 //! ```text
 //!  node: limit known? ── level not accepted ──> rejected here, without a call
@@ -6,8 +6,8 @@
 //!     <── reply with the leader's limit and retry-after times ──────────┘
 //! ```
 //!
-//! Each group has its own limit. A popular packet overloads only its own group, and opens of
-//! packets in other groups must not suffer. The node's admission control cannot do this, because it
+//! Each shard has its own limit. A popular packet overloads only its own shard, and opens of
+//! packets in other shards must not suffer. The node's admission control cannot do this, because it
 //! sees only the requests that wait at the node. So the leader reports its limit with each reply,
 //! and the calling node rejects excess requests itself. That saves a read and a round trip.
 //! [`super::load_shedding`] explains levels and limits.
@@ -34,7 +34,7 @@ pub(crate) const NEVER_SHED_LEVEL: u32 = 0;
 /// never rejected either.
 pub(crate) const BACKGROUND_LEVEL: u32 = 1;
 
-/// Load shedding state for one group. It has two uses: as a caller, this node checks requests
+/// Load shedding state for one shard. It has two uses: as a caller, this node checks requests
 /// against the leader's last report; as the leader, it decides which commands are accepted.
 pub(crate) struct Downstream {
     started: Instant,

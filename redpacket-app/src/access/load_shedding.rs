@@ -24,7 +24,7 @@
 //! processing it, and the client retries.
 //!
 //! A window is too long for a queue that builds up within milliseconds: [`queue_delay`] handles
-//! that. The leader of a group sheds load in the same way, and the nodes that call it do so on its
+//! that. The leader of a shard sheds load in the same way, and the nodes that call it do so on its
 //! behalf, see [`super::downstream`].
 //!
 //! Source: Zhou et al., "Overload control for scaling WeChat microservices", SoCC 2018 (DAGOR).
@@ -123,7 +123,7 @@ const fn mix(z: u64) -> u64 {
     tercet_machine::mix_bits(z.wrapping_add(0x9e37_79b9_7f4a_7c15))
 }
 
-/// The limit that the leader of a group reports to its callers.
+/// The limit that the leader of a shard reports to its callers.
 ///
 /// Encoding, from the lowest bits: the limit as u16, then a u8 for each class with its retry-after
 /// time in tenths of a second. The value 0 means that there is no report.
@@ -168,7 +168,7 @@ pub(crate) const fn class_of(level: u32) -> usize {
     (level / USER_LEVELS) as usize
 }
 
-/// The load shedder of a node, or of a group's leader. Times are milliseconds of any monotonic
+/// The load shedder of a node, or of a shard's leader. Times are milliseconds of any monotonic
 /// clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LoadShedder {

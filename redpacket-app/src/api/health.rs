@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use tercet_admin::health::{HealthReport, UNREACHABLE};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_net::TlsIdentity;
 use tercet_proto::Message as _;
-use tercet_proto::admin::v1::{GroupKind, StatusReply};
+use tercet_proto::admin::v1::{ShardKind, StatusReply};
 use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
-use tercet_replica::{ForwardedCallHandler, GroupError, Leader, RaftNode};
+use tercet_replica::{ForwardedCallHandler, Leader, RaftNode, ShardError};
 
-use crate::limits::PACKET_GROUPS_BASE;
+use crate::limits::PACKET_SHARDS_BASE;
 
 /// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
 pub(crate) fn node_name(node: u64) -> String {
@@ -21,9 +21,9 @@ pub(crate) fn node_name(node: u64) -> String {
 
 /// The status of this node.
 pub(crate) fn status(replica: &RaftNode, identity: &TlsIdentity) -> StatusReply {
-    let kind = |group: GroupId| match group.0 > PACKET_GROUPS_BASE {
-        true => GroupKind::Packets,
-        false => GroupKind::Ledger,
+    let kind = |shard: ShardId| match shard.0 > PACKET_SHARDS_BASE {
+        true => ShardKind::Packets,
+        false => ShardKind::Ledger,
     };
     tercet_telemetry::node_status(replica, identity, node_name, kind)
 }
@@ -55,9 +55,9 @@ struct StatusHandler {
 }
 
 impl ForwardedCallHandler for StatusHandler {
-    fn run(&self, _: Bytes) -> BoxFuture<'_, Result<Bytes, GroupError>> {
+    fn run(&self, _: Bytes) -> BoxFuture<'_, Result<Bytes, ShardError>> {
         Box::pin(async {
-            let replica = self.replica.upgrade().ok_or(GroupError::Stopping)?;
+            let replica = self.replica.upgrade().ok_or(ShardError::Stopping)?;
             Ok(status(&replica, &self.identity).encode_to_vec().into())
         })
     }

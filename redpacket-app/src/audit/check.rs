@@ -1,13 +1,13 @@
-//! One audit of all groups. Each group checks its own rows, and what it reads is compared with the
-//! other groups.
+//! One audit of all shards. Each shard checks its own rows, and what it reads is compared with the
+//! other shards.
 //!
 //! ```text
-//!  snapshot of each packet group   each packet that is open or newly settled ──> its escrow
+//!  snapshot of each packet shard   each packet that is open or newly settled ──> its escrow
 //!  snapshot of each ledger shard   each new credit or refund ──> its packet
 //!                                  each new payment from another shard ──> that shard
 //! ```
 //!
-//! The groups cannot be read at the same moment while payments continue. But the order of writes is
+//! The shards cannot be read at the same moment while payments continue. But the order of writes is
 //! fixed: a payment is booked before its packet is created, a *claim* (a user's share of a packet)
 //! is stored before its *credit* (the transfer that pays it) is booked, and the credit is booked
 //! before the claim is marked as credited. Each arrow above leads from an effect to its cause, and
@@ -20,55 +20,55 @@ use redpacket_ledger::{
     shard_for,
 };
 use redpacket_packets::read::{self, PacketView};
-use redpacket_packets::{AccountId, CreditState, PacketId, PacketPhase, group_for, retention};
-use tercet_machine::{GroupId, LoadError, RowSource, TimestampMs};
+use redpacket_packets::{AccountId, CreditState, PacketId, PacketPhase, retention};
+use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 
 use crate::audit::checkpoint::Checkpoint;
 use crate::audit::report::{Report, ledger_invariant, packets_invariant};
 use crate::ids::wallet_of;
 use crate::tenpay::ledger_writer::{ledger_account, ledger_packet};
 
-/// The rows of all groups on this node. An error ends the audit.
-pub(super) trait AuditedGroups {
-    /// Reads a snapshot of a group, and its time. `scan` may take long, and may call the other
+/// The rows of all shards on this node. An error ends the audit.
+pub(super) trait AuditedShards {
+    /// Reads a snapshot of a shard, and its time. `scan` may take long, and may call the other
     /// methods.
     fn scan<T>(
         &self,
-        group: GroupId,
+        shard_id: ShardId,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
     ) -> Result<T, LoadError>;
 
-    /// Reads a few current rows of a group.
+    /// Reads a few current rows of a shard.
     fn read<T>(
         &self,
-        group: GroupId,
+        shard_id: ShardId,
         read: impl Fn(&dyn RowSource) -> Result<T, LoadError>,
     ) -> Result<T, LoadError>;
 
-    /// Waits until all groups have everything that was acknowledged before this call.
+    /// Waits until all shards have everything that was acknowledged before this call.
     fn catch_up(&self) -> Result<(), LoadError>;
 
-    /// Reports that the audit has read `done` of the `total` packets or journal entries of a group.
-    fn show_progress(&self, group: GroupId, done: u64, total: u64);
+    /// Reports that the audit has read `done` of the `total` packets or journal entries of a shard.
+    fn show_progress(&self, shard_id: ShardId, done: u64, total: u64);
 }
 
 /// What an audit covers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AuditScope {
-    pub(super) ledger_groups: Vec<GroupId>,
-    pub(super) packet_groups: Vec<GroupId>,
+    pub(super) ledger_shards: Vec<ShardId>,
+    pub(super) packet_shards: Vec<ShardId>,
     /// A claim that has been neither booked nor queued for this long is late.
     pub(super) late_after_ms: u64,
     /// Set if all ledger shards are read-only: the number of payments in their outboxes, by source
     /// and target shard.
-    pub(super) in_outbox: Option<BTreeMap<(GroupId, GroupId), u64>>,
+    pub(super) in_outbox: Option<BTreeMap<(ShardId, ShardId), u64>>,
 }
 
 struct Checker<'a, G> {
-    groups: &'a G,
+    shards: &'a G,
     scope: &'a AuditScope,
     report: Report,
-    /// Whether the groups have caught up since the current snapshot was taken.
+    /// Whether the shards have caught up since the current snapshot was taken.
     has_caught_up: bool,
 }
 
@@ -76,33 +76,37 @@ struct Checker<'a, G> {
 /// checkpoint. Returns the report, and the checkpoint for the next audit. That is the same one if
 /// there is damage, so that the next audit finds it again.
 pub(super) fn check(
-    groups: &impl AuditedGroups,
+    shards: &impl AuditedShards,
     scope: &AuditScope,
     mut checkpoint: Checkpoint,
 ) -> Result<(Report, Checkpoint), LoadError> {
-    groups.catch_up()?;
-    for (group, shard) in checkpoint.ledger.clone() {
-        if !groups.read(group, |rows| LedgerView::over(rows).has_checkpoint(&shard))? {
-            tracing::warn!(group = group.0, "the journal lacks the checkpoint; the audit is full");
+    shards.catch_up()?;
+    for (shard_id, shard) in checkpoint.ledger.clone() {
+        if !shards.read(shard_id, |rows| LedgerView::over(rows).has_checkpoint(&shard))? {
+            tracing::warn!(
+                shard = shard_id.0,
+                "the journal lacks the checkpoint; the audit is full"
+            );
             checkpoint = Checkpoint::default();
         }
     }
-    let mut checker = Checker { groups, scope, report: Report::new(), has_caught_up: false };
+    let mut checker = Checker { shards, scope, report: Report::new(), has_caught_up: false };
     let (mut next, mut audited) = (Checkpoint::default(), Vec::new());
-    for group in scope.packet_groups.iter().copied() {
-        let settled = checkpoint.settled.get(&group).copied();
-        let settled = groups.scan(group, |rows, now| {
+    for shard in scope.packet_shards.iter().copied() {
+        let settled = checkpoint.settled.get(&shard).copied();
+        let settled = shards.scan(shard, |rows, now| {
             audited.extend(retention::dropped(rows)?.audited);
-            checker.check_packet_group(group, rows, now, settled)
+            checker.check_packet_shard(shard, rows, now, settled)
         })?;
-        next.settled.insert(group, settled);
+        next.settled.insert(shard, settled);
     }
     // The snapshots of the ledger must include all entries of the packets that were settled.
-    groups.catch_up()?;
-    for group in scope.ledger_groups.iter().copied() {
-        let from = checkpoint.ledger.get(&group).cloned().unwrap_or_default();
-        let shard = groups.scan(group, |rows, _| checker.check_ledger_shard(group, rows, from))?;
-        next.ledger.insert(group, shard);
+    shards.catch_up()?;
+    for shard in scope.ledger_shards.iter().copied() {
+        let from = checkpoint.ledger.get(&shard).cloned().unwrap_or_default();
+        let reached =
+            shards.scan(shard, |rows, _| checker.check_ledger_shard(shard, rows, from))?;
+        next.ledger.insert(shard, reached);
     }
     checker.check_journal_ends(&next, &audited);
     checker.check_payment_counts(&next);
@@ -135,28 +139,28 @@ fn read_booked(rows: &dyn RowSource, view: &PacketView) -> Result<BookedAmounts,
     })
 }
 
-impl<G: AuditedGroups> Checker<'_, G> {
-    /// Reads rows of a group that include the causes of everything in the current snapshot.
+impl<G: AuditedShards> Checker<'_, G> {
+    /// Reads rows of a shard that include the causes of everything in the current snapshot.
     fn read_later<T>(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         read: impl Fn(&dyn RowSource) -> Result<T, LoadError>,
     ) -> Result<T, LoadError> {
         if !std::mem::replace(&mut self.has_caught_up, true) {
-            self.groups.catch_up()?;
+            self.shards.catch_up()?;
         }
-        self.groups.read(group, read)
+        self.shards.read(shard, read)
     }
 
-    fn shard_of(&self, payer: AccountId) -> GroupId {
-        shard_for(ledger_account(payer), &self.scope.ledger_groups)
+    fn shard_of(&self, payer: AccountId) -> ShardId {
+        shard_for(ledger_account(payer), &self.scope.ledger_shards)
     }
 
-    /// Invariants 5, 10 and 11, which the group checks in its own rows. `settled` is from the
+    /// Invariants 5, 10 and 11, which the shard checks in its own rows. `settled` is from the
     /// checkpoint, and its next value is returned.
-    fn check_packet_group(
+    fn check_packet_shard(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         rows: &dyn RowSource,
         now: TimestampMs,
         settled: Option<u64>,
@@ -167,7 +171,7 @@ impl<G: AuditedGroups> Checker<'_, G> {
         let mut done = 0;
         let mut visit = |view: &PacketView| {
             done += 1;
-            self.groups.show_progress(group, done, total);
+            self.shards.show_progress(shard, done, total);
             self.check_packet(view, now)
         };
         let audit = match settled {
@@ -176,7 +180,7 @@ impl<G: AuditedGroups> Checker<'_, G> {
         };
         for violation in &audit.violations {
             let subject = violation.packet.map_or_else(
-                || format!("group {}", group.0),
+                || format!("shard {}", shard.0),
                 |packet| format!("packet {:032x}", packet.bits()),
             );
             let detail = format!("{subject}: {}", violation.what);
@@ -222,7 +226,7 @@ impl<G: AuditedGroups> Checker<'_, G> {
     /// Invariants 1, 2, 3, 10 and 12, which the shard checks in its own rows.
     fn check_ledger_shard(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         rows: &dyn RowSource,
         from: redpacket_ledger::AuditCheckpoint,
     ) -> Result<redpacket_ledger::AuditCheckpoint, LoadError> {
@@ -230,11 +234,11 @@ impl<G: AuditedGroups> Checker<'_, G> {
         let (view, start) = (LedgerView::over(rows), from.last.0);
         let total = view.last_entry()?.0.saturating_sub(start);
         let audit = view.audit_since(from, &mut |number, entry| {
-            self.groups.show_progress(group, number.0.saturating_sub(start), total);
-            self.check_entry(group, number, entry)
+            self.shards.show_progress(shard, number.0.saturating_sub(start), total);
+            self.check_entry(shard, number, entry)
         })?;
         for discrepancy in &audit.discrepancies {
-            let detail = format!("shard {}: {discrepancy}", group.0);
+            let detail = format!("shard {}: {discrepancy}", shard.0);
             self.report.add_violation(ledger_invariant(discrepancy), detail);
         }
         Ok(audit.checkpoint)
@@ -242,25 +246,25 @@ impl<G: AuditedGroups> Checker<'_, G> {
 
     fn check_entry(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         number: JournalNumber,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         if let Some((source, _)) = entry.received_payment()
-            && !self.read_later(source, |rows| LedgerView::over(rows).has_sent(group, entry))?
+            && !self.read_later(source, |rows| LedgerView::over(rows).has_sent(shard, entry))?
         {
             let differs =
-                Discrepancy::PaymentDiffers { source, target: group, serial: entry.serial };
+                Discrepancy::PaymentDiffers { source, target: shard, serial: entry.serial };
             self.report.add_violation(ledger_invariant(&differs), differs.to_string());
         }
         match entry.key {
             IdempotencyKey::Credit(share) => {
-                self.check_credit((group, number), group, share, entry)
+                self.check_credit((shard, number), shard, share, entry)
             }
             IdempotencyKey::IncomingShare(source, share) => {
-                self.check_credit((group, number), source, share, entry)
+                self.check_credit((shard, number), source, share, entry)
             }
-            IdempotencyKey::Refund(packet) => self.check_refund(group, packet, entry),
+            IdempotencyKey::Refund(packet) => self.check_refund(shard, packet, entry),
             _ => Ok(()),
         }
     }
@@ -269,14 +273,14 @@ impl<G: AuditedGroups> Checker<'_, G> {
     /// and amount, unless its packet was dropped after an audit had checked that.
     fn check_credit(
         &mut self,
-        (group, number): (GroupId, JournalNumber),
-        source: GroupId,
+        (shard, number): (ShardId, JournalNumber),
+        source: ShardId,
         ShareId { packet, share }: ShareId,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         let id = PacketId::new(packet.0);
-        let packet_group = group_for(id, &self.scope.packet_groups);
-        let claim = self.read_later(packet_group, |rows| {
+        let packet_shard = redpacket_packets::shard_for(id, &self.scope.packet_shards);
+        let claim = self.read_later(packet_shard, |rows| {
             u16::try_from(share).map_or(Ok(None), |share| read::credit(rows, id, share))
         })?;
         let claim = claim.map(|(claim, _)| claim);
@@ -294,8 +298,8 @@ impl<G: AuditedGroups> Checker<'_, G> {
             }
             (Some(_), _) => return Ok(()),
             (None, _) => {
-                let dropped = self.read_later(packet_group, retention::dropped)?;
-                if dropped.audited.get(&group).is_some_and(|last| number.0 <= *last) {
+                let dropped = self.read_later(packet_shard, retention::dropped)?;
+                if dropped.audited.get(&shard).is_some_and(|last| number.0 <= *last) {
                     return Ok(());
                 }
                 format!("is booked with {fen}, and is not claimed")
@@ -310,14 +314,14 @@ impl<G: AuditedGroups> Checker<'_, G> {
     /// packet was dropped.
     fn check_refund(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         packet: redpacket_ledger::PacketId,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         let id = PacketId::new(packet.0);
-        let packet_group = group_for(id, &self.scope.packet_groups);
-        let view = self.read_later(packet_group, |rows| read::packet(rows, id))?;
-        let view = view.filter(|view| self.shard_of(view.packet.terms.payer) == group);
+        let packet_shard = redpacket_packets::shard_for(id, &self.scope.packet_shards);
+        let view = self.read_later(packet_shard, |rows| read::packet(rows, id))?;
+        let view = view.filter(|view| self.shard_of(view.packet.terms.payer) == shard);
         let fen = entry.money.amount.0;
         // Only a closed packet has a refund other than zero.
         if let Some(PacketView { progress, .. }) = view.filter(|view| view.progress.refund.0 != fen)
@@ -330,12 +334,12 @@ impl<G: AuditedGroups> Checker<'_, G> {
 
     /// Invariant 4 for dropped packets: the journals still have the entries with which they were
     /// compared. A recovery can lose them.
-    fn check_journal_ends(&mut self, next: &Checkpoint, audited: &[(GroupId, u64)]) {
-        for (group, needed) in audited {
-            let last = next.ledger.get(group).map_or(0, |shard| shard.last.0);
+    fn check_journal_ends(&mut self, next: &Checkpoint, audited: &[(ShardId, u64)]) {
+        for (shard_id, needed) in audited {
+            let last = next.ledger.get(shard_id).map_or(0, |shard| shard.last.0);
             if last < *needed {
                 let what = format!("ends at entry {last}, dropped packets need {needed}");
-                self.report.add_violation(4, format!("the journal of shard {} {what}", group.0));
+                self.report.add_violation(4, format!("the journal of shard {} {what}", shard_id.0));
             }
         }
     }
@@ -344,7 +348,7 @@ impl<G: AuditedGroups> Checker<'_, G> {
     /// outbox. Writable shards cannot be compared in this way, because they change between their
     /// snapshots.
     fn check_payment_counts(&mut self, next: &Checkpoint) {
-        let mut in_transit: BTreeMap<(GroupId, GroupId), u64> = BTreeMap::new();
+        let mut in_transit: BTreeMap<(ShardId, ShardId), u64> = BTreeMap::new();
         for (source, shard) in &next.ledger {
             for ((target, currency), sent) in &shard.sent {
                 let received = next.ledger.get(target);

@@ -1,4 +1,4 @@
-//! The audit: checks the accounting invariants across all ledger shards and packet groups.
+//! The audit: checks the accounting invariants across all ledger shards and packet shards.
 //!
 //! Every node audits its own replicas, so that a damaged one is found before it becomes the leader.
 //! An audit is a *job*, and a node runs one at a time: periodically and slowly, or at full speed
@@ -7,7 +7,7 @@
 
 mod check;
 mod checkpoint;
-mod local_groups;
+mod local_shards;
 mod report;
 
 use std::path::PathBuf;
@@ -21,11 +21,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::checkpoint::Checkpoint;
-use self::local_groups::{AuditProgress, LocalGroups};
+use self::local_shards::{AuditProgress, LocalShards};
 pub(crate) use self::report::Report;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE, PACKET_GROUPS_BASE};
+use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE, PACKET_SHARDS_BASE};
 use crate::shard_map::ShardMap;
 
 /// The file of the checkpoint, in the data directory.
@@ -140,7 +140,7 @@ impl Auditor {
     }
 
     /// Requests an audit, or continues to wait for `job`. Returns after at most `AUDIT_POLL`; the
-    /// job continues if the caller gives up. Errors: `NotApplied` if a group cannot be read.
+    /// job continues if the caller gives up. Errors: `NotApplied` if a shard cannot be read.
     pub(crate) async fn request(&self, mut job: u64, is_full: bool) -> Result<JobState, Failure> {
         self.jobs.send_modify(|jobs| job = jobs.request(job, is_full));
         let mut jobs = self.jobs.subscribe();
@@ -149,11 +149,11 @@ impl Auditor {
         {
             return result.clone().map(JobState::Done);
         }
-        let AuditProgress { group, done, total, rows_read } = *self.progress.lock();
-        let items = if group.0 > PACKET_GROUPS_BASE { "packets" } else { "journal entries" };
+        let AuditProgress { shard, done, total, rows_read } = *self.progress.lock();
+        let items = if shard.0 > PACKET_SHARDS_BASE { "packets" } else { "journal entries" };
         let mut progress = format!("{rows_read} rows read");
         if total > 0 {
-            progress += &format!("; group {}: {done} of {total} {items}", group.0);
+            progress += &format!("; shard {}: {done} of {total} {items}", shard.0);
         }
         Ok(JobState::Running { job, progress })
     }
@@ -190,8 +190,8 @@ impl Auditor {
             from.save(&self.file)
                 .map_err(|error| format!("cannot reset the checkpoint: {error}"))?;
         }
-        let groups = LocalGroups::new(self, stop);
-        let checked = check::check(&groups, &groups.scope(), from.clone());
+        let shards = LocalShards::new(self, stop);
+        let checked = check::check(&shards, &shards.scope(), from.clone());
         let (report, checkpoint) = checked.map_err(|error| match error {
             LoadError::Store(failure) => failure.0,
             other => other.to_string(),
@@ -207,7 +207,7 @@ impl Auditor {
             tracing::warn!(%error, "cannot save the checkpoint; the next audit repeats this one");
         }
         self.checkpoint.send_replace(checkpoint);
-        let (duration, rows_read) = (began.elapsed(), groups.rows_read());
+        let (duration, rows_read) = (began.elapsed(), shards.rows_read());
         *self.completed.lock() =
             Some(CompletedAudit { began, duration, rows_read, report: report.clone() });
         Ok(report)

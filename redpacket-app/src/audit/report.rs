@@ -42,7 +42,7 @@ pub(crate) struct InvariantResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) items: Vec<InvariantResult>,
-    /// The counts of each packet group.
+    /// The counts of each packet shard.
     pub(crate) counts: Vec<PacketCounts>,
 }
 
@@ -79,7 +79,7 @@ impl Report {
     }
 }
 
-/// The number of an invariant that a packet group checks in its own rows.
+/// The number of an invariant that a packet shard checks in its own rows.
 pub(super) const fn packets_invariant(invariant: Invariant) -> u32 {
     match invariant {
         Invariant::Sums => 5,

@@ -24,9 +24,9 @@ pub(crate) enum RequestError {
     /// The amount exceeds the limit for funding.
     #[error("the amount exceeds the limit for funding a wallet")]
     FundTooLarge = 6,
-    /// The Raft group does not exist, or is of another kind.
-    #[error("group not found")]
-    GroupUnknown = 7,
+    /// The shard does not exist, or is of another kind.
+    #[error("shard not found")]
+    ShardUnknown = 7,
     /// No ledger shard has a hold (a reservation of money) with this id.
     #[error("hold not found")]
     HoldUnknown = 8,

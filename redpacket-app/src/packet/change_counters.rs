@@ -19,7 +19,7 @@ const COUNTERS: usize = 1 << 19;
 #[derive(Debug)]
 pub(crate) struct ChangeCounters {
     counters: Box<[AtomicU32]>,
-    /// Counts how often all rows of a group were replaced, as by a snapshot, after which any id may
+    /// Counts how often all rows of a shard were replaced, as by a snapshot, after which any id may
     /// have changed.
     resets: AtomicU32,
 }
@@ -30,18 +30,18 @@ impl ChangeCounters {
         Self { counters, resets: AtomicU32::new(0) }
     }
 
-    /// Counts the changes in all groups of this node from now on.
+    /// Counts the changes in all shards of this node from now on.
     pub(crate) fn start(shards: &ShardMap) -> Arc<Self> {
         let counters = Arc::new(Self::new());
         let listener = |id_of| Arc::new(RowListener { counters: Arc::clone(&counters), id_of });
         for shard in shards.packet_shards() {
-            shard.group.set_change_listener(listener(redpacket_packets::id_of_row));
+            shard.raft.set_change_listener(listener(redpacket_packets::id_of_row));
         }
         for shard in shards.ledger_shards() {
             // A wallet has the same id as its user.
             let id_of: IdOfRow =
                 |key| redpacket_ledger::AccountId::of_row(key).map(|account| account.0);
-            shard.group.set_change_listener(listener(id_of));
+            shard.raft.set_change_listener(listener(id_of));
         }
         counters
     }
@@ -68,7 +68,7 @@ impl ChangeCounters {
 /// Extracts from a row's key the id of the user, chat or packet to which the row belongs.
 type IdOfRow = fn(&[u8]) -> Option<u128>;
 
-/// Listens to the changes of one group.
+/// Listens to the changes of one shard.
 struct RowListener {
     counters: Arc<ChangeCounters>,
     id_of: IdOfRow,

@@ -30,7 +30,7 @@ pub(crate) async fn read_details(
     let read = || shard.read_linearizable(move |state| load_details(state.rows, packet, user));
     match read().await? {
         Err(Refusal::NotRecipient) => {
-            // The packet's group may lack its copy of the user's chat membership.
+            // The packet's shard may lack its copy of the user's chat membership.
             repair_copies_for_packet(shards, packet, user).await?;
             read().await?.map_err(Failure::from)
         }

@@ -1,9 +1,9 @@
 //! Users, chats and their members.
 //!
-//! The first packet group is the directory: a user exists, or is a member of a chat, once that
-//! group has committed it. The other packet groups have copies, so that opening a packet involves
-//! only the packet's own group. The copies are written right away, but these writes may fail. So
-//! when a group refuses a user as unknown or as a non-member, [`repair_copies`] writes any missing
+//! The first packet shard is the directory: a user exists, or is a member of a chat, once that
+//! shard has committed it. The other packet shards have copies, so that opening a packet involves
+//! only the packet's own shard. The copies are written right away, but these writes may fail. So
+//! when a shard refuses a user as unknown or as a non-member, [`repair_copies`] writes any missing
 //! copies, and the check is repeated.
 
 use std::sync::Arc;
@@ -56,13 +56,13 @@ impl Directory {
         Ok(read.await?.map(|user| user.name).unwrap_or_default())
     }
 
-    /// Commits a change in the directory, then tries to copy it to the other groups. Returns the
+    /// Commits a change in the directory, then tries to copy it to the other shards. Returns the
     /// index of the directory's log entry.
     async fn write(&self, command: &Command) -> Result<u64, Failure> {
         let index = propose(self.shards.directory(), command).await?;
-        let other_groups = self.shards.packet_shards().skip(1);
+        let other_shards = self.shards.packet_shards().skip(1);
         // Failed copies are repaired when they are needed.
-        join_all(other_groups.map(|shard| shard.propose(command, ATTEMPT_TIMEOUT))).await;
+        join_all(other_shards.map(|shard| shard.propose(command, ATTEMPT_TIMEOUT))).await;
         Ok(index)
     }
 }
@@ -95,7 +95,7 @@ pub(crate) async fn repair_copies(
     Ok(())
 }
 
-/// Calls [`repair_copies`] for `user` and the packet's chat, in the packet's group.
+/// Calls [`repair_copies`] for `user` and the packet's chat, in the packet's shard.
 pub(crate) async fn repair_copies_for_packet(
     shards: &ShardMap,
     packet: PacketId,

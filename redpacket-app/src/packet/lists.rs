@@ -1,6 +1,6 @@
 //! The paged lists that a phone shows: a user's sent, received and direct (one-to-one) packets, the
-//! packets of a chat, and chats with their members. Packets are spread over all packet groups, so a
-//! list of packets merges one page from each group.
+//! packets of a chat, and chats with their members. Packets are spread over all packet shards, so a
+//! list of packets merges one page from each shard.
 //!
 //! The lists are read from this node's replicas and may be slightly stale. A cursor consists of a
 //! time and a packet, so the next page can come from another node.
@@ -33,8 +33,8 @@ pub(crate) fn sent(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let group_page = lists::sent(rows, user, page.after, page.limit)?;
-        add_names(rows, group_page, |item| item.packet.terms.sender)
+        let shard_page = lists::sent(rows, user, page.after, page.limit)?;
+        add_names(rows, shard_page, |item| item.packet.terms.sender)
     })
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn received(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<ReceivedItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let group_page = lists::received(rows, user, page.after, page.limit)?;
-        add_names(rows, group_page, |item| item.packet.terms.sender)
+        let shard_page = lists::received(rows, user, page.after, page.limit)?;
+        add_names(rows, shard_page, |item| item.packet.terms.sender)
     })
 }
 
@@ -57,8 +57,8 @@ pub(crate) fn direct_to(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let group_page = lists::direct_to(rows, user, page.after, page.limit)?;
-        add_names(rows, group_page, |item| item.packet.terms.sender)
+        let shard_page = lists::direct_to(rows, user, page.after, page.limit)?;
+        add_names(rows, shard_page, |item| item.packet.terms.sender)
     })
 }
 
@@ -86,8 +86,8 @@ pub(crate) fn of_chat(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let group_page = lists::of_chat(rows, chat, page.after, page.limit)?;
-        add_names(rows, group_page, |item| item.packet.terms.sender)
+        let shard_page = lists::of_chat(rows, chat, page.after, page.limit)?;
+        add_names(rows, shard_page, |item| item.packet.terms.sender)
     })
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn chats(
     after: Option<ChatId>,
 ) -> Result<Vec<(ChatId, redpacket_packets::Chat)>, Failure> {
     let shard = shards.directory();
-    let chats = shard.read_local(|state| {
+    shard.read_local(|state| {
         let mut chats = Vec::new();
         for id in
             lists::chats_of(state.rows, user, after, redpacket_packets::limits::MAX_PAGE_ITEMS)?
@@ -106,8 +106,7 @@ pub(crate) fn chats(
             chats.extend(read::chat(state.rows, id)?.map(|chat| (id, chat)));
         }
         Ok::<_, LoadError>(chats)
-    });
-    chats
+    })
 }
 
 /// A page of a chat's members with their names, ordered by id. It begins after the user `after`.
@@ -117,14 +116,13 @@ pub(crate) fn members(
     after: Option<UserId>,
 ) -> Result<Vec<(UserId, String)>, Failure> {
     let shard = shards.directory();
-    let members = shard.read_local(|state| {
+    shard.read_local(|state| {
         let members =
             lists::members(state.rows, chat, after, redpacket_packets::limits::MAX_PAGE_ITEMS)?;
         let users = read::users(state.rows, &members)?;
         let names = users.into_iter().map(|user| user.map(|user| user.name).unwrap_or_default());
         Ok::<_, LoadError>(members.into_iter().zip(names).collect())
-    });
-    members
+    })
 }
 
 /// A user's totals by year, the newest first.

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  open ─> cached final result (sold out, or this user's share) ─> answered by this node
-//!    └───> packet's group: draws the share, stores the claim ─> settle the credit: arrived | waiting | unknown
+//!    └───> packet's shard: draws the share, stores the claim ─> settle the credit: arrived | waiting | unknown
 //! ```
 //!
 //! A popular packet gets far more opens than it has shares. Results that never change are answered
@@ -74,7 +74,7 @@ pub(crate) struct OpenedShare {
 
 impl PacketOpener {
     /// Whether a share is left for the user. Reserves nothing. Refuses: as [`grab`]. Errors: `Busy`
-    /// if the packet's group is shedding requests of this priority level.
+    /// if the packet's shard is shedding requests of this priority level.
     pub(crate) async fn grab(
         &self,
         packet: PacketId,
@@ -178,8 +178,8 @@ impl PacketOpener {
     }
 }
 
-/// The current state of the packet for this user, from a linearizable read. If the packet's group
-/// lacks the user or the chat membership, they are copied from the directory group first.
+/// The current state of the packet for this user, from a linearizable read. If the packet's shard
+/// lacks the user or the chat membership, they are copied from the directory shard first.
 pub(super) async fn read_grab_linearizable(
     shards: &ShardMap,
     packet: PacketId,

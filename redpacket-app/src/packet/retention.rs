@@ -1,4 +1,4 @@
-//! Drops settled packets after `--packet-retention-ms`. The leader of each packet group does this
+//! Drops settled packets after `--packet-retention-ms`. The leader of each packet shard does this
 //! after each audit, and only for packets that its audit has compared with the ledger. So nothing
 //! is dropped unchecked, and a packet with a discrepancy stays for the operator.
 
@@ -13,7 +13,7 @@ use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::shard_map::PacketShard;
 
-/// Drops packets while this node leads the group, until `stop`.
+/// Drops packets while this node leads the shard, until `stop`.
 pub(crate) async fn run(
     shard: Arc<PacketShard>,
     retention_ms: u64,
@@ -24,7 +24,7 @@ pub(crate) async fn run(
         while checkpoints.changed().await.is_ok() {
             let checkpoint = checkpoints.borrow_and_update().clone();
             if let Err(failure) = drop_due(&shard, retention_ms, &checkpoint).await {
-                tracing::warn!(group = shard.group.id().0, %failure, "cannot drop old packets yet");
+                tracing::warn!(shard = shard.raft.id().0, %failure, "cannot drop old packets yet");
             }
         }
     };
@@ -39,10 +39,10 @@ async fn drop_due(
     retention_ms: u64,
     checkpoint: &Checkpoint,
 ) -> Result<(), Failure> {
-    let settled = checkpoint.settled.get(&shard.group.id()).copied().unwrap_or(0);
+    let settled = checkpoint.settled.get(&shard.raft.id()).copied().unwrap_or(0);
     let audited = checkpoint.journal_ends();
     let mut previous = None;
-    while shard.group.is_active_leader() {
+    while shard.raft.is_active_leader() {
         let command = shard.read_local(|state| {
             retention::drop_command(state.rows, state.now.minus(retention_ms), settled, &audited)
         })?;

@@ -1,4 +1,4 @@
-//! The sweep: a periodic task on the leader of each packet group. It finishes credits and refunds
+//! The sweep: a periodic task on the leader of each packet shard. It finishes credits and refunds
 //! that were interrupted.
 //!
 //! ```text
@@ -7,7 +7,6 @@
 //!  refunds that are not booked                 ─> ledger ─> marked as refunded
 //! ```
 //!
-//! A *claim* records that a user has opened a share, and the *credit* is the transfer that pays it.
 //! The claim is the durable record that a credit is due; a message only triggers the booking. A
 //! claim is queued after `--resend-after-ms`, and queued again only after ten times that delay. The
 //! second delay is long because messages wait in the queue while the ledger is down, and every
@@ -30,7 +29,7 @@ use crate::shard_map::PacketShard;
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::packet_refunds::PacketRefunds;
 
-/// The sweep of one packet group.
+/// The sweep of one packet shard.
 pub(crate) struct ClaimSweep {
     pub(crate) shard: Arc<PacketShard>,
     pub(crate) queues: Queues,
@@ -41,16 +40,16 @@ pub(crate) struct ClaimSweep {
 }
 
 impl ClaimSweep {
-    /// Sweeps while this node leads the group, until `stop`. Credits wait for the queue and refunds
+    /// Sweeps while this node leads the shard, until `stop`. Credits wait for the queue and refunds
     /// for the ledger, so each has its own loop.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let group = self.shard.group.id().0;
+        let shard = self.shard.raft.id().0;
         let credits = async {
             let mut queued_up_to = None;
             loop {
                 self.wait_for_next_sweep().await;
                 if let Err(failure) = self.resend(&mut queued_up_to).await {
-                    tracing::warn!(group, %failure, "cannot queue credits; retrying");
+                    tracing::warn!(shard, %failure, "cannot queue credits; retrying");
                 }
             }
         };
@@ -58,7 +57,7 @@ impl ClaimSweep {
             loop {
                 self.wait_for_next_sweep().await;
                 if let Err(failure) = self.refunds.settle_all(&self.shard).await {
-                    tracing::warn!(group, %failure, "cannot settle all refunds; retrying");
+                    tracing::warn!(shard, %failure, "cannot settle all refunds; retrying");
                 }
             }
         };
@@ -71,7 +70,7 @@ impl ClaimSweep {
 
     async fn wait_for_next_sweep(&self) {
         sleep(SWEEP_EVERY).await;
-        while !self.shard.group.is_active_leader() {
+        while !self.shard.raft.is_active_leader() {
             sleep(SWEEP_EVERY).await;
         }
     }
@@ -112,11 +111,10 @@ impl ClaimSweep {
         min_age_ms: u64,
         find: impl Fn(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
     ) -> Result<T, Failure> {
-        let page = self.shard.read_local(|state| match state.machine.counts().uncredited {
+        self.shard.read_local(|state| match state.machine.counts().uncredited {
             0 => Ok(T::default()),
             _ => find(state.rows, state.now.minus(min_age_ms)),
-        });
-        page
+        })
     }
 
     /// Queues credits, then marks them as queued.

@@ -1,5 +1,5 @@
 //! The timeline of a chat, or of a user's direct packets: the packets as a conversation shows them,
-//! each with the claims that the user may see. A *claim* is a share that somebody has opened.
+//! each with the claims that the user may see.
 
 use std::sync::Arc;
 

@@ -33,7 +33,7 @@ pub(crate) struct UserState {
     pub(crate) chats: Vec<(ChatId, Chat, Option<ListedItem<PacketItem>>)>,
 }
 
-/// Reads the state of a user. Fails only if this node cannot read one of its groups.
+/// Reads the state of a user. Fails only if this node cannot read one of its shards.
 pub(crate) fn read_state(
     shards: &Arc<ShardMap>,
     accounts: &Accounts,

@@ -20,7 +20,7 @@ use redpacket_ledger::{
     AccountId, CloseOrder, Currency, CustomerKind, Effect, IdempotencyKey, LedgerView, OpenAccount,
     Operation, Order, OrderId, OrderState, PayOrder, PlaceOrder, Refusal, TransferId,
 };
-use tercet_machine::{GroupId, LoadError, RowSource, TimestampMs};
+use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 use tokio::time::Instant;
 
 use crate::failure::{Failure, after_commit, unexpected};
@@ -210,12 +210,12 @@ impl MerchantOrders {
         let deadline = Instant::now() + SETTLEMENT_TIMEOUT;
         let view = self.find(order).await?;
         let Order { merchant, money, .. } = view.order;
-        let to_group = self.shards.ledger_group(merchant);
+        let to_shard = self.shards.ledger_shard(merchant);
         let is_open = view.state() == OrderState::Open;
         let read = self.shards.ledger_for(payer).read_linearizable(|state| {
             next_attempt(order, is_open, payer, |id| {
                 let stored = LedgerView::over(state.rows).transfer(IdempotencyKey::Client(id))?;
-                let was_returned = || Ok(return_reason(state.rows, to_group, id)?.is_some());
+                let was_returned = || Ok(return_reason(state.rows, to_shard, id)?.is_some());
                 stored.map(|_| was_returned()).transpose()
             })
         });
@@ -234,7 +234,7 @@ impl MerchantOrders {
                 id
             }
         };
-        let pay = PayOrder { id, order, payer, merchant, to_group, money };
+        let pay = PayOrder { id, order, payer, merchant, to_shard, money };
         let spender = (payer, money.amount.0);
         let reply = self.pending.spend(&self.accounts, spender, Operation::PayOrder(pay)).await?;
         match reply.single()? {
@@ -253,14 +253,14 @@ impl MerchantOrders {
     ) -> Result<SettlementState, Failure> {
         let source = self.shards.ledger_for(pay.payer);
         let target = self.shards.ledger_for(pay.merchant);
-        let key = IdempotencyKey::IncomingTransfer(source.group.id(), pay.id);
+        let key = IdempotencyKey::IncomingTransfer(source.raft.id(), pay.id);
         let check = || {
             let stored = target.read_local(|state| LedgerView::over(state.rows).transfer(key))?;
             match stored.map(|stored| stored.effect) {
                 Some(Effect::Booked(_)) => Ok(Some(Ok(SettlementState::Settled))),
                 Some(_) => {
                     let reason = source
-                        .read_local(|state| return_reason(state.rows, pay.to_group, pay.id))?;
+                        .read_local(|state| return_reason(state.rows, pay.to_shard, pay.id))?;
                     Ok(reason.map(Err))
                 }
                 None => Ok(None),
@@ -281,14 +281,14 @@ fn order_view(
     Ok(LedgerView::over(rows).order(id)?.map(|order| OrderView { id, order, now }))
 }
 
-/// Why the shard `group` has returned a payment, or `None` if it has not.
+/// Why the shard `shard` has returned a payment, or `None` if it has not.
 fn return_reason(
     rows: &dyn RowSource,
-    group: GroupId,
+    shard: ShardId,
     id: TransferId,
 ) -> Result<Option<Refusal>, LoadError> {
     let view = LedgerView::over(rows);
-    let stored = view.transfer(IdempotencyKey::IncomingReversal(group, id))?;
+    let stored = view.transfer(IdempotencyKey::IncomingReversal(shard, id))?;
     let Some(number) = stored.and_then(|stored| stored.effect.journal_number()) else {
         return Ok(None);
     };

@@ -53,7 +53,7 @@ impl MerchantOrders {
             order,
             merchant,
             payer: payment.payer,
-            to_group: payment.from,
+            to_shard: payment.from,
             money,
             number: Bytes::copy_from_slice(number.as_bytes()),
         };
@@ -115,11 +115,11 @@ impl MerchantOrders {
         let key = match effect {
             Effect::Booked(_) => return Ok(view(SettlementState::Settled)),
             Effect::InSuspense(_) => IdempotencyKey::Client(id),
-            Effect::Sent(_) => IdempotencyKey::IncomingTransfer(source.group.id(), id),
+            Effect::Sent(_) => IdempotencyKey::IncomingTransfer(source.raft.id(), id),
             other => return Err(unexpected(&other)),
         };
         let target = self.shards.ledger_for(payment.payer);
-        let check = || Ok(target.read_local(|state| settlement_state(state.rows, key))?);
+        let check = || target.read_local(|state| settlement_state(state.rows, key));
         let state = wait_for_settlement((target, target), deadline, check).await?;
         Ok(view(state.unwrap_or(SettlementState::InTransit)))
     }

@@ -2,7 +2,7 @@
 //! runs on the leader of each ledger shard.
 //!
 //! ```text
-//!  payments older than a day, page by page ── no packet ──> its group closes the packet ──> refund as usual
+//!  payments older than a day, page by page ── no packet ──> its shard closes the packet ──> refund as usual
 //! ```
 //!
 //! A packet is created from a message of the queue. If the queue is purged or restored from an
@@ -10,8 +10,8 @@
 //! forever. The search waits a day by default, because by then the packet would have expired
 //! anyway.
 //!
-//! The refund is left to the packet's group, because the message may still arrive, and only that
-//! group can stop it from creating the packet.
+//! The refund is left to the packet's shard, because the message may still arrive, and only that
+//! shard can stop it from creating the packet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use redpacket_ledger::{LedgerView, PaidPacket};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -38,7 +38,7 @@ pub(crate) struct OrphanedPayments {
     /// Age at which a payment without a packet is refunded, in milliseconds.
     after_ms: u64,
     /// The number of payments that could not be refunded, by shard.
-    stuck: Arc<Mutex<BTreeMap<GroupId, u64>>>,
+    stuck: Arc<Mutex<BTreeMap<ShardId, u64>>>,
 }
 
 impl OrphanedPayments {
@@ -47,7 +47,7 @@ impl OrphanedPayments {
     }
 
     /// How many payments the last search could not refund, for each shard that this node leads.
-    pub(crate) fn stuck(&self) -> BTreeMap<GroupId, u64> {
+    pub(crate) fn stuck(&self) -> BTreeMap<ShardId, u64> {
         self.stuck.lock().clone()
     }
 }
@@ -62,20 +62,20 @@ pub(crate) struct OrphanSearch {
 impl OrphanSearch {
     /// Searches while this node leads the shard, until `stop`.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let group = self.shard.group.id();
+        let shard = self.shard.raft.id();
         let interval = Duration::from_millis(self.payments.after_ms / ORPHAN_SEARCHES);
         let interval = interval.max(SWEEP_EVERY);
         while timeout(interval, stop.wait_for(|stopped| *stopped)).await.is_err() {
-            if !self.shard.group.is_active_leader() {
-                self.payments.stuck.lock().remove(&group);
+            if !self.shard.raft.is_active_leader() {
+                self.payments.stuck.lock().remove(&shard);
                 continue;
             }
             match self.search(&mut stop).await {
                 Ok(stuck) => {
-                    self.payments.stuck.lock().insert(group, stuck);
+                    self.payments.stuck.lock().insert(shard, stuck);
                 }
                 Err(failure) => {
-                    tracing::warn!(group = group.0, %failure, "cannot search for orphaned payments");
+                    tracing::warn!(shard = shard.0, %failure, "cannot search for orphaned payments");
                 }
             }
         }

@@ -20,7 +20,7 @@ use redpacket_packets::{
     Reply, check_terms, read,
 };
 use tercet_client::Delivery;
-use tercet_machine::{GroupId, Layout as _, LoadError, RowSource, TimestampMs};
+use tercet_machine::{Layout as _, LoadError, RowSource, ShardId, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::owner_of;
@@ -51,7 +51,7 @@ fn read_escrow(rows: &dyn RowSource, packet: PacketId) -> Result<Option<Account>
 impl PacketCreator {
     /// The fence for a packet that is paid after this call.
     pub(crate) fn fence(&self, packet: PacketId) -> Result<u64, Failure> {
-        Ok(self.shards.packet_for(packet).group.with_machine(|machine| machine.counts().packets)?)
+        Ok(self.shards.packet_for(packet).raft.with_machine(|machine| machine.counts().packets)?)
     }
 
     /// Creates the packet unless it exists or was dropped. Returns its time of expiry. `fence` is
@@ -134,7 +134,7 @@ impl PacketCreator {
         Err(Refusal::AlreadyExists.into())
     }
 
-    /// Proposes a command to the packet's group. Returns the packet's time of creation. Refuses: as
+    /// Proposes a command to the packet's shard. Returns the packet's time of creation. Refuses: as
     /// [`Self::find`].
     async fn propose(
         &self,
@@ -188,10 +188,10 @@ impl PacketCreator {
     /// packet has ended.
     async fn find_payment(
         &self,
-        group: GroupId,
+        shard_id: ShardId,
         packet: redpacket_ledger::PacketId,
     ) -> Result<Option<PaidPacket>, Failure> {
-        let Some(shard) = self.shards.ledger_by_group(group) else { return Ok(None) };
+        let Some(shard) = self.shards.ledger_by_shard(shard_id) else { return Ok(None) };
         match shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))? {
             None => {
                 let read = shard
@@ -206,11 +206,11 @@ impl PacketCreator {
     /// message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let record = LedgerRecord::from_bytes(&delivery.message.body);
-        let Ok(LedgerRecord::PacketPaid { group, packet }) = record else {
+        let Ok(LedgerRecord::PacketPaid { shard: shard_id, packet }) = record else {
             tracing::warn!(queue = PACKET_PAID, "dropped a message without a packet");
             return Ok(());
         };
-        let Some(payment) = self.find_payment(group, packet).await? else { return Ok(()) };
+        let Some(payment) = self.find_payment(shard_id, packet).await? else { return Ok(()) };
         let packet = PacketId::new(packet.0);
         let terms = PacketTerms::from_bytes(&payment.details).map_err(|error| {
             Failure::NotApplied(format!("cannot decode the terms of the packet: {error}"))

@@ -80,7 +80,7 @@ fn was_created_for(
 }
 
 /// The status as far as the ledger records it. It is `Sent` only once all money has left the escrow;
-/// until then only the packet's group has that information.
+/// until then only the packet's shard has that information.
 fn ledger_status(
     rows: &dyn RowSource,
     order: OrderId,

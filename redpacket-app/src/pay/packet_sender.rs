@@ -97,7 +97,7 @@ impl PacketSender {
         }
     }
 
-    /// Checks the terms, and that neither the payer's shard nor the packet's group is shedding
+    /// Checks the terms, and that neither the payer's shard nor the packet's shard is shedding
     /// requests of this priority level. Refuses: as [`check_terms`] and [`PacketLimits::check`].
     /// Errors: `Busy`.
     pub(crate) fn check(&self, terms: &PacketTerms, level: u32) -> Result<(), Failure> {
@@ -119,7 +119,7 @@ impl PacketSender {
         if shard.read_local(|state| validate_participants(state.rows, terms))?.is_ok() {
             return Ok(());
         }
-        // The packet's group may lack its copies of the users or the chat.
+        // The packet's shard may lack its copies of the users or the chat.
         repair_copies(&self.shards, shard, terms.kind.chat(), &users_of(terms)).await?;
         let valid =
             shard.read_linearizable(|state| validate_participants(state.rows, terms)).await?;
@@ -173,7 +173,7 @@ fn users_of(terms: &PacketTerms) -> Vec<UserId> {
     users
 }
 
-/// Checks that the sender, the chat and the recipients exist in the packet's group, and that no
+/// Checks that the sender, the chat and the recipients exist in the packet's shard, and that no
 /// other payer has used the packet id.
 fn validate_participants(
     rows: &dyn RowSource,

@@ -173,7 +173,7 @@ fn event_from_record(record: &LedgerRecord) -> Option<WebhookEvent> {
 #[cfg(test)]
 mod tests {
     use redpacket_ledger::{Money, OrderId};
-    use tercet_machine::GroupId;
+    use tercet_machine::ShardId;
 
     use super::*;
 
@@ -203,7 +203,7 @@ mod tests {
 
     fn paid() -> LedgerRecord {
         LedgerRecord::OrderPaid {
-            group: GroupId(1),
+            shard: ShardId(1),
             order: OrderId(7),
             merchant: AccountId(0x1f),
             payer: AccountId(9),

@@ -1,4 +1,4 @@
-//! Tests of shards (Raft groups) on three nodes that replicate over loopback.
+//! Tests of shards on three nodes that replicate over loopback.
 //!
 //! A follower must read everything that was acknowledged. A calling node must learn from the
 //! leader's replies which priority levels the leader rejects under overload, and then reject
@@ -10,7 +10,7 @@ use std::net::TcpListener;
 use redpacket_ledger::Command;
 use redpacket_packets::{ChatId, UserId};
 use tempfile::TempDir;
-use tercet_machine::{FeatureLevel, GroupId, StoreFailure};
+use tercet_machine::{FeatureLevel, ShardId, StoreFailure};
 use tercet_replica::{
     AdmissionController as _, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
     system_wall_clock,
@@ -21,15 +21,15 @@ use crate::access::load_shedding::{RequestClass, level};
 use crate::packet::directory::Directory;
 use crate::shard_map::ShardMap;
 
-/// The group that a test overloads, and a group that stays idle.
-const HOT: GroupId = GroupId(1);
-const COLD: GroupId = GroupId(2);
+/// The shard that a test overloads, and a shard that stays idle.
+const HOT: ShardId = ShardId(1);
+const COLD: ShardId = ShardId(2);
 const DEADLINE: Duration = Duration::from_secs(30);
 
 struct Node {
     _replica: RaftNode,
     _data: TempDir,
-    shards: BTreeMap<GroupId, Arc<Shard<LedgerMachine>>>,
+    shards: BTreeMap<ShardId, Arc<Shard<LedgerMachine>>>,
     directory: Directory,
 }
 
@@ -56,17 +56,17 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
     let server = tonic::transport::Server::builder().add_service(replica.service());
     tokio::spawn(server.serve_with_incoming(connections));
     let mut shards = BTreeMap::new();
-    for group in [HOT, COLD] {
+    for shard in [HOT, COLD] {
         shards.insert(
-            group,
+            shard,
             Arc::new(Shard::new(
-                replica.add_group(group).await.expect("the group opens"),
+                replica.add_shard(shard).await.expect("the shard opens"),
                 replica.recent_fsyncs(),
             )),
         );
     }
-    let packet_group = replica.add_group(GroupId(101)).await.expect("the group opens");
-    let packet_shards = vec![Arc::new(Shard::new(packet_group, replica.recent_fsyncs()))];
+    let packet_shard = replica.add_shard(ShardId(101)).await.expect("the shard opens");
+    let packet_shards = vec![Arc::new(Shard::new(packet_shard, replica.recent_fsyncs()))];
     let shard_map = ShardMap::new(shards.values().cloned().collect(), packet_shards);
     let directory = Directory { shards: Arc::new(shard_map) };
     Node { _replica: replica, _data: data, shards, directory }
@@ -93,12 +93,12 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     const READS: u64 = 40;
     let nodes = start_cluster().await;
     for node in &nodes {
-        node.shards[&HOT].propose(&tick(), DEADLINE).await.expect("the group serves");
+        node.shards[&HOT].propose(&tick(), DEADLINE).await.expect("the shard serves");
     }
     let follower =
-        nodes.iter().map(|node| &node.shards[&HOT]).find(|shard| !shard.group.is_leader());
+        nodes.iter().map(|node| &node.shards[&HOT]).find(|shard| !shard.raft.is_leader());
     let follower = follower.expect("two of three nodes are followers");
-    let applied = || *follower.group.applied_index().borrow();
+    let applied = || *follower.raft.applied_index().borrow();
     let before = applied();
     for _ in 0..READS {
         let acknowledged = nodes[0].shards[&HOT]
@@ -142,7 +142,7 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
 async fn assert_joins_count_the_new_member(nodes: &[Node]) {
     let (first, chat, owner) = (&nodes[0].directory, ChatId(9), UserId(1));
     let command = PacketsMachine::time_command();
-    first.shards.directory().propose(&command, DEADLINE).await.expect("the group serves");
+    first.shards.directory().propose(&command, DEADLINE).await.expect("the shard serves");
     first.register(owner, "owner").await.expect("the owner is registered");
     first.create_chat(chat, owner, "chat").await.expect("the chat is created");
     for (members, node) in (2..=10_u32).zip(nodes.iter().cycle()) {
@@ -167,10 +167,10 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
     let nodes = start_cluster().await;
     for node in &nodes {
         for shard in node.shards.values() {
-            shard.propose(&tick(), DEADLINE).await.expect("the group serves");
+            shard.propose(&tick(), DEADLINE).await.expect("the shard serves");
         }
     }
-    let is_leader = |node: &&Node| node.shards[&HOT].group.is_leader();
+    let is_leader = |node: &&Node| node.shards[&HOT].raft.is_leader();
     let (leader, caller) =
         (nodes.iter().find(is_leader), nodes.iter().find(|node| !is_leader(node)));
     let (leader, caller) = (leader.expect("a leader"), caller.expect("a follower"));
@@ -194,7 +194,7 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
     );
     cold.propose_with_level(low_priority, &tick(), DEADLINE)
         .await
-        .expect("another group is not affected");
+        .expect("another shard is not affected");
     assert_eq!(
         (cold.downstream.check(low_priority, Instant::now()), hot.downstream.shed()),
         (Ok(()), 2)
@@ -213,7 +213,7 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_of_sessions_advances_on_followers_of_idle_groups() {
+async fn time_of_sessions_advances_on_followers_of_idle_shards() {
     let nodes = start_cluster().await;
     // The wall clock passes the time of any entry from the start.
     sleep(Duration::from_millis(5)).await;

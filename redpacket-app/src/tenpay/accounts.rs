@@ -117,12 +117,11 @@ impl Accounts {
         &self,
         account: redpacket_ledger::AccountId,
     ) -> Result<Option<Balance>, Failure> {
-        let read = self.shards.ledger_for(account).read_local(|state| {
+        self.shards.ledger_for(account).read_local(|state| {
             let view = LedgerView::over(state.rows);
             let Some(row) = view.account(AccountKey::Customer(account))? else { return Ok(None) };
             Ok::<_, tercet_machine::LoadError>(Some(balance(&row, &view.pending_credits(account)?)))
-        });
-        read
+        })
     }
 
     /// A page of an account's statement, from a state that is at most `max_age` old. Refuses:

@@ -1,4 +1,4 @@
-//! Records in a packet's group that a share is credited or queued. A *credit* is the ledger
+//! Records in a packet's shard that a share is credited or queued. A *credit* is the ledger
 //! transfer that pays an opened share into the user's wallet.
 //!
 //! The client sees "arrived" as soon as the ledger has booked the credit; the status is updated

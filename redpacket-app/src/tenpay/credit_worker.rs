@@ -8,7 +8,7 @@
 //!            └──── not yet ────> list it as a pending credit ──> redelivery, with a growing delay
 //! ```
 //!
-//! A message is only a hint. User, account and amount are read from the packet's group, so a forged
+//! A message is only a hint. User, account and amount are read from the packet's shard, so a forged
 //! message books at most what is due anyway. Messages without a claim are dropped: the periodic
 //! sweep ([`crate::packet::sweep`]) sends real claims again.
 //!

@@ -27,7 +27,7 @@ pub(crate) struct JournalCursor {
 impl JournalCursor {
     /// Begins with the posting `from`.
     pub(crate) fn new(shard: Arc<LedgerShard>, from: JournalNumber) -> Self {
-        let applied = shard.group.applied_index();
+        let applied = shard.raft.applied_index();
         Self { shard, applied, next: from.max(JournalNumber(1)) }
     }
 

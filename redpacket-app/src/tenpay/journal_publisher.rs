@@ -40,7 +40,7 @@ pub(crate) struct JournalPublisher {
 impl JournalPublisher {
     /// Publishes while this node leads the shard, until `stop`.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut applied = self.shard.group.applied_index();
+        let mut applied = self.shard.raft.applied_index();
         let mut has_failed = false;
         let mut has_topic = false;
         loop {
@@ -51,7 +51,7 @@ impl JournalPublisher {
                 _ = stop.wait_for(|stopped| *stopped) => return,
             }
             has_failed = false;
-            while self.shard.group.is_active_leader() && !*stop.borrow() {
+            while self.shard.raft.is_active_leader() && !*stop.borrow() {
                 if !has_topic {
                     has_topic = self.queues.create_topic(&self.topic).await.is_ok();
                 }
@@ -59,8 +59,8 @@ impl JournalPublisher {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(reason) => {
-                        let group = self.shard.group.id().0;
-                        tracing::debug!(group, %reason, "cannot publish the journal; retrying");
+                        let shard = self.shard.raft.id().0;
+                        tracing::debug!(shard, %reason, "cannot publish the journal; retrying");
                         has_failed = true;
                         has_topic = false;
                         break;
@@ -82,7 +82,7 @@ impl JournalPublisher {
             return Ok(false);
         };
         let bodies = pages.iter().map(|page| (self.encode)(page, journal_end)).collect();
-        let key = routing_key(self.shard.group.id().0);
+        let key = routing_key(self.shard.raft.id().0);
         self.queues.publish(&self.topic, &key, bodies).await?;
         // Once the publisher has caught up, storing the position is not urgent, so it can share a
         // log entry with a later command.
@@ -94,8 +94,8 @@ impl JournalPublisher {
 }
 
 /// The key by which subscriptions select a shard's journal.
-fn routing_key(group: u32) -> String {
-    format!("journal.{group}")
+fn routing_key(shard: u32) -> String {
+    format!("journal.{shard}")
 }
 
 /// Reads the postings after `published`, one page for each message. Also returns `journal_end`, the

@@ -21,7 +21,7 @@ use redpacket_ledger::{
     RefundPacket, ShareId,
 };
 use redpacket_packets::{Credit, Refund};
-use tercet_machine::{GroupId, LoadError, RowSource};
+use tercet_machine::{LoadError, RowSource, ShardId};
 use tercet_proto::traces;
 use tokio::time::Instant;
 
@@ -71,7 +71,7 @@ const fn is_new_business(operation: &Operation) -> bool {
 #[derive(Clone)]
 pub(crate) struct LedgerWriter {
     shards: Arc<ShardMap>,
-    batchers: Arc<BTreeMap<GroupId, LedgerBatcher>>,
+    batchers: Arc<BTreeMap<ShardId, LedgerBatcher>>,
     /// Whether the callers are workers, which do not wait for a stalled shard.
     is_background: bool,
 }
@@ -81,7 +81,7 @@ impl LedgerWriter {
     pub(crate) fn start(shards: Arc<ShardMap>) -> Self {
         let batchers = shards
             .ledger_shards()
-            .map(|shard| (shard.group.id(), LedgerBatcher::start(Arc::clone(shard))))
+            .map(|shard| (shard.raft.id(), LedgerBatcher::start(Arc::clone(shard))))
             .collect();
         Self { shards, batchers: Arc::new(batchers), is_background: false }
     }
@@ -112,7 +112,7 @@ impl LedgerWriter {
             share: ledger_share(credit),
             payer: ledger_account(credit.payer),
             account,
-            to_group: self.shards.ledger_group(account),
+            to_shard: self.shards.ledger_shard(account),
             money: Money::cny(credit.fen.0),
         };
         self.credit_share(operation, timeout).await
@@ -144,7 +144,7 @@ impl LedgerWriter {
                 // suspended only a moment ago, and is reported as suspended.
                 Ok(state.unwrap_or(SettlementState::Suspended))
             }
-            Effect::Sent(_) => self.wait_for_arrival(shard.group.id(), &operation, deadline).await,
+            Effect::Sent(_) => self.wait_for_arrival(shard.raft.id(), &operation, deadline).await,
             other => Err(unexpected(&other)),
         }
     }
@@ -172,7 +172,7 @@ impl LedgerWriter {
         timeout: Duration,
     ) -> Result<Effect, Failure> {
         let items = vec![BatchItem::single(operation)];
-        self.execute_batch(self.shards.ledger_group(account), items, timeout).await?.single()
+        self.execute_batch(self.shards.ledger_shard(account), items, timeout).await?.single()
     }
 
     /// Executes an operation in the shard of `account`. It must have only one possible effect,
@@ -187,18 +187,18 @@ impl LedgerWriter {
         if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 
-    /// Executes operations in a shard. Refuses: `GroupUnknown`. Errors: also `NotApplied` for new
+    /// Executes operations in a shard. Refuses: `ShardUnknown`. Errors: also `NotApplied` for new
     /// business while disks are nearly full.
     pub(crate) async fn execute_batch(
         &self,
-        group: GroupId,
+        shard_id: ShardId,
         items: Vec<BatchItem>,
         timeout: Duration,
     ) -> Result<LedgerReply, Failure> {
-        let batcher = self.batchers.get(&group).ok_or(RequestError::GroupUnknown)?;
-        let shard = self.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
+        let batcher = self.batchers.get(&shard_id).ok_or(RequestError::ShardUnknown)?;
+        let shard = self.shards.ledger_by_shard(shard_id).ok_or(RequestError::ShardUnknown)?;
         if items.iter().any(|item| is_new_business(&item.operation)) {
-            shard.group.check_disk_space()?;
+            shard.raft.check_disk_space()?;
         }
         self.wait_for(shard, batcher.execute(items, timeout)).await
     }
@@ -206,7 +206,7 @@ impl LedgerWriter {
     /// Waits until the local copy of the user's shard has applied a credit from another shard.
     async fn wait_for_arrival(
         &self,
-        source: GroupId,
+        source: ShardId,
         operation: &CreditShare,
         deadline: Instant,
     ) -> Result<SettlementState, Failure> {

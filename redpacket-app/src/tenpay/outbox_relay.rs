@@ -29,20 +29,20 @@ pub(crate) async fn relay(
     webhooks: WebhookPublisher,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut applied = shard.group.applied_index();
+    let mut applied = shard.raft.applied_index();
     loop {
         tokio::select! {
             // This wait ends after `OUTBOX_POLL` at the latest, so failed records are retried.
             () = shard.wait_for_outbox(&mut applied) => {}
             _ = stop.wait_for(|stopped| *stopped) => return,
         }
-        while shard.group.is_active_leader() && !*stop.borrow() {
+        while shard.raft.is_active_leader() && !*stop.borrow() {
             match relay_next(&shard, stream, &queues, &webhooks).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(reason) => {
-                    let (group, stream) = (shard.group.id().0, stream.0);
-                    tracing::warn!(group, stream, %reason, "cannot relay the outbox; retrying");
+                    let (shard_id, stream) = (shard.raft.id().0, stream.0);
+                    tracing::warn!(shard = shard_id, stream, %reason, "cannot relay the outbox; retrying");
                     break;
                 }
             }
@@ -57,7 +57,7 @@ async fn relay_next(
     queues: &Queues,
     webhooks: &WebhookPublisher,
 ) -> Result<bool, Failure> {
-    let records = shard.group.outside_records(stream)?;
+    let records = shard.raft.outside_records(stream)?;
     let Some(last_sequence) = records.last().map(|record| record.sequence) else {
         return Ok(false);
     };
@@ -75,6 +75,6 @@ async fn relay_next(
     queues.send_paid_packets(paid_packets).await?;
     let now = shard.read_machine(|state| state.now)?;
     webhooks.publish(order_events, now).await?;
-    shard.group.acknowledge_outside(stream, last_sequence).await?;
+    shard.raft.acknowledge_outside(stream, last_sequence).await?;
     Ok(true)
 }

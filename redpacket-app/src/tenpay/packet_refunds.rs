@@ -1,6 +1,6 @@
 //! Refunds the unclaimed amount of expired packets to their payers.
 //!
-//! A refund takes two steps in two Raft groups: the ledger books it, and then the packet's group
+//! A refund takes two steps in two shards: the ledger books it, and then the packet's shard
 //! marks it as done. Both steps are idempotent, so an interrupted refund is simply repeated.
 
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::limits::{COMMAND_TIMEOUT, MAX_REFUNDS_IN_FLIGHT, SWEEP_BATCH};
 use crate::shard_map::PacketShard;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// Books refunds, then marks them in their packet's group.
+/// Books refunds, then marks them in their packet's shard.
 pub(crate) struct PacketRefunds {
     pub(crate) ledger_writer: LedgerWriter,
 }
 
 impl PacketRefunds {
-    /// Books and marks all pending refunds of a packet group. A failed refund does not block the
+    /// Books and marks all pending refunds of a packet shard. A failed refund does not block the
     /// others; the first failure is returned, and the next call retries.
     pub(crate) async fn settle_all(&self, shard: &Arc<PacketShard>) -> Result<(), Failure> {
         let (mut after, mut attempts, mut result) = (None, FuturesUnordered::new(), Ok(()));

@@ -6,7 +6,7 @@
 //! The index holds no money: each credit is paid once, from the packet's escrow. The index may also
 //! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no
 //! longer exists. Before a credit is booked, its *claim* (the record of the open) is therefore
-//! looked up in the packet's group.
+//! looked up in the packet's shard.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl PendingCredits {
     /// that was booked meanwhile.
     pub(crate) async fn add_to_index(&self, credit: &Credit) {
         let account = ledger_account(credit.payee);
-        let source = self.shards.ledger_group(ledger_account(credit.payer));
+        let source = self.shards.ledger_shard(ledger_account(credit.payer));
         let key = PendingCreditKey { account, source, share: ledger_share(credit) };
         let addition = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
         let operation = Operation::AddPendingCredit(addition);
@@ -82,7 +82,7 @@ impl PendingCredits {
                         share: key.share,
                         payer,
                         account,
-                        to_group: self.shards.ledger_group(key.account),
+                        to_shard: self.shards.ledger_shard(key.account),
                         money: claim.money,
                     };
                     let state =
@@ -147,25 +147,25 @@ impl PendingCredits {
         (payer, fen): (AccountId, i64),
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
-        let group = self.shards.ledger_group(payer);
+        let shard = self.shards.ledger_shard(payer);
         // With this flag the ledger does not store a refusal that pending credits could still
         // avert.
         let first_attempt =
             BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
         let reply =
-            self.ledger_writer.execute_batch(group, vec![first_attempt], COMMAND_TIMEOUT).await?;
+            self.ledger_writer.execute_batch(shard, vec![first_attempt], COMMAND_TIMEOUT).await?;
         if reply.answers.first() != Some(&Err(redpacket_ledger::Refusal::InsufficientUntilCredited))
         {
             return Ok(reply);
         }
         self.cover(accounts, payer, fen).await?;
         self.ledger_writer
-            .execute_batch(group, vec![BatchItem::single(operation)], COMMAND_TIMEOUT)
+            .execute_batch(shard, vec![BatchItem::single(operation)], COMMAND_TIMEOUT)
             .await
     }
 
     /// The oldest claims of an account with their payers. Claims that do not exist in their
-    /// packet's group are removed from the index.
+    /// packet's shard are removed from the index.
     async fn verified_claims(&self, account: AccountId) -> Result<Vec<VerifiedClaim>, Failure> {
         let shard = self.shards.ledger_for(account);
         let read =
@@ -176,7 +176,7 @@ impl PendingCredits {
             match self.find_payer(&key, &claim).await {
                 Ok(Some(payer)) => verified.push(VerifiedClaim { key, claim, payer }),
                 Ok(None) => self.remove(key).await,
-                // A halted group delays only its own credits.
+                // A halted shard delays only its own credits.
                 Err(failure) => {
                     tracing::debug!(%failure, "cannot read the packet of a pending credit");
                 }
@@ -231,7 +231,7 @@ mod tests {
     use redpacket_packets::{
         Command, Fen, OpenPacket, OrderId, PacketTerms, PacketType, PacketsMachine, UserId,
     };
-    use tercet_machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
+    use tercet_machine::{Host, LogIndex, MemoryStore, ShardId, TimestampMs};
 
     use super::*;
     use crate::ids::wallet_of;
@@ -260,7 +260,7 @@ mod tests {
         };
         let mut store = MemoryStore::default();
         let mut host: Host<PacketsMachine> =
-            store.host(GroupId(101)).expect("an empty store loads");
+            store.host(ShardId(101)).expect("an empty store loads");
         let create = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 };
         let open = Command::OpenPacket(OpenPacket {
             packet,
@@ -284,7 +284,7 @@ mod tests {
                 packet: redpacket_ledger::PacketId(packet.bits()),
                 share,
             };
-            PendingCreditKey { account: wallet_of(user), source: GroupId(1), share }
+            PendingCreditKey { account: wallet_of(user), source: ShardId(1), share }
         };
         let table = [
             ("claimed", key(packet_id, 1, RECIPIENT), 5, Some(wallet_of(SENDER))),

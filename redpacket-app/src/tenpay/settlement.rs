@@ -29,7 +29,7 @@ pub(crate) async fn wait_for_settlement<T>(
     deadline: Instant,
     mut check: impl FnMut() -> Result<Option<T>, Failure>,
 ) -> Result<Option<T>, Failure> {
-    let (mut source, mut target) = (source.group.applied_index(), target.group.applied_index());
+    let (mut source, mut target) = (source.raft.applied_index(), target.raft.applied_index());
     loop {
         source.mark_unchanged();
         target.mark_unchanged();

@@ -50,7 +50,7 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
         _ => return Ok(LineSubject::default()),
     };
     let packet = PacketId::new(packet.0);
-    let subject = shards.packet_for(packet).read_local(|state| {
+    shards.packet_for(packet).read_local(|state| {
         let Some(terms) = read::terms(state.rows, packet)? else {
             // The packet was dropped, or is not created yet.
             return Ok(LineSubject { packet: Some(packet), ..LineSubject::default() });
@@ -71,8 +71,7 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
             title: terms.greeting,
             sender_name: sender.map(|sender| sender.name).unwrap_or_default(),
         })
-    });
-    subject
+    })
 }
 
 fn order_subject(shards: &ShardMap, order: OrderId) -> Result<LineSubject, Failure> {

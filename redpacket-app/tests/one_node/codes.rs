@@ -25,7 +25,7 @@ pub(crate) const ACCOUNT_PASSWORD_WEAK: u16 = 20_037;
 pub(crate) const RECOVERY_CODE_WRONG: u16 = 20_038;
 pub(crate) const DAY_INVALID: u16 = 20_042;
 
-// Refusals of a packet group (`redpacket_packets::Refusal`).
+// Refusals of a packet shard (`redpacket_packets::Refusal`).
 pub(crate) const PACKET_UNKNOWN: u16 = 1;
 pub(crate) const ALREADY_EXISTS: u16 = 3;
 pub(crate) const BAD_NAME: u16 = 4;

@@ -1,6 +1,6 @@
 //! The gRPC API of one node: red packets and the ledger.
 //!
-//! The ledger has two shards, each a Raft group, and an account's id determines its shard. A hold
+//! The ledger has two shards, each a shard, and an account's id determines its shard. A hold
 //! reserves money for a transfer; it is later posted (carried out) or voided.
 
 use std::time::{Duration, Instant};
@@ -112,7 +112,7 @@ async fn packets_are_sent_opened_and_audited() {
         .expect("the luckiest");
     assert_eq!(luckiest.fen, largest_fen);
 
-    // A packet group records that a share was credited only with its next log entry, so the audit
+    // A packet shard records that a share was credited only with its next log entry, so the audit
     // may have to be repeated.
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut audit = assert_audit_passes(channel.clone()).await;
@@ -163,15 +163,15 @@ async fn refused_requests_have_no_effect() {
 
 type LedgerApi = LedgerClient<Channel>;
 
-/// Opens `account` with 1,000 fen. Returns its group.
+/// Opens `account` with 1,000 fen. Returns its shard.
 async fn open_account(ledger_client: &mut LedgerApi, account: u128) -> u32 {
     let open =
         OpenAccountRequest { account: id(account), kind: AccountKind::User.into(), currency: 0 };
-    let group = ledger_client.open_account(open).await.expect("opened").into_inner().group;
+    let shard = ledger_client.open_account(open).await.expect("opened").into_inner().shard;
     let fund =
         FundRequest { id: id(account << 64), account: id(account), amount_fen: 1_000, currency: 0 };
     ledger_client.fund(fund).await.expect("funded");
-    group
+    shard
 }
 
 fn pay(number: u128, debit: u128, credit: u128, fen: i64) -> TransferRequest {
@@ -200,14 +200,14 @@ async fn wait_for_balance(ledger_client: &mut LedgerApi, account: u128, fen: i64
 
 /// Opens accounts. Returns two that are in one shard, and a third that is in the other shard.
 async fn three_accounts(ledger_client: &mut LedgerApi) -> (u128, u128, u128) {
-    let mut by_group = [Vec::new(), Vec::new()];
+    let mut by_shard = [Vec::new(), Vec::new()];
     for account in 1..=32 {
-        let group = open_account(ledger_client, account).await;
-        by_group[usize::try_from(group - 1).expect("two groups")].push(account);
+        let shard = open_account(ledger_client, account).await;
+        by_shard[usize::try_from(shard - 1).expect("two shards")].push(account);
     }
-    match by_group {
+    match by_shard {
         [one, other] if one.len() > 1 && !other.is_empty() => (one[0], one[1], other[0]),
-        by_group => panic!("accounts spread over the groups: {by_group:?}"),
+        by_shard => panic!("accounts spread over the shards: {by_shard:?}"),
     }
 }
 
@@ -260,7 +260,7 @@ async fn transfers_are_booked_within_and_between_shards() {
     assert_eq!(posted.into_inner().state(), TransferState::Posted);
 
     let hold = HoldRequest { transfer: Some(pay(7, ann, remote, 20)), timeout_ms: 60_000 };
-    ledger_client.hold(hold).await.expect("held for an account of the other group");
+    ledger_client.hold(hold).await.expect("held for an account of the other shard");
     let post = PostRequest { id: id(8), hold: id(7), amount_fen: 15 };
     let sent = ledger_client.post(post.clone()).await.expect("sent").into_inner();
     assert!(sent.in_transit);
@@ -491,7 +491,7 @@ async fn statements_and_journals_are_filtered_and_streamed() {
         1_000
     );
 
-    let follow = FollowJournalRequest { group: shard_of(ann).0, from: first.journal };
+    let follow = FollowJournalRequest { shard: shard_of(ann).0, from: first.journal };
     let mut journal = ledger_client.follow_journal(follow).await.expect("a stream").into_inner();
     let mut numbers = Vec::new();
     while numbers.len() < 41 {

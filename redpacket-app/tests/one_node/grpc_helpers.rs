@@ -4,17 +4,17 @@ use redpacket_proto::admin::v1::degradation_client::DegradationClient;
 use redpacket_proto::admin::v1::{
     AuditReply, AuditRequest, DegradeRequest, audits_client::AuditsClient,
 };
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// The shards of the ledger, one Raft group each, that a node has by default.
-const LEDGER_GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+/// The shards of the ledger that a node has by default.
+const LEDGER_SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 
 /// The ledger shard that holds an account.
-pub(crate) fn shard_of(account: u128) -> GroupId {
-    redpacket_ledger::shard_for(redpacket_ledger::AccountId(account), &LEDGER_GROUPS)
+pub(crate) fn shard_of(account: u128) -> ShardId {
+    redpacket_ledger::shard_for(redpacket_ledger::AccountId(account), &LEDGER_SHARDS)
 }
 
 /// A request with a bearer token. If `token` is empty, the request has no authorization header.

@@ -11,7 +11,7 @@ use crate::node::Node;
 
 /// Payments without a packet are refunded after a second.
 const FLAGS: [&str; 3] = ["--open-registration", "--orphaned-after-ms", "1000"];
-const PACKET_GROUPS: [u32; 2] = [101, 102];
+const PACKET_SHARDS: [u32; 2] = [101, 102];
 /// The packet's id is the order's id without its lowest byte. That byte is not 0 here, so the two
 /// ids differ.
 const ORDER: u128 = 0x507;
@@ -25,10 +25,10 @@ async fn payment_without_a_packet_is_refunded_once() {
     let mut node = Node::start(&FLAGS);
     node.register(1, 1_000);
     node.register(2, 0);
-    // Make the creation of the packet fail: marker files make the packet groups read-only, as after
+    // Make the creation of the packet fail: marker files make the packet shards read-only, as after
     // a recovery, and there is no queue that could deliver the record later.
     let marker_files =
-        PACKET_GROUPS.map(|group| node.data.path().join(format!("READONLY-{group}")));
+        PACKET_SHARDS.map(|shard| node.data.path().join(format!("READONLY-{shard}")));
     marker_files.iter().for_each(|file| std::fs::write(file, "").expect("the file is written"));
     node.restart(&FLAGS);
     node.wait_until_ready();

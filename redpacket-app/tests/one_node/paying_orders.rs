@@ -244,9 +244,9 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     let close = CloseAccountRequest { account: id(PAYER) };
     fixture.ledger_client.close_account(close).await.expect("the account is closed");
     assert_ne!(refund_state().await, MoneyState::Arrived);
-    let (group, number) = wait_for_suspense_item(&mut fixture.ledger_client, PAYER).await;
+    let (shard, number) = wait_for_suspense_item(&mut fixture.ledger_client, PAYER).await;
     assert_eq!(refund_state().await, MoneyState::Suspended);
-    let retry = RetrySuspenseItemRequest { id: id(7), group, number, account: id(merchant) };
+    let retry = RetrySuspenseItemRequest { id: id(7), shard, number, account: id(merchant) };
     fixture.ledger_client.retry_suspense_item(retry).await.expect("the refund is booked");
     assert_eq!(refund_state().await, MoneyState::Arrived);
 

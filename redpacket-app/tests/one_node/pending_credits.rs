@@ -83,15 +83,15 @@ async fn fixture(phone: &mut Phone, users: &[u128]) {
 
 /// An account in the shard of `account`, so that a hold stays within the shard.
 async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128) -> u128 {
-    let mut account_group = None;
+    let mut account_shard = None;
     for number in std::iter::once(account).chain(0x800..) {
         let open =
             OpenAccountRequest { account: id(number), kind: AccountKind::User.into(), currency: 0 };
-        let group = ledger.open_account(open).await.expect("opened").into_inner().group;
-        if number != account && account_group == Some(group) {
+        let shard = ledger.open_account(open).await.expect("opened").into_inner().shard;
+        if number != account && account_shard == Some(shard) {
             return number;
         }
-        account_group.get_or_insert(group);
+        account_shard.get_or_insert(shard);
     }
     unreachable!("some id maps to the same shard")
 }
@@ -207,7 +207,7 @@ fn is_in_sender_shard(user: u128) -> bool {
 }
 
 /// Waits until a credit for `account` has become a suspense item: money that the account cannot
-/// accept, which the ledger keeps until an operator retries it. Returns the item's group and
+/// accept, which the ledger keeps until an operator retries it. Returns the item's shard and
 /// number.
 pub(crate) async fn wait_for_suspense_item(
     ledger_client: &mut LedgerClient<Channel>,
@@ -215,13 +215,13 @@ pub(crate) async fn wait_for_suspense_item(
 ) -> (u32, u64) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        for group in [1, 2] {
+        for shard in [1, 2] {
             let listed = ledger_client
-                .list_suspense_items(ListSuspenseItemsRequest { group, after: 0, limit: 0 })
+                .list_suspense_items(ListSuspenseItemsRequest { shard, after: 0, limit: 0 })
                 .await;
             let items = listed.expect("listed").into_inner().items;
             if let Some(credit) = items.iter().find(|credit| credit.account == id(account)) {
-                return (group, credit.number);
+                return (shard, credit.number);
             }
         }
         assert!(Instant::now() < deadline, "the credit is suspended in time");
@@ -252,17 +252,17 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
             CreditState::Arrived,
             "user {recipient}"
         );
-        let (group, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;
+        let (shard, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;
 
         ledger_client
             .restrict_account(max_balance(0))
             .await
             .expect("the maximum balance is removed");
         let retry =
-            RetrySuspenseItemRequest { id: id(order), group, number, account: bytes::Bytes::new() };
+            RetrySuspenseItemRequest { id: id(order), shard, number, account: bytes::Bytes::new() };
         let first = ledger_client.retry_suspense_item(retry.clone()).await;
         let first = first.expect("the credit is booked").into_inner();
-        assert!(!first.in_transit, "the item is in the group of its account");
+        assert!(!first.in_transit, "the item is in the shard of its account");
         let repeat = ledger_client.retry_suspense_item(retry).await;
         assert_eq!(repeat.expect("a repeat succeeds").into_inner(), first);
         // The retry itself updates the claim: nothing opens the packet again, and there is no

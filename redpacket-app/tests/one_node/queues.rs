@@ -1,5 +1,5 @@
 //! At its start, a node creates the queues that it needs. If one of them cannot be created because
-//! its group has no leader, the node must still try to create the others.
+//! its shard has no leader, the node must still try to create the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ struct LeaderlessQueue {
 
 fn no_leader() -> Status {
     not_applied(
-        "the group has no leader",
+        "the shard has no leader",
         Hint { retry_after: Some(Duration::from_millis(100)), ..Hint::default() },
     )
 }
@@ -42,7 +42,7 @@ macro_rules! leaderless {
                 &self,
                 call: Request<OpenSessionRequest>,
             ) -> Result<Response<OpenSessionReply>, Status> {
-                Ok(Response::new(OpenSessionReply { session: 1, group: call.into_inner().group }))
+                Ok(Response::new(OpenSessionReply { session: 1, shard: call.into_inner().shard }))
             }
 
             async fn create_queue(

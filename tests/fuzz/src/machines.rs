@@ -1,8 +1,8 @@
-//! Fuzzes the state machines. A panic in `apply` would halt a group on all its replicas.
+//! Fuzzes the state machines. A panic in `apply` would halt a shard on all its replicas.
 //!
 //! The first byte selects the state machine and the feature level. Steps follow, each as `kind u8 |
 //! length u16 | bytes`. By `kind % 8`, a step advances the clock and applies `bytes` as a command
-//! (0), delivers `bytes` as a record from another group's outbox (1), applies the timer command
+//! (0), delivers `bytes` as a record from another shard's outbox (1), applies the timer command
 //! that is due (2), or only applies `bytes` as a command (the rest).
 //!
 //! Kind 255 ends the steps. The rest of the input then overwrites one stored row.
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use redpacket_ledger::LedgerMachine;
 use libfuzzer_sys::fuzz_target;
 use tercet_machine::{
-    Command, EntryWriter, FeatureLevel, GroupId, Host, Layout as _, LogIndex, Machine, MemoryStore,
+    Command, EntryWriter, FeatureLevel, ShardId, Host, Layout as _, LogIndex, Machine, MemoryStore,
     OutboxStream, RequestId, SystemCommand, TimestampMs,
 };
 use redpacket_packets::PacketsMachine;
@@ -22,7 +22,7 @@ const MAX_ENTRIES: u64 = 64;
 
 fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
     let mut store = MemoryStore::with_feature_level(level);
-    let Ok(mut host) = Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST) else { return };
+    let Ok(mut host) = Host::<M>::load(ShardId(1), &store, FeatureLevel::LATEST) else { return };
     let mut now = TimestampMs(1_700_000_000_000);
     for index in 1..=MAX_ENTRIES {
         let [kind, length_high, length_low, rest @ ..] = input else { break };
@@ -38,7 +38,7 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
         match kind % 8 {
             0 => now = now.plus(u64::from(*length_low) << (length_high % 32)),
             1 => {
-                let source = GroupId(u32::from(kind / 64));
+                let source = ShardId(u32::from(kind / 64));
                 command = Command::System(SystemCommand::Deliver {
                     source,
                     stream: OutboxStream::default(),
@@ -71,10 +71,10 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
         *value = Bytes::copy_from_slice(bytes);
         let mut corrupt_store = MemoryStore::default();
         corrupt_store.replace(rows, std::collections::BTreeMap::new());
-        drop(Host::<M>::load(GroupId(1), &corrupt_store, FeatureLevel::LATEST));
+        drop(Host::<M>::load(ShardId(1), &corrupt_store, FeatureLevel::LATEST));
     }
     assert!(
-        Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST).is_ok(),
+        Host::<M>::load(ShardId(1), &store, FeatureLevel::LATEST).is_ok(),
         "the state machine loads its own rows"
     );
 }

@@ -13,10 +13,10 @@ use message::{Hello, ProposeResponse, Request};
 const SNAPSHOT_FILES: usize = 2;
 
 pub(crate) fn fuzz(bytes: Bytes) {
-    if let Ok((group, request)) = Request::decode(bytes.clone()) {
-        let encoded = request.encode(group);
+    if let Ok((shard, request)) = Request::decode(bytes.clone()) {
+        let encoded = request.encode(shard);
         assert!(
-            Request::decode(encoded).is_ok_and(|(decoded_group, _)| decoded_group == group),
+            Request::decode(encoded).is_ok_and(|(decoded_shard, _)| decoded_shard == shard),
             "the request survives a round trip"
         );
     }

@@ -91,7 +91,7 @@ fn commands_in_the_documents_parse() {
 #[test]
 fn invalid_commands_are_detected() {
     for (markdown, is_valid) in [
-        ("Run `tercet queue migrate start QUEUE\n--to GROUP`.", true),
+        ("Run `tercet queue migrate start QUEUE\n--to SHARD`.", true),
         ("```sh\n$ A=b tercet key create --grant 'a*=send' > key # --comment\n```", true),
         ("`tercet queue make orders`", false),
         ("```sh\ntercet queue create orders \\\n  --parts 3\n```", false),

@@ -73,13 +73,13 @@ fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
         let series = format!("tercet_queue_messages_visible{{queue=\"orders\",{labels}}}");
         json!({ "series": series, "values": values })
     };
-    // The first partition has two replicas, and one of them lags. Two more partitions share a Raft
-    // group. The panel must show 7 + 5 + 4 messages.
+    // The first partition has two replicas, and one of them lags. Two more partitions share a
+    // shard. The panel must show 7 + 5 + 4 messages.
     let input = [
-        series(r#"group="1",instance="a""#, "7 7"),
-        series(r#"group="1",instance="b""#, "7 6"),
-        series(r#"partition="1",group="2",instance="a""#, "5 5"),
-        series(r#"partition="2",group="2",instance="a""#, "4 4"),
+        series(r#"shard="1",instance="a""#, "7 7"),
+        series(r#"shard="1",instance="b""#, "7 6"),
+        series(r#"partition="1",shard="2",instance="a""#, "5 5"),
+        series(r#"partition="2",shard="2",instance="a""#, "4 4"),
     ];
     let case = json!({
         "expr": visible_panel["targets"][0]["expr"],

@@ -102,7 +102,7 @@ pub(crate) fn portable_unit(unit: &str) -> String {
                 let rest = value.split_once(' ').map_or("", |(_, rest)| rest);
                 format!("{key}=/bin/true {rest}")
             }
-            "User" | "Group" => format!("{key}=root"),
+            "User" | "Shard" => format!("{key}=root"),
             "EnvironmentFile" => "EnvironmentFile=-/nonexistent".to_owned(),
             _ => line.to_owned(),
         }

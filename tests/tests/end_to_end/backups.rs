@@ -2,7 +2,7 @@
 //! restored cluster has one consistent state: each fen (1/100 yuan) and each message exists exactly
 //! once.
 //!
-//! Two loads keep data moving between Raft groups during the backup. One moves messages to a
+//! Two loads keep data moving between shards during the backup. One moves messages to a
 //! dead-letter queue. The other opens red packets: each open claims a share of a packet, and a
 //! credit then pays that share into the user's account.
 
@@ -25,8 +25,8 @@ use crate::fixtures::numbered_message;
 use crate::traffic::{AcknowledgedSend, longest_gap, max_gap};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The dead-letter queue. Queues are spread over the groups, so one of the two work queues is in
-/// another group.
+/// The dead-letter queue. Queues are spread over the shards, so one of the two work queues is in
+/// another shard.
 const DEAD_LETTER_QUEUE: &str = "dead";
 const WORK_QUEUES: [&str; 2] = ["work-0", "work-1"];
 

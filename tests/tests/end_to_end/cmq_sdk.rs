@@ -188,11 +188,19 @@ fn check_quick_start_example(cluster: &LocalCluster) {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "hello, world\n");
 }
 
-/// A cluster with three groups and a queue with three partitions.
+/// A cluster with three shards and a queue with three partitions.
 fn partitioned_cluster() -> LocalCluster {
     let cluster = LocalCluster::empty();
-    cluster.run_ok(&["dev", "up", "--queue-groups", "3"]);
-    cluster.run_ok(&["queue", "create", "orders", "--partitions", "3", "--lease", "20s"]);
+    cluster.run_ok(&["dev", "up", "--queue-shards", "3"]);
+    cluster.run_ok(&[
+        "queue",
+        "create",
+        "orders",
+        "--partitions",
+        "3",
+        "--visibility-timeout",
+        "20s",
+    ]);
     cluster
 }
 

@@ -1,5 +1,5 @@
 //! `tercet-bench demo`, which shows the payment app during faults. Payments wait in the queue while
-//! a Raft group of the ledger accepts no writes, and each arrives exactly once afterwards.
+//! a shard of the ledger accepts no writes, and each arrives exactly once afterwards.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;

@@ -129,7 +129,8 @@ fn a_data_directory_keeps_messages_across_a_kill() {
     // A message that cannot be printed is not acknowledged.
     for format in ["--raw", "--output=json"] {
         let full_device = std::fs::File::create("/dev/full").expect("/dev/full opens");
-        let mut receive = tercet(&["queue", "receive", "orders", "--ack", "--lease=0s", format]);
+        let mut receive =
+            tercet(&["queue", "receive", "orders", "--ack", "--visibility-timeout=0s", format]);
         receive.args(["--wait=10s", "--server", second.banner_field("grpc")]).stdout(full_device);
         let failed = output_text(&receive.output().expect("tercet runs"));
         assert!(failed.contains("error: standard output"), "{failed}");

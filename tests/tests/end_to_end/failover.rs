@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 
 const PRODUCERS: usize = 4;
 const TRIALS: usize = 5;
-/// `tercet dev kill leader` kills the leader of this group.
-const FIRST_GROUP: u32 = 1;
+/// `tercet dev kill leader` kills the leader of this shard.
+const FIRST_SHARD: u32 = 1;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Process states in `/proc/PID/stat`.
 const ZOMBIE: char = 'Z';
@@ -75,7 +75,7 @@ impl TimedProducers {
     }
 }
 
-/// A cluster, a client, and a queue in the first group.
+/// A cluster, a client, and a queue in the first shard.
 async fn start_cluster() -> (LocalCluster, Client, String) {
     let cluster = LocalCluster::start();
     let client = cluster.client().await;
@@ -83,11 +83,11 @@ async fn start_cluster() -> (LocalCluster, Client, String) {
         let queue = format!("failover-{number}");
         client.create_queue(&queue, QueueAttributes::default()).await.expect("create the queue");
         let sent = client.send(&queue, vec![message()]).await.expect("send");
-        if sent.durability.is_some_and(|durability| durability.group == FIRST_GROUP) {
+        if sent.durability.is_some_and(|durability| durability.shard == FIRST_SHARD) {
             return (cluster, client, queue);
         }
     }
-    panic!("no queue is in the first group");
+    panic!("no queue is in the first shard");
 }
 
 /// The names and pids of the nodes.

@@ -15,7 +15,7 @@ use redpacket_proto::packet::v1::{
     BalanceRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
 use tercet_client::{Client, NewMessage};
-use tercet_machine::{GroupId, Layout as _, TimestampMs};
+use tercet_machine::{Layout as _, ShardId, TimestampMs};
 use tercet_tests::local::LocalCluster;
 use tonic::transport::{Channel, Endpoint};
 
@@ -67,9 +67,9 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
         payee: AccountId(THIEF),
     };
     let unknown_packet = PacketId::new(0x7700);
-    let payment_record = |group: u32, packet: PacketId| {
+    let payment_record = |shard: u32, packet: PacketId| {
         let packet = redpacket_ledger::PacketId(packet.bits());
-        LedgerRecord::PacketPaid { group: GroupId(group), packet }.to_bytes()
+        LedgerRecord::PacketPaid { shard: ShardId(shard), packet }.to_bytes()
     };
     // A payment record followed by invalid terms. It must not cause a refund of a live packet.
     let invalid_terms = Bytes::from([payment_record(1, packet).as_ref(), &[0; 64]].concat());

@@ -1,7 +1,7 @@
-//! The journal of a ledger group is published to a topic completely and in order, also across a
+//! The journal of a ledger shard is published to a topic completely and in order, also across a
 //! leader failover.
 //!
-//! The ledger's accounts are spread over several Raft groups. Each group has a journal, which is
+//! The ledger's accounts are spread over several shards. Each shard has a journal, which is
 //! the numbered list of its postings. A hash chain covers the journal, and some postings carry the
 //! hash of the chain so far in their field `link`.
 
@@ -19,7 +19,7 @@ const TOPIC: &str = "journal";
 const QUEUE: &str = "books";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Subscribes to the first group's journal as soon as the app has created the topic.
+/// Subscribes to the first shard's journal as soon as the app has created the topic.
 async fn subscribe(client: &Client) {
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     let subscription = Subscription {
@@ -34,7 +34,7 @@ async fn subscribe(client: &Client) {
     }
 }
 
-/// Accounts that each run of the load opens and funds in the first group.
+/// Accounts that each run of the load opens and funds in the first shard.
 const ACCOUNTS: u64 = 16;
 
 /// Runs a ledger load for a second. It may fail during a failover, so its result is ignored.
@@ -114,7 +114,7 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
     assert_eq!((code, &audit["ok"]), (Some(0), &json!(true)), "{audit}");
     let (code, described) = run(&["account", "describe", account]);
     assert_eq!(
-        (code, &described["state"], &described["group"]),
+        (code, &described["state"], &described["shard"]),
         (Some(0), &json!("open"), &json!(1)),
         "{described}"
     );

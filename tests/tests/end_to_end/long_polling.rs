@@ -163,14 +163,14 @@ async fn retry_during_a_waiting_first_attempt_gets_the_same_message() {
     let (node, client) = start_node().await;
     let mut raw = RawClient::connect(&node.grpc, None).await;
     let locate = LocateRequest { queue: QUEUE.to_owned(), ..LocateRequest::default() };
-    let LocateReply { group, .. } = call(&mut raw, "/tercet.queue.v1.Queue/Locate", &locate).await;
+    let LocateReply { shard, .. } = call(&mut raw, "/tercet.queue.v1.Queue/Locate", &locate).await;
     let OpenSessionReply { session, .. } =
-        call(&mut raw, "/tercet.queue.v1.Queue/OpenSession", &OpenSessionRequest { group }).await;
+        call(&mut raw, "/tercet.queue.v1.Queue/OpenSession", &OpenSessionRequest { shard }).await;
     let mut waiting = JoinSet::new();
     // The first attempt and its retry have the same request id.
     for count in 1..=2 {
         let receive = ReceiveRequest {
-            request: Some(RequestId { session, sequence: 1, group, ..RequestId::default() }),
+            request: Some(RequestId { session, sequence: 1, shard, ..RequestId::default() }),
             queue: QUEUE.to_owned(),
             max_messages: 1,
             wait_ms: Some(10_000),

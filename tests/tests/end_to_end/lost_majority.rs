@@ -18,7 +18,7 @@ use crate::fixtures::id;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node returns a result or an error within this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// There are enough users that each Raft group of the ledger has some.
+/// There are enough users that each shard of the ledger has some.
 const USERS: u128 = 8;
 const BALANCE_FEN: i64 = 500;
 /// The `max_stale_ms` of a linearizable read.

@@ -1,8 +1,8 @@
-//! Merchant orders across two ledger groups: payments, refunds, webhooks to an endpoint that fails
+//! Merchant orders across two ledger shards: payments, refunds, webhooks to an endpoint that fails
 //! and recovers, and a leader failover. All balances are exact at the end.
 //!
-//! The ledger's accounts are spread over Raft groups. Each of the two groups gets one user and one
-//! merchant, so half of the payments cross groups. Amounts are in fen (1/100 yuan).
+//! The ledger's accounts are spread over shards. Each of the two shards gets one user and one
+//! merchant, so half of the payments cross shards. Amounts are in fen (1/100 yuan).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -92,29 +92,29 @@ impl AppConnections {
         unreachable!("there are nodes")
     }
 
-    /// Opens an account and returns the ledger group in which the server has placed it.
-    async fn open_account_in_any_group(&self, account: u128, kind: AccountKind) -> u32 {
+    /// Opens an account and returns the ledger shard in which the server has placed it.
+    async fn open_account_in_any_shard(&self, account: u128, kind: AccountKind) -> u32 {
         let request = OpenAccountRequest { account: id(account), kind: kind.into(), currency: 0 };
         let reply = self.call(|node| {
             let request = request.clone();
             async move { LedgerClient::new(node).open_account(request).await }
         });
-        reply.await.expect("open the account").group
+        reply.await.expect("open the account").shard
     }
 
     /// Opens accounts with ids from `first_id` on, until it has one in each of the two ledger
-    /// groups.
-    async fn open_account_per_group(&self, first_id: u128, kind: AccountKind) -> [u128; 2] {
-        let mut account_by_group = BTreeMap::new();
+    /// shards.
+    async fn open_account_per_shard(&self, first_id: u128, kind: AccountKind) -> [u128; 2] {
+        let mut account_by_shard = BTreeMap::new();
         for account in first_id.. {
-            account_by_group
-                .entry(self.open_account_in_any_group(account, kind).await)
+            account_by_shard
+                .entry(self.open_account_in_any_shard(account, kind).await)
                 .or_insert(account);
-            if let [one, two] = account_by_group.values().copied().collect::<Vec<_>>()[..] {
+            if let [one, two] = account_by_shard.values().copied().collect::<Vec<_>>()[..] {
                 return [one, two];
             }
         }
-        unreachable!("there are two groups")
+        unreachable!("there are two shards")
     }
 
     async fn balance(&self, account: u128) -> i64 {
@@ -456,7 +456,7 @@ async fn check_failover(
                     .expect("place the order")
                     .order;
                 let state = app.pay(user, &order, PASSWORD).await.expect("pay");
-                // During a failover the merchant's group may get the payment after the reply.
+                // During a failover the merchant's shard may get the payment after the reply.
                 let deadline = Instant::now() + TIMEOUT;
                 while state == MoneyState::InTransit
                     && shop.order(&number).await.state() != OrderState::Paid
@@ -490,12 +490,12 @@ async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
     let cluster = LocalCluster::start_with_app();
     let app = AppConnections::new(&cluster);
     let mut endpoint = WebhookReceiver::listen(500).await;
-    let users = app.open_account_per_group(100, AccountKind::User).await;
+    let users = app.open_account_per_shard(100, AccountKind::User).await;
     for user in users {
         app.register(user).await;
     }
     let [first_merchant, second_merchant] =
-        app.open_account_per_group(200, AccountKind::Merchant).await;
+        app.open_account_per_shard(200, AccountKind::Merchant).await;
     let shops = [
         Shop::open(&app, first_merchant, &endpoint.url).await,
         Shop::open(&app, second_merchant, &endpoint.url).await,

@@ -30,13 +30,13 @@ fn node_names(cluster: &LocalCluster) -> Vec<String> {
     nodes.iter().filter_map(|node| node["node"].as_str().map(str::to_owned)).collect()
 }
 
-/// The name of each node, and the number of Raft groups that it leads.
+/// The name of each node, and the number of shards that it leads.
 fn leader_counts(cluster: &LocalCluster) -> Vec<(String, usize)> {
     let status = cluster.run_json(&["cluster", "status"]);
     let nodes = status["nodes"].as_array().expect("list of nodes");
     let count = |node: &serde_json::Value| {
-        let groups = node["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
-        groups.iter().filter(|group| group["role"] == "leader").count()
+        let shards = node["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
+        shards.iter().filter(|shard| shard["role"] == "leader").count()
     };
     nodes
         .iter()
@@ -75,7 +75,7 @@ async fn adding_replacing_and_restarting_nodes_under_load_loses_nothing() {
     run_blocking(&cluster, &["cluster", "health"]).await;
     traffic.check_gap("node replaced", &mut since).await;
 
-    run_blocking(&cluster, &["group", "rebalance"]).await;
+    run_blocking(&cluster, &["shard", "rebalance"]).await;
     assert!(
         leader_counts(&cluster).iter().all(|(_, count)| *count <= 1),
         "three leaders must be on different nodes: {:?}",
@@ -112,7 +112,7 @@ fn restart(cluster: &LocalCluster, node: &str) {
 #[test]
 fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
     let cluster = LocalCluster::start();
-    // `dev up` can return before the followers have caught up with their new groups.
+    // `dev up` can return before the followers have caught up with their new shards.
     let deadline = Instant::now() + TIMEOUT;
     while !cluster.run(&["node", "check-stop", "2"]).status.success() {
         assert!(Instant::now() < deadline, "a node of a healthy cluster may not stop");
@@ -140,11 +140,11 @@ fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
     cluster.run_ok(&["dev", "kill", "1"]);
     cluster.run_ok(&["dev", "start", "1"]);
     assert!(
-        !cluster.run(&["group", "transfer-leader", "1", "--to", "1"]).status.success(),
+        !cluster.run(&["shard", "transfer-leader", "1", "--to", "1"]).status.success(),
         "a drained node became leader"
     );
     cluster.run_ok(&["node", "undrain", "1"]);
-    cluster.run_ok(&["group", "transfer-leader", "1", "--to", "1"]);
+    cluster.run_ok(&["shard", "transfer-leader", "1", "--to", "1"]);
     assert!(leader_counts(&cluster).iter().any(|(node, count)| node == "1" && *count > 0));
 
     cluster.run_ok(&["dev", "kill", "3"]);
@@ -191,7 +191,7 @@ async fn status_watch_follows_the_cluster_until_interrupted() {
 
 #[test]
 fn check_stop_does_not_wait_on_a_single_node_cluster() {
-    let node = SingleNode::keyless(&["--groups", "2"]).wait_until_ready();
+    let node = SingleNode::keyless(&["--shards", "2"]).wait_until_ready();
     let started = Instant::now();
     // The systemd unit runs this command before it stops the node.
     let output = node.run(&["node", "check-stop", "--wait", "60s", "1"], None);
@@ -268,7 +268,11 @@ async fn queue_topic_and_cluster_commands_work() {
     assert!(cluster.run_ok(&["queue", "peek", "orders"]).contains("look at me"));
     let id = sent.ids[0].to_string();
     assert!(cluster.run_ok(&["message", "trace", "orders", &id]).contains("sent"));
-    assert!(cluster.run_ok(&["queue", "update", "orders", "--lease", "77s"]).contains("1m 17s"));
+    assert!(
+        cluster
+            .run_ok(&["queue", "update", "orders", "--visibility-timeout", "77s"])
+            .contains("1m 17s")
+    );
     assert!(
         cluster.run_ok(&["queue", "describe", "orders", "-o", "json"]).contains(r#""visible":2"#)
     );
@@ -322,7 +326,7 @@ async fn low_disk_space_refuses_sends_but_allows_receives() {
             client.with_timeout(Duration::from_secs(2)).send("full", vec![message.clone()]).await;
         match refused.expect_err("the disk is below the limit") {
             tercet_client::Error::NotApplied { reason } if reason.contains("disk") => break,
-            // The group may still be electing a leader.
+            // The shard may still be electing a leader.
             other => assert!(Instant::now() < deadline, "{other}"),
         }
     }

@@ -1,4 +1,4 @@
-//! A queue with partitions in three Raft groups: leader failover, scaling under load, and clients
+//! A queue with partitions in three shards: leader failover, scaling under load, and clients
 //! that are not aware of partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ const WORKERS: u64 = 3;
 
 fn start_cluster() -> LocalCluster {
     let cluster = LocalCluster::empty();
-    cluster.run_ok(&["dev", "up", "--queue-groups", "3"]);
+    cluster.run_ok(&["dev", "up", "--queue-shards", "3"]);
     cluster
 }
 
@@ -121,7 +121,7 @@ async fn partitioned_queue_loses_nothing_in_a_leader_failover() {
         .expect("create the queue");
     let created = client.get_queue(QUEUE).await.expect("get the queue");
     assert_eq!(
-        created.partitions.iter().map(|partition| partition.group).collect::<BTreeSet<_>>(),
+        created.partitions.iter().map(|partition| partition.shard).collect::<BTreeSet<_>>(),
         BTreeSet::from([1, 2, 3])
     );
     run_load(&cluster, async |consumed| {

@@ -47,7 +47,7 @@ fn queue_methods() -> Vec<MethodCase> {
     let name = || "orders".to_owned();
     rows! {
         ["queue.v1.Queue"]
-        "OpenSession" "srmo" OpenSessionRequest { group: 1 };
+        "OpenSession" "srmo" OpenSessionRequest { shard: 1 };
         "Locate" "srm" LocateRequest { queue: name(), ..LocateRequest::default() };
         "CreateQueue" "m" CreateQueueRequest { queue: name(), ..CreateQueueRequest::default() };
         "ListQueues" "" ListQueuesRequest::default();
@@ -99,7 +99,7 @@ fn queue_methods() -> Vec<MethodCase> {
         "GetRedrive" "m" GetRedriveRequest { queue: name() };
 
         ["queue.v1.Migrations"]
-        "MigrateQueue" "m" MigrateQueueRequest { queue: name(), group: 99, ..Default::default() };
+        "MigrateQueue" "m" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
         "CancelMigration" "m" CancelMigrationRequest { queue: name(), ..Default::default() };
         "GetMigration" "m" GetMigrationRequest { queue: name() };
 
@@ -113,20 +113,20 @@ fn admin_methods() -> Vec<MethodCase> {
     rows! {
         ["admin.v1.Admin"]
         "Status" "srmo" StatusRequest {};
-        "TransferLeader" "" TransferLeaderRequest { group: 99, to: String::new() };
+        "TransferLeader" "" TransferLeaderRequest { shard: 99, to: String::new() };
         "StateHash" "" StateHashRequest::default();
         "OutboxStatus" "" OutboxStatusRequest {};
         "Queues" "" QueuesRequest {};
 
         ["admin.v1.Members"]
-        "AddMember" "" AddMemberRequest { group: 99, ..AddMemberRequest::default() };
-        "PromoteMember" "" PromoteMemberRequest { group: 99, ..PromoteMemberRequest::default() };
-        "RemoveMember" "" RemoveMemberRequest { group: 99, ..RemoveMemberRequest::default() };
+        "AddMember" "" AddMemberRequest { shard: 99, ..AddMemberRequest::default() };
+        "PromoteMember" "" PromoteMemberRequest { shard: 99, ..PromoteMemberRequest::default() };
+        "RemoveMember" "" RemoveMemberRequest { shard: 99, ..RemoveMemberRequest::default() };
         "Drain" "" DrainRequest { drained: false };
         ["admin.v1.Backups"]
-        "Backup" "" BackupRequest { group: 99, ..BackupRequest::default() };
-        "PauseWrites" "" PauseWritesRequest { group: 99, timeout_ms: 1 };
-        "ResumeWrites" "" ResumeWritesRequest { group: 99 };
+        "Backup" "" BackupRequest { shard: 99, ..BackupRequest::default() };
+        "PauseWrites" "" PauseWritesRequest { shard: 99, timeout_ms: 1 };
+        "ResumeWrites" "" ResumeWritesRequest { shard: 99 };
         ["admin.v1.Keys"]
         "CreateKey" "" CreateKeyRequest::default();
         "ListKeys" "" ListKeysRequest::default();
@@ -394,7 +394,7 @@ struct SessionCaller {
     raw: RawClient,
     queue: String,
     session: u64,
-    group: u32,
+    shard: u32,
 }
 
 impl SessionCaller {
@@ -408,8 +408,8 @@ impl SessionCaller {
 
     /// The server must overwrite `owner` and `digest`, so they get arbitrary values here.
     fn request_id(&self, sequence: u64) -> Option<RequestId> {
-        let (session, group) = (self.session, self.group);
-        Some(RequestId { session, sequence, group, owner: 1, digest: 1 })
+        let (session, shard) = (self.session, self.shard);
+        Some(RequestId { session, sequence, shard, owner: 1, digest: 1 })
     }
 
     /// Returns the message ids, or the error number.
@@ -436,28 +436,28 @@ impl SessionCaller {
 async fn session_cannot_be_used_with_another_key_pair() {
     let node = SingleNode::with_keys(&[]).wait_until_ready();
     let operator = Client::connect(config(&node, &operator())).await.expect("connect");
-    let create_and_get_group = async |queue: &str| {
+    let create_and_get_shard = async |queue: &str| {
         let created = operator.create_queue(queue, QueueAttributes::default()).await;
-        created.expect("create the queue").group
+        created.expect("create the queue").shard
     };
-    let group = create_and_get_group("shop").await;
-    // Sessions belong to a group, so the other queue must be in the same one.
+    let shard = create_and_get_shard("shop").await;
+    // Sessions belong to a shard, so the other queue must be in the same one.
     let mut attacker_queue = String::new();
     for number in 0..100 {
         attacker_queue = format!("evil-{number}");
-        if create_and_get_group(&attacker_queue).await == group {
+        if create_and_get_shard(&attacker_queue).await == shard {
             break;
         }
     }
     let raw = RawClient::connect(&node.grpc, Some(&create_key(&node, "shop=send,receive"))).await;
-    let mut shop = SessionCaller { raw, queue: "shop".to_owned(), session: 0, group };
+    let mut shop = SessionCaller { raw, queue: "shop".to_owned(), session: 0, shard };
     let opened =
-        shop.call("/tercet.queue.v1.Queue/OpenSession", OpenSessionRequest { group }).await;
+        shop.call("/tercet.queue.v1.Queue/OpenSession", OpenSessionRequest { shard }).await;
     let opened =
         OpenSessionReply::decode(opened.expect("open a session")).expect("decode the reply");
     shop.session = opened.session;
     let raw = RawClient::connect(&node.grpc, Some(&create_key(&node, "evil*=send,receive"))).await;
-    let mut attacker = SessionCaller { raw, queue: attacker_queue, session: shop.session, group };
+    let mut attacker = SessionCaller { raw, queue: attacker_queue, session: shop.session, shard };
 
     let first_reply = shop.send(1, b"order 1").await;
     assert_eq!(first_reply.as_ref().map(Vec::len), Ok(1));

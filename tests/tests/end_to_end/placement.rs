@@ -1,8 +1,8 @@
-//! Raft groups that have replicas on only some of the nodes. A cluster grows from three nodes to
-//! five under load. Each group keeps three replicas, and each node serves each queue over gRPC and
+//! shards that have replicas on only some of the nodes. A cluster grows from three nodes to
+//! five under load. Each shard keeps three replicas, and each node serves each queue over gRPC and
 //! over the HTTP API of Tencent's CMQ.
 //!
-//! A second test covers the standby node, which hosts no queue group until it replaces a dead node.
+//! A second test covers the standby node, which hosts no queue shard until it replaces a dead node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,21 +22,21 @@ use crate::hostile::{post_cmq, send_until_closed, sign_cmq};
 use crate::operations::run_blocking;
 use crate::traffic::{QUEUES, Traffic, drain};
 
-/// Queues without background traffic. Queues created in succession are in different groups.
+/// Queues without background traffic. Queues created in succession are in different shards.
 const IDLE_QUEUES: [&str; 2] = ["quiet-0", "quiet-1"];
 
-/// A queue with two partitions in different groups.
+/// A queue with two partitions in different shards.
 const PARTITIONED_QUEUE: &str = "wide";
 
-/// The voters of each queue group.
-fn voters_by_group(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
+/// The voters of each queue shard.
+fn voters_by_shard(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
     let status = cluster.run_json(&["cluster", "status"]);
-    let groups = status["placement"].as_array().expect("placement in the status");
-    let names = |group: &Value| {
-        let voters = group["voters"].as_array().expect("JSON array").iter();
+    let shards = status["placement"].as_array().expect("placement in the status");
+    let names = |shard: &Value| {
+        let voters = shard["voters"].as_array().expect("JSON array").iter();
         voters.filter_map(|node| node.as_str().map(str::to_owned)).collect()
     };
-    groups.iter().map(|group| (group["group"].as_u64().expect("number"), names(group))).collect()
+    shards.iter().map(|shard| (shard["shard"].as_u64().expect("number"), names(shard))).collect()
 }
 
 /// Makes a CMQ call that must succeed. Returns the response body.
@@ -49,7 +49,7 @@ async fn cmq_ok(http: &str, pairs: &str) -> Value {
     body
 }
 
-/// Uses the queues through one node, over CMQ and gRPC. The node forwards the calls for groups that
+/// Uses the queues through one node, over CMQ and gRPC. The node forwards the calls for shards that
 /// it does not host.
 async fn check_node(grpc: &str, http: &str) {
     let client = Client::connect(ClientConfig::new([grpc])).await.expect("connect");
@@ -172,7 +172,7 @@ async fn check_no_partition_starves(client: &Client, nodes: impl Iterator<Item =
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
+async fn five_nodes_keep_three_replicas_per_shard_and_each_serves_all_queues() {
     let cluster = Arc::new(LocalCluster::start());
     let client = cluster.client().await;
     for queue in QUEUES.into_iter().chain(IDLE_QUEUES) {
@@ -187,7 +187,7 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     let traffic = Traffic::start(&client);
     run_blocking(&cluster, &["node", "add"]).await;
     run_blocking(&cluster, &["node", "add"]).await;
-    let replicas = voters_by_group(&cluster);
+    let replicas = voters_by_shard(&cluster);
     assert!(replicas.values().all(|nodes| nodes.len() == 3), "{replicas:?}");
     assert_eq!(
         replicas.values().flatten().collect::<BTreeSet<_>>().len(),
@@ -219,13 +219,13 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     run_blocking(&cluster, &["check", "replicas"]).await;
     check_console(&first_http).await;
 
-    // A cluster cannot be recovered from a node that does not host all groups. The error names the
+    // A cluster cannot be recovered from a node that does not host all shards. The error names the
     // alternative.
-    let mut groups = replicas.values();
+    let mut shards = replicas.values();
     let (first_voters, second_voters) =
-        (groups.next().expect("a group"), groups.next().expect("another group"));
+        (shards.next().expect("a shard"), shards.next().expect("another shard"));
     let node =
-        first_voters.difference(second_voters).next().expect("the groups have different nodes");
+        first_voters.difference(second_voters).next().expect("the shards have different nodes");
     cluster.run_ok(&["dev", "kill", node]);
     let refused = cluster.run(&["recover", "run", node]);
     let text = String::from_utf8_lossy(&refused.stdout);
@@ -241,21 +241,21 @@ pub(crate) async fn console_api(http: &str, what: &str) -> Value {
     serde_json::from_str(body).unwrap_or_else(|error| panic!("{what}: {error}: {response}"))
 }
 
-/// Waits until the console shows all members of each group and reports equal replicas.
+/// Waits until the console shows all members of each shard and reports equal replicas.
 async fn check_console(http: &str) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let (cluster, audit) =
             (console_api(http, "cluster").await, console_api(http, "audit").await);
-        let groups = |view: &Value| view["groups"].as_array().cloned().unwrap_or_default();
-        let member_count = |group: &Value| group["members"].as_array().map_or(0, Vec::len);
-        // Group 0 is the directory, which maps queue names to groups. All five nodes host it.
-        let is_directory = |group: &Value| group["group"] == 0;
-        let is_complete = groups(&cluster)
+        let shards = |view: &Value| view["shards"].as_array().cloned().unwrap_or_default();
+        let member_count = |shard: &Value| shard["members"].as_array().map_or(0, Vec::len);
+        // Shard 0 is the directory, which maps queue names to shards. All five nodes host it.
+        let is_directory = |shard: &Value| shard["shard"] == 0;
+        let is_complete = shards(&cluster)
             .iter()
-            .all(|group| member_count(group) == if is_directory(group) { 5 } else { 3 });
-        let is_equal = groups(&audit).iter().all(|group| group["result"] == "equal");
-        if is_complete && is_equal && groups(&audit).len() > 1 {
+            .all(|shard| member_count(shard) == if is_directory(shard) { 5 } else { 3 });
+        let is_equal = shards(&audit).iter().all(|shard| shard["result"] == "equal");
+        if is_complete && is_equal && shards(&audit).len() > 1 {
             return;
         }
         assert!(Instant::now() < deadline, "{cluster} {audit}");
@@ -270,11 +270,11 @@ fn wait_for_placement(
     condition: impl Fn(&BTreeMap<u64, BTreeSet<String>>) -> bool,
 ) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition(&voters_by_group(cluster)) {
+    while !condition(&voters_by_shard(cluster)) {
         assert!(
             Instant::now() < deadline,
             "timed out waiting for {what}: {:?}",
-            voters_by_group(cluster)
+            voters_by_shard(cluster)
         );
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -287,7 +287,7 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     cluster.run_ok_with_env(&["dev", "up"], &env);
     cluster.run_ok_with_env(&["node", "add", "--standby"], &env);
     assert!(
-        voters_by_group(&cluster).values().all(|nodes| !nodes.contains("4")),
+        voters_by_shard(&cluster).values().all(|nodes| !nodes.contains("4")),
         "the standby has replicas"
     );
     let client = cluster.client().await;
@@ -301,7 +301,7 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     wait_for_placement(&cluster, "the replacement", |replicas| {
         replicas.len() == 2 && replicas.values().all(is_replaced)
     });
-    // The groups have three replicas again, so another node may stop.
+    // The shards have three replicas again, so another node may stop.
     cluster.run_ok(&["node", "check-stop", "2", "--wait", "30s"]);
     client.send("kept", message()).await.expect("send");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! A queue migrates to another Raft group under load, and the leader of the source group is killed
+//! A queue migrates to another shard under load, and the leader of the source shard is killed
 //! meanwhile. Each message must be delivered once.
 
 use std::collections::BTreeSet;
@@ -59,7 +59,7 @@ async fn consume(client: Client, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
         let results = client.ack(QUEUE, &receipts).await.expect("ack");
         assert!(
             results.iter().all(|result| result.refusal == 0),
-            "a receipt must be valid in both groups: {results:?}"
+            "a receipt must be valid in both shards: {results:?}"
         );
         for message in messages {
             let text = std::str::from_utf8(&message.body).expect("valid body");
@@ -69,7 +69,7 @@ async fn consume(client: Client, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
     }
 }
 
-/// Waits for a phase of the migration. Returns the number of messages left in the source group.
+/// Waits for a phase of the migration. Returns the number of messages left in the source shard.
 async fn wait_for_phase(client: &Client, wanted: MigrationPhase) -> u64 {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -93,9 +93,9 @@ async fn queue_migration_under_load_survives_a_leader_failover() {
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     assert_eq!(
-        client.get_queue(QUEUE).await.expect("get the queue").group,
+        client.get_queue(QUEUE).await.expect("get the queue").shard,
         1,
-        "`dev kill leader` kills the leader of group 1"
+        "`dev kill leader` kills the leader of shard 1"
     );
     let numbers: Vec<u64> = (0..BACKLOG).collect();
     for numbers in numbers.chunks(usize::try_from(BATCH).expect("fits")) {
@@ -114,7 +114,7 @@ async fn queue_migration_under_load_survives_a_leader_failover() {
     let victim = cluster.kill_leader();
     wait_for_phase(&client, MigrationPhase::Done).await;
     cluster.run_ok(&["dev", "start", &victim]);
-    assert_eq!(client.get_queue(QUEUE).await.expect("get the queue").group, 2);
+    assert_eq!(client.get_queue(QUEUE).await.expect("get the queue").shard, 2);
     cluster.run_ok(&["queue", "move", "status", QUEUE]);
 
     stop_producer.store(true, Ordering::Relaxed);

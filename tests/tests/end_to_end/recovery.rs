@@ -87,7 +87,7 @@ fn start_with_old_members(
         |node: &serde_json::Value, field: &str| node[field].as_str().unwrap_or_default().to_owned();
     let entry = nodes.iter().find(|entry| entry["node"] == node).expect("the node was a member");
     let mut command = tercet_tests::local::server("tercet");
-    command.args(["--groups", "2", "--keyless", "--local-key", "--node", node]);
+    command.args(["--shards", "2", "--keyless", "--local-key", "--node", node]);
     for (flag, field) in [("--grpc", "grpc"), ("--http", "http"), ("--tcp", "tcp")] {
         command.args([flag, &field_of(entry, field)]);
     }
@@ -160,7 +160,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     let files_before = read_files(&dir);
     let report = expect_success(&cluster, &["recover", "run", "3"]);
     assert!(
-        report.contains("group 0")
+        report.contains("shard 0")
             && report.contains("members 1, 2, 3")
             && report.contains("may be lost"),
         "{report}"
@@ -170,7 +170,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     let recovered = cluster.run_json(&["recover", "run", "3", "--yes"]);
     assert_eq!(recovered["recovered"], true, "{recovered}");
     let report = recovered["report"].as_str().expect("report");
-    assert!(report.contains("only member of every group, cluster epoch 1-"), "{report}");
+    assert!(report.contains("only member of every shard, cluster epoch 1-"), "{report}");
 
     cluster.run_ok(&["dev", "start", "3"]);
     cluster.wait_until_healthy();
@@ -228,7 +228,7 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     cluster.bench_ok(&["check", "payments", "--secs", "3"]);
     let deadline = Instant::now() + TIMEOUT;
     while !expect_success(&cluster, &["audit", "--full"])
-        .contains("4 of 4 groups are equal on all replicas")
+        .contains("4 of 4 shards are equal on all replicas")
     {
         assert!(Instant::now() < deadline, "the replicas differ although the load has ended");
     }
@@ -238,7 +238,7 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let dir = cluster.path().join("a3");
     let files_before = read_files(&dir);
     let report = expect_success(&cluster, &["recover", "run", "a3"]);
-    assert!(report.contains("group 102") && report.contains("nothing was changed"), "{report}");
+    assert!(report.contains("shard 102") && report.contains("nothing was changed"), "{report}");
     assert!(files_before == read_files(&dir), "the dry run changed a file");
     assert!(
         expect_success(&cluster, &["recover", "run", "a3", "--yes"])
@@ -249,11 +249,11 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     for _ in 0..2 {
         cluster.run_ok(&["dev", "start", "a3"]);
         let health = expect_failure(&cluster, &["cluster", "health"]);
-        // Groups 1 and 2 are the ledger's, and groups 101 and 102 store the red packets.
-        for group in ["group 1:", "group 2:", "group 101:", "group 102:"] {
+        // Shards 1 and 2 are the ledger's, and shards 101 and 102 store the red packets.
+        for shard in ["shard 1:", "shard 2:", "shard 101:", "shard 102:"] {
             let is_read_only_line =
-                |line: &str| line.contains(group) && line.contains("read-only after a recovery");
-            assert!(health.lines().any(is_read_only_line), "{group} {health}");
+                |line: &str| line.contains(shard) && line.contains("read-only after a recovery");
+            assert!(health.lines().any(is_read_only_line), "{shard} {health}");
         }
         let status = cluster.run(&["cluster", "status", "-o", "json"]);
         assert!(String::from_utf8_lossy(&status.stdout).contains("\"read_only\":true"));
@@ -274,11 +274,11 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let unlocked = expect_success(&cluster, &["unlock"]);
     assert!(
         unlocked.contains("ok: all")
-            && unlocked.contains("groups 102, 101, 2, 1 accept commands again"),
+            && unlocked.contains("shards 102, 101, 2, 1 accept commands again"),
         "{unlocked}"
     );
     assert!(
-        expect_success(&cluster, &["unlock"]).contains("no group is read-only"),
+        expect_success(&cluster, &["unlock"]).contains("no shard is read-only"),
         "unlock must be repeatable"
     );
     cluster.wait_until_healthy();

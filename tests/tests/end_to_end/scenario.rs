@@ -17,7 +17,7 @@ const FAULT_TIMEOUT: Duration = Duration::from_secs(120);
 const EXIT_INTERRUPTED: i32 = 3;
 
 #[test]
-fn payments_stay_correct_despite_overload_a_paused_group_and_a_popular_packet() {
+fn payments_stay_correct_despite_overload_a_paused_shard_and_a_popular_packet() {
     let cluster = LocalCluster::start_with_app();
     let args = "scenario --users 150 --secs 20 --rate 100 --peak 10 --fault pause-ledger \
                  --hot-requests 300 --seed 1 -o json";

@@ -51,8 +51,8 @@ fn idle_leader_with_a_frozen_file_system_hands_over_and_is_not_ready() {
     std::os::unix::fs::symlink("2/node.log", cluster.path().join("2.log")).expect("link the log");
     cluster.run_ok(&["dev", "start", "2"]);
     cluster.run_ok(&["queue", "create", "orders"]);
-    // Node 2 is the preferred leader of group 1.
-    wait_for(&["tercet_group_leader{group=\"1\"} 1"], || page(&cluster, "queue", 1, "/metrics"));
+    // Node 2 is the preferred leader of shard 1.
+    wait_for(&["tercet_shard_leader{shard=\"1\"} 1"], || page(&cluster, "queue", 1, "/metrics"));
 
     std::thread::scope(|scope| {
         // The script checks the time of the handover, and what `tercet cluster health` says.
@@ -83,8 +83,8 @@ fn full_disks_on_all_nodes_make_both_servers_unavailable_but_leave_them_ready() 
     let reasons = [
         "unavailable",
         "node 1: the disk is nearly full; free or add space",
-        "queue group 1: sends are refused",
-        "app group 1: sends are refused",
+        "queue shard 1: sends are refused",
+        "app shard 1: sends are refused",
     ];
     wait_for(&reasons, || output_text(&cluster.run(&["cluster", "health"])));
     for (kind, health) in [("queue", "tercet_cluster_health 2"), ("app", "app_cluster_health 2")] {

@@ -186,7 +186,7 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     sender.wait_for_progress().await;
-    cluster.run_ok(&["group", "transfer-leader", "1"]);
+    cluster.run_ok(&["shard", "transfer-leader", "1"]);
     sender.wait_for_progress().await;
     let (sent, renewed) = (sender.stop().await, operator.config(Some(operator.certs("operator"))));
     let received =
@@ -329,8 +329,8 @@ const COMMANDS: [&[&str]; 21] = [
     &["topic", "delete", "news", "--yes"],
     &["key", "create", "--grant", "orders*=send"],
     &["key", "list"],
-    &["group", "transfer-leader", "1"],
-    &["group", "rebalance"],
+    &["shard", "transfer-leader", "1"],
+    &["shard", "rebalance"],
     &["node", "check-stop", "2", "--wait", "30s"],
     &["node", "drain", "3"],
     &["node", "undrain", "3"],

@@ -1,4 +1,4 @@
-//! Topics deliver to the subscriptions with a matching filter: to queues in any group, and to HTTP
+//! Topics deliver to the subscriptions with a matching filter: to queues in any shard, and to HTTP
 //! endpoints, including those that fail and recover.
 
 use std::sync::Arc;
@@ -56,7 +56,7 @@ async fn tags_select_subscriptions(client: &Client) {
         matches!(refused, Err(Error::Refused { .. })),
         "published without subscribers: {refused:?}"
     );
-    // Several queues, so that they are in more than one group.
+    // Several queues, so that they are in more than one shard.
     for queue in ["all", "sport", "chess", "go"] {
         client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     }

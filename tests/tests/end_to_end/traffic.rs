@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::fixtures::{bodies, message};
 
-/// There are enough queues that each Raft group has some.
+/// There are enough queues that each shard has some.
 pub(crate) const QUEUES: [&str; 4] = ["work-0", "work-1", "work-2", "work-3"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A leadership transfer and the clients' redirect take milliseconds. The rest is a margin for five

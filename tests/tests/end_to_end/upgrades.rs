@@ -1,6 +1,6 @@
 //! A rolling upgrade under load.
 //!
-//! A Raft group's feature level is the version of the commands and stored formats that it may use.
+//! A shard's feature level is the version of the commands and stored formats that it may use.
 //! The level rises when the last node is upgraded, and an older release then refuses to start. The
 //! test imitates a newer release with `TERCET_MAX_FEATURE_LEVEL`.
 
@@ -12,15 +12,15 @@ use tercet_tests::local::{LocalCluster, output_text};
 use crate::checked_load::CheckedLoad;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Each of the three nodes has a replica of three Raft groups.
+/// Each of the three nodes has a replica of three shards.
 const REPLICAS: usize = 9;
 
 /// The feature level of each replica, from `tercet cluster status`.
 fn feature_levels(cluster: &LocalCluster) -> Vec<u64> {
     let status = cluster.run_json(&["cluster", "status"]);
     let nodes = status["nodes"].as_array().expect("list of nodes");
-    let groups = nodes.iter().filter_map(|node| node["groups"].as_array()).flatten();
-    groups.filter_map(|group| group["feature_level"].as_u64()).collect()
+    let shards = nodes.iter().filter_map(|node| node["shards"].as_array()).flatten();
+    shards.filter_map(|shard| shard["feature_level"].as_u64()).collect()
 }
 
 #[test]

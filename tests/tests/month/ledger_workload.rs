@@ -8,7 +8,7 @@ use redpacket_ledger::{
     PendingCreditKey, ReplyBody, ShareId, TransferId,
 };
 
-use crate::{GROUP, MINUTE_MS, Run, scatter};
+use crate::{MINUTE_MS, Run, SHARD, scatter};
 
 const PAYER: AccountId = AccountId(1);
 const PAYEE: AccountId = AccountId(2);
@@ -31,7 +31,7 @@ fn round(run: &mut Run<LedgerMachine>) {
     let pending = pending.expect("the rows can be read");
     assert_eq!(paid.expect("the rows can be read").0.len(), pending.len());
     for (PendingCreditKey { account, share, .. }, _) in pending {
-        let credit = CreditShare { share, payer: PAYER, account, to_group: GROUP, money };
+        let credit = CreditShare { share, payer: PAYER, account, to_shard: SHARD, money };
         run.accept("credit", &Operation::CreditShare(credit));
     }
     for number in 0..OPERATIONS {
@@ -40,7 +40,7 @@ fn round(run: &mut Run<LedgerMachine>) {
             id: TransferId(id),
             debit: PAYER,
             credit: PAYEE,
-            to_group: GROUP,
+            to_shard: SHARD,
             money,
             hold_ms: 2 * MINUTE_MS,
             code: 1,
@@ -51,7 +51,7 @@ fn round(run: &mut Run<LedgerMachine>) {
         let pay = PayPacket { order, packet, payer: PAYER, money, details: Bytes::new() };
         run.accept("pay", &Operation::PayPacket(pay));
         let share = ShareId { packet, share: 0 };
-        let key = PendingCreditKey { account: PAYEE, source: GROUP, share };
+        let key = PendingCreditKey { account: PAYEE, source: SHARD, share };
         run.accept("credit", &Operation::AddPendingCredit(AddPendingCredit { key, money }));
     }
 }

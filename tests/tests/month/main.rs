@@ -12,12 +12,12 @@ mod queue_workload;
 use std::collections::BTreeMap;
 
 use tempfile::TempDir;
-use tercet_machine::{GroupId, Machine, RowSource, TimestampMs};
+use tercet_machine::{Machine, RowSource, ShardId, TimestampMs};
 use tercet_replica::simulation::StoredMachine;
 
-const GROUP: GroupId = GroupId(7);
+const SHARD: ShardId = ShardId(7);
 /// The first byte of the keys of outbox records. They are not counted as stored rows: a relay
-/// deletes them after their delivery, and a run has no other group.
+/// deletes them after their delivery, and a run has no other shard.
 const OUTBOX_RECORD: u8 = 0x03;
 const MINUTE_MS: u64 = 60_000;
 /// No timer of a workload is longer, so the load is steady after this many rounds.
@@ -43,7 +43,7 @@ struct Run<M> {
 impl<M: Machine> Run<M> {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let stored = StoredMachine::create(dir.path(), GROUP).expect("the store opens");
+        let stored = StoredMachine::create(dir.path(), SHARD).expect("the store opens");
         let now = TimestampMs(1_700_000_000_000);
         Self { stored, _dir: dir, now, round: 0, costs: Costs::new(), forgets_gaps: false }
     }

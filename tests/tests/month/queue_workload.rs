@@ -70,7 +70,7 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
     let default = Attributes::default;
     let (standard, dead) = (run.create("standard", default()), run.create("dead", default()));
     let (queue, count) = ("dead".to_owned(), DeadLetterCount::Received);
-    let dead_letter = Some(DeadLetterPolicy { group: None, queue, count, limit: 1 });
+    let dead_letter = Some(DeadLetterPolicy { shard: None, queue, count, limit: 1 });
     let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
     let create = TopicCommand::Create {
         name: "news".into(),
@@ -82,7 +82,7 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
     };
     let attributes = SubscriptionAttributes {
         endpoint: SubscriptionEndpoint::Queue(QueueAddress {
-            group: None,
+            shard: None,
             queue: "standard".into(),
         }),
         strategy: RetryStrategy::Backoff,

@@ -102,13 +102,13 @@ impl SessionClient {
     }
 
     async fn open_session(&mut self, run: &QueueRun) {
-        let Some(group) =
-            run.harness.cluster.leader().and_then(|leader| run.harness.cluster.group(leader))
+        let Some(shard) =
+            run.harness.cluster.leader().and_then(|leader| run.harness.cluster.shard(leader))
         else {
             return;
         };
         let deadline = Instant::now() + CALL_TIMEOUT;
-        if let Ok(Ok(session)) = tokio::time::timeout_at(deadline, group.open_session(OWNER)).await
+        if let Ok(Ok(session)) = tokio::time::timeout_at(deadline, shard.open_session(OWNER)).await
         {
             self.session = session;
         }

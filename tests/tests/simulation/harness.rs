@@ -1,4 +1,4 @@
-//! Controls the simulated cluster of one Raft group for the nemesis, which chooses the faults.
+//! Controls the simulated cluster of one shard for the nemesis, which chooses the faults.
 //!
 //! [`SimulatedCluster`] provides the simple faults. This file adds those that take several steps:
 //! replacing a member, a disk that stays full, and rolling a disk back. It also heals all faults at
@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use tercet_machine::{GroupId, Machine};
+use tercet_machine::{Machine, ShardId};
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tercet_replica::{MemberChange, MemberError, StartError};
 use tokio::time::{Instant, sleep, timeout};
@@ -63,11 +63,11 @@ fn is_panic(reason: &str) -> bool {
 impl<M: Machine> ClusterHarness<M> {
     /// Starts three members and creates a spare node.
     pub(crate) async fn start(
-        group: GroupId,
+        shard: ShardId,
         seed: u64,
         outbox_network: Arc<OutboxNetwork>,
     ) -> Result<Self, String> {
-        let spec = ClusterSpec { group, seed, members: MEMBERS, spares: 1, outbox_network };
+        let spec = ClusterSpec { shard, seed, members: MEMBERS, spares: 1, outbox_network };
         let cluster =
             SimulatedCluster::start_with(spec).await.map_err(|error| error.to_string())?;
         let roster = NodeRoster {
@@ -122,7 +122,7 @@ impl<M: Machine> ClusterHarness<M> {
         if !is_active {
             return Ok(());
         }
-        if !is_full && self.cluster.group(node).is_none() {
+        if !is_full && self.cluster.shard(node).is_none() {
             self.cluster.repair_disk(node);
         }
         match self.cluster.restart(node).await {
@@ -133,8 +133,8 @@ impl<M: Machine> ClusterHarness<M> {
     }
 
     pub(crate) fn is_any_halted(&self) -> bool {
-        let mut groups = NODES.filter_map(|node| self.cluster.group(node));
-        groups.any(|group| group.status().halted.is_some())
+        let mut shards = NODES.filter_map(|node| self.cluster.shard(node));
+        shards.any(|shard| shard.status().halted.is_some())
     }
 
     /// Kills the nodes that have reported a fatal error, as a real process would exit.
@@ -199,7 +199,7 @@ impl<M: Machine> ClusterHarness<M> {
         let Some(leader) = self.wait_until_following(node).await else {
             return Ok(format!("no rollback of {node}: it follows no leader"));
         };
-        let last_index = self.cluster.group(node).map(|group| group.status().last);
+        let last_index = self.cluster.shard(node).map(|shard| shard.status().last);
         self.cluster.back_up_disk(node);
         sleep(ROLLBACK_AGE).await;
         let matched = self.matched_index(leader, node);
@@ -238,10 +238,10 @@ impl<M: Machine> ClusterHarness<M> {
                 Some(leader) if leader == node => drop(self.cluster.transfer_leader(node).await),
                 Some(leader) => {
                     let committed =
-                        self.cluster.group(leader).map(|group| group.status().committed);
+                        self.cluster.shard(leader).map(|shard| shard.status().committed);
                     // The leader's matched index may be from before the node's restart, so the
                     // node's own log is checked too.
-                    let last_index = self.cluster.group(node).map(|group| group.status().last);
+                    let last_index = self.cluster.shard(node).map(|shard| shard.status().last);
                     if last_index >= committed
                         && self
                             .matched_index(leader, node)
@@ -259,7 +259,7 @@ impl<M: Machine> ClusterHarness<M> {
 
     /// The last index that `node` has acknowledged to `leader`.
     fn matched_index(&self, leader: u64, node: u64) -> Option<u64> {
-        let status = self.cluster.group(leader)?.status();
+        let status = self.cluster.shard(leader)?.status();
         status
             .members
             .iter()
@@ -294,7 +294,7 @@ impl<M: Machine> ClusterHarness<M> {
     /// Returns whether the replacement is complete.
     async fn replacement_step(&self, leaving: u64) -> Result<bool, MemberError> {
         let leader = self.cluster.leader().ok_or(MemberError::NotLeader)?;
-        let status = self.cluster.group(leader).ok_or(MemberError::NotLeader)?.status();
+        let status = self.cluster.shard(leader).ok_or(MemberError::NotLeader)?.status();
         let is_member = |node| status.members.iter().any(|(member, ..)| *member == node);
         let change = if status.voters.contains(&SPARE) {
             if !is_member(leaving) {
@@ -343,8 +343,8 @@ impl<M: Machine> ClusterHarness<M> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let groups = NODES.filter_map(|node| self.cluster.group(node));
-                let statuses: Vec<_> = groups.map(|group| group.status()).collect();
+                let shards = NODES.filter_map(|node| self.cluster.shard(node));
+                let statuses: Vec<_> = shards.map(|shard| shard.status()).collect();
                 return Err(format!("the replicas differ: {hashes:?}\n{statuses:?}"));
             }
             sleep(POLL_INTERVAL).await;
@@ -361,9 +361,9 @@ impl<M: Machine> ClusterHarness<M> {
 #[test]
 fn panic_is_distinguished_from_a_disk_failure() {
     for (reason, expected) in [
-        ("group 1: panicked", true),
-        ("group 1: when Write Logs: the simulated fsync failed", false),
-        ("group 1: when Write Apply(T1-N1.7): the simulated write failed", false),
+        ("shard 1: panicked", true),
+        ("shard 1: when Write Logs: the simulated fsync failed", false),
+        ("shard 1: when Write Apply(T1-N1.7): the simulated write failed", false),
     ] {
         assert_eq!(is_panic(reason), expected, "{reason}");
     }

@@ -51,7 +51,7 @@ detects! {
     detects_dropped_dead_letters: DropsDeadLetters, "lost";
 }
 
-/// Checks that all invariants hold despite a bug that panics in `apply`. The group recovers because
+/// Checks that all invariants hold despite a bug that panics in `apply`. The shard recovers because
 /// the simulated operator installs a fix, or because a snapshot replaces the entry.
 /// `TERCET_FROM` and `TERCET_SEEDS` set the first seed and the number of seeds.
 fn assert_survived(bug: QueueBug, nemesis: impl AsyncFn(&QueueRun, &mut StdRng) + Copy) {
@@ -80,7 +80,7 @@ fn invariants_hold_after_a_panic_on_some_replicas() {
 }
 
 #[test]
-fn invariants_hold_if_nodes_stop_on_a_corrupt_log_while_the_group_is_halted() {
+fn invariants_hold_if_nodes_stop_on_a_corrupt_log_while_the_shard_is_halted() {
     for bug in [QueueBug::Panics, QueueBug::PanicsOnSomeReplicas] {
         assert_survived(bug, nemesis::corruption_while_halted);
     }

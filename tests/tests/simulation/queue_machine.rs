@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
+    Context, Key, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, TimestampMs,
 };
 use tercet_queue_core::{
     Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction,
@@ -100,7 +100,7 @@ fn is_planted(bug: QueueBug) -> bool {
 /// Whether any running replica has a message ready for delivery. The result may be stale.
 pub(crate) fn has_ready(harness: &ClusterHarness<QueueUnderTest>, queue: QueueId) -> bool {
     let cluster = &harness.cluster;
-    let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.group(node));
+    let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.shard(node));
     replicas.any(|replica| {
         replica.read_stale(|view| view.machine.queues().has_ready(queue)).unwrap_or(false)
     })
@@ -233,7 +233,7 @@ impl Machine for QueueUnderTest {
     fn deliver(
         &mut self,
         context: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, MessageCounts, MessageId, QueueId,
     Reply,
@@ -31,7 +31,7 @@ const PRODUCERS: u64 = 2;
 const CONSUMERS: u64 = 3;
 /// Time after healing within which all outstanding work must finish.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the simulated operator looks for a halted group.
+/// How often the simulated operator looks for a halted shard.
 const OPERATOR_INTERVAL: Duration = Duration::from_millis(700);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How far machine time, the timestamp in the log entries, may be ahead of true time. A leader with
@@ -117,7 +117,7 @@ impl QueueRun {
     /// Reads the number in a message's body from any replica that has applied `index`.
     pub(crate) fn number_of(&self, id: MessageId, index: u64) -> Option<MessageNumber> {
         let cluster = &self.harness.cluster;
-        let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.group(node));
+        let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.shard(node));
         replicas.find_map(|replica| {
             let body =
                 replica.read_stale(|view| (view.index >= index).then(|| view.rows.body(id.body())));
@@ -149,7 +149,7 @@ impl QueueRun {
     async fn create_queues(&self, client: &mut SessionClient) {
         for test_queue in TestQueue::ALL {
             let policy = DeadLetterPolicy {
-                group: None,
+                shard: None,
                 queue: TestQueue::DeadLetters.name().to_owned(),
                 count: DeadLetterCount::Failed,
                 limit: MAX_ATTEMPTS,
@@ -208,9 +208,9 @@ impl QueueRun {
     }
 }
 
-/// Acts as the operator. A panic in `apply` halts the group before that entry, and this task
+/// Acts as the operator. A panic in `apply` halts the shard before that entry, and this task
 /// installs a fix: at first for that entry, and after the faults for all entries.
-async fn fix_halted_group(run: Arc<QueueRun>) {
+async fn fix_halted_shard(run: Arc<QueueRun>) {
     if !can_panic() {
         return;
     }
@@ -223,7 +223,7 @@ async fn fix_halted_group(run: Arc<QueueRun>) {
         }
         let cluster = &run.harness.cluster;
         let Some(leader) = cluster.leader() else { continue };
-        let status = cluster.group(leader).map(|group| group.status());
+        let status = cluster.shard(leader).map(|shard| shard.status());
         let Some(status) = status.filter(|status| status.halted.is_some()) else { continue };
         // Until the faults are healed, only the nemesis restarts nodes.
         if !run.is_healed() {
@@ -247,7 +247,7 @@ pub(crate) async fn run_seed(
     nemesis: impl AsyncFnOnce(&QueueRun, &mut StdRng),
 ) -> Result<QueueStats, String> {
     let harness =
-        ClusterHarness::start(GroupId(1), seed, Arc::new(OutboxNetwork::new(seed))).await?;
+        ClusterHarness::start(ShardId(1), seed, Arc::new(OutboxNetwork::new(seed))).await?;
     let run = Arc::new(QueueRun {
         harness,
         history: Mutex::default(),
@@ -266,7 +266,7 @@ pub(crate) async fn run_seed(
     for client_id in 1..=CONSUMERS {
         clients.push(tokio::spawn(consume(Arc::clone(&run), new_client(PRODUCERS + client_id))));
     }
-    let operator = tokio::spawn(fix_halted_group(Arc::clone(&run)));
+    let operator = tokio::spawn(fix_halted_shard(Arc::clone(&run)));
     nemesis(&run, &mut StdRng::seed_from_u64(seed)).await;
     run.heal(liveness_timeout).await;
     for client in clients {

@@ -14,6 +14,8 @@ const SERVERS: [&str; 2] = ["queue-server/src", "redpacket-app/src"];
 const API_MODULES: [&str; 2] = ["api", "service"];
 /// Modules of the crate `proto` that all files may use, because they are not generated.
 const SHARED_PROTO_MODULES: [&str; 2] = ["child_span", "traces"];
+/// The lowest layer of the queue's state machine.
+const BOTTOM_MODULES: [&str; 3] = ["model", "collections", "limits"];
 /// The only file of the servers that reads the wall clock.
 const CLOCK_FILE: &str = "crates/replica/src/clock.rs";
 /// Directories with code that does not run in a server.
@@ -60,6 +62,18 @@ fn check_protobuf(file: &SourceFile) -> Vec<String> {
     })
 }
 
+/// The data types of the queue's state machine stand below its commands.
+fn check_model(file: &SourceFile) -> Vec<String> {
+    let is_bottom = |folder| file.is_under(&format!("queue-server/core/src/{folder}"));
+    if !BOTTOM_MODULES.iter().any(is_bottom) {
+        return Vec::new();
+    }
+    find_tokens(file, &["crate"], "data types may use only other data types", |source, index| {
+        source.matches(index, &["crate", "::"])
+            && !BOTTOM_MODULES.iter().any(|module| source.matches(index + 2, &[module]))
+    })
+}
+
 fn check_wall_clock(file: &SourceFile) -> Vec<String> {
     let is_client = CLIENT_DIRECTORIES.iter().any(|directory| file.is_under(directory));
     if is_client || file.is_test() || file.path == CLOCK_FILE {
@@ -86,7 +100,7 @@ fn check_build_path(file: &SourceFile) -> Vec<String> {
 
 #[test]
 fn files_use_only_what_their_layer_allows() {
-    let rules = [check_engines, check_protobuf, check_wall_clock, check_build_path];
+    let rules = [check_engines, check_protobuf, check_model, check_wall_clock, check_build_path];
     let files = files();
     let violations = files.iter().flat_map(|file| rules.iter().flat_map(move |rule| rule(file)));
     assert_no_violations(&violations.collect::<Vec<_>>());
@@ -146,6 +160,18 @@ fn detects_protobuf_outside_the_api_modules() {
 }
 
 #[test]
+fn detects_a_data_type_that_uses_a_command() {
+    let text = "use crate::model::ids::QueueId;\npub(crate) use crate::commands::Command;";
+    assert_lines(
+        check_model,
+        &[
+            ("queue-server/core/src/model/a.rs", text, &[2]),
+            ("queue-server/core/src/a.rs", text, &[]),
+        ],
+    );
+}
+
+#[test]
 fn detects_the_wall_clock_in_a_server() {
     let source_text =
         "use std::time::Instant;\nfn a(b: SystemTime) {\n    UNIX_EPOCH.elapsed();\n}";
@@ -155,7 +181,7 @@ fn detects_the_wall_clock_in_a_server() {
             (CLOCK_FILE, source_text, &[]),
             ("cluster/cli/src/demo.rs", source_text, &[]),
             ("tests/src/local.rs", source_text, &[]),
-            ("crates/replica/src/group/proposer.rs", source_text, &[2, 3]),
+            ("crates/replica/src/shard/proposer.rs", source_text, &[2, 3]),
             ("queue-server/src/api/sqs/sns.rs", "fn a() { format(UNIX_EPOCH + b) }", &[]),
         ],
     );

@@ -34,7 +34,7 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("tenant", MAX_DEDUP_ID_BYTES),
         row!("metadata", MAX_METADATA_KEYS, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES),
         row!("delay", MAX_DELAY_MS / 1_000, MAX_DELAY_S),
-        row!("lease", MAX_LEASE_MS / 1_000, MAX_UNSETTLED_PER_QUEUE, MAX_UNSETTLED),
+        row!("visibility timeout", MAX_LEASE_MS / 1_000, MAX_UNSETTLED_PER_QUEUE, MAX_UNSETTLED),
         row!("wait", MAX_POLLING_WAIT_S),
         row!("wait", MAX_WAIT_MS / 1_000),
         row!("messages per queue", MAX_MESSAGES_DEFAULT, MAX_MESSAGES_UPPER_BOUND),
@@ -42,7 +42,7 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("lanes", MAX_LANES, MAX_LANES / 2),
         row!("messages in the life", MAX_MESSAGES_PER_QUEUE_LIFE),
         row!("partitions", MAX_PARTITIONS),
-        row!("per group", MAX_QUEUES, MAX_TOPICS, MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC),
+        row!("per shard", MAX_QUEUES, MAX_TOPICS, MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC),
         row!("sessions", MAX_SESSIONS, SESSION_IDLE_MS / 1_000),
     ]
 }
@@ -103,7 +103,7 @@ fn detects_wrong_missing_and_unchecked_limits() {
     let page = "## Limits\n\n| item | limit |\n|---|---|\n\
                 | size of a call | 1,000 messages, 2 KiB |\n| delay | 2 hours |\n| new | 7 |\n\n\
                 | other table | 1 |\n";
-    let rows = [row!("size", 1_000, 2_048), row!("delay", 3_600), row!("lease", 60)];
+    let rows = [row!("size", 1_000, 2_048), row!("delay", 3_600), row!("visibility timeout", 60)];
     let expected = [
         "docs/promises.md: `delay` has [7200], the code [3600]",
         "docs/promises.md: `lease` has [], the code [60]",

@@ -14,7 +14,7 @@ use tercet_cli::error::Error;
 use tercet_cli::local;
 use tokio::time::{Instant, sleep};
 
-use crate::limits::FIRST_GROUP;
+use crate::limits::FIRST_SHARD;
 use crate::volume::NodeVolume;
 
 /// The free space of a nearly full disk.
@@ -45,8 +45,8 @@ pub(super) enum NodeFault {
 pub(super) struct FaultRecord {
     pub(super) fault: NodeFault,
     pub(super) node: String,
-    /// The groups that the node led.
-    pub(super) led_groups: Vec<u32>,
+    /// The shards that the node led.
+    pub(super) led_shards: Vec<u32>,
     pub(super) start_s: f64,
     /// When all nodes were running again.
     pub(super) end_s: f64,
@@ -77,7 +77,7 @@ impl NodeFault {
         length: Duration,
         start: Instant,
     ) -> Result<FaultRecord, Error> {
-        let (node, led_groups) = self.choose_node(directory, kind, turn).await?;
+        let (node, led_shards) = self.choose_node(directory, kind, turn).await?;
         let start_s = start.elapsed().as_secs_f64();
         let mut errors = Vec::new();
         errors
@@ -85,10 +85,10 @@ impl NodeFault {
         let stopped = self.may_stop_node().then_some(node.as_str());
         errors.extend(start_stopped_nodes(directory, stopped).await?);
         let end_s = start.elapsed().as_secs_f64();
-        Ok(FaultRecord { fault: self, node, led_groups, start_s, end_s, errors })
+        Ok(FaultRecord { fault: self, node, led_shards, start_s, end_s, errors })
     }
 
-    /// A leader if one can be struck, or else the first node. Returns it with the groups it leads.
+    /// A leader if one can be struck, or else the first node. Returns it with the shards it leads.
     async fn choose_node(
         self,
         directory: &ClusterDir,
@@ -99,17 +99,17 @@ impl NodeFault {
         let nodes = cluster.of(kind);
         let views = admin::fetch_statuses(nodes).await;
         let status = views.iter().find_map(|view| view.reply.as_ref().ok());
-        let groups = status.into_iter().flat_map(|status| &status.groups).map(|group| group.group);
+        let shards = status.into_iter().flat_map(|status| &status.shards).map(|shard| shard.shard);
         let mut leaders: Vec<(u32, String)> =
-            groups.filter_map(|group| Some((group, admin::leader_of(&views, group)?))).collect();
+            shards.filter_map(|shard| Some((shard, admin::leader_of(&views, shard)?))).collect();
         let spared = nodes.last().filter(|_| self.may_stop_node()).map(|entry| &entry.node);
         let targets =
-            leaders.iter().filter(|(group, node)| *group >= FIRST_GROUP && Some(node) != spared);
+            leaders.iter().filter(|(shard, node)| *shard >= FIRST_SHARD && Some(node) != spared);
         let target = targets.cycle().nth(turn).map(|(_, node)| node);
         let node =
             target.or(nodes.first().map(|entry| &entry.node)).cloned().ok_or(Error::NoApp)?;
         leaders.retain(|(_, leader)| *leader == node);
-        Ok((node, leaders.into_iter().map(|(group, _)| group).collect()))
+        Ok((node, leaders.into_iter().map(|(shard, _)| shard).collect()))
     }
 
     async fn hold(self, directory: &ClusterDir, node: &str, length: Duration) -> Result<(), Error> {

@@ -275,7 +275,7 @@ pub(super) mod tests {
         let fault = |number: u32| FaultRecord {
             fault: NodeFault::HangingDisk,
             node: "1".to_owned(),
-            led_groups: vec![1],
+            led_shards: vec![1],
             start_s: secs * f64::from(number) / 30.0,
             end_s: secs * (f64::from(number) + 1.0 / 6.0) / 30.0,
             errors: Vec::new(),

@@ -405,9 +405,9 @@ impl Soak {
                 || history.samples.iter().filter(|sample| history.touches(record, sample));
             let slowest_ms = samples().map(|sample| sample.steps[0].slowest_ms).fold(0.0, f64::max);
             let failed: u64 = samples().map(|sample| sample.failed_calls).sum();
-            let FaultRecord { fault, node, led_groups, start_s, .. } = record;
+            let FaultRecord { fault, node, led_shards, start_s, .. } = record;
             output::out(&format!(
-                "{start_s:>5.0} s  {} of node {node}, leader of {led_groups:?}: slowest {} \
+                "{start_s:>5.0} s  {} of node {node}, leader of {led_shards:?}: slowest {} \
                  {slowest_ms:.0} ms, {failed} calls failed",
                 fault.name(),
                 history.workload.steps[0],

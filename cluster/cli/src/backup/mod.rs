@@ -1,8 +1,8 @@
-//! `tercet backup`: copies all Raft groups of the queue server and the payment server (the "app")
+//! `tercet backup`: copies all shards of the queue server and the payment server (the "app")
 //! as they were at one instant.
 //!
 //! ```text
-//!  snapshot  pause the writes of all groups ─> begin a copy of each ─> resume
+//!  snapshot  pause the writes of all shards ─> begin a copy of each ─> resume
 //!  store     write files named by their checksums; link those that an older backup has
 //! ```
 //! The manifest is written last: a directory without it is not a backup.
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use tercet_admin::backup::{Backup, BackupError, Manifest, NodeKind};
 
-use self::store::{GroupCopy, OlderBackup, Store};
+use self::store::{OlderBackup, ShardCopy, Store};
 use crate::error::Error;
 use crate::interrupt::interruption;
 use crate::output::{Output, Progress, Record, note};
@@ -24,7 +24,7 @@ use crate::target::CommonOptions;
 /// Commands of `tercet backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Copy all groups into a new directory.
+    /// Copy all shards into a new directory.
     #[command(after_help = "Examples:
   tercet backup create /backup/monday --server 10.0.0.1:7101 --server 10.0.0.1:8101
   tercet backup create /backup/tuesday --since /backup/monday")]
@@ -79,14 +79,14 @@ async fn create(
     let older = since.map(|since| OlderBackup::read(since, &mut progress)).transpose()?;
     let (copies, pause) = snapshot::begin_copies(&cluster, older.as_ref(), &progress).await?;
     let store = Store::create(directory, older)?;
-    let (store, GroupCounts { queue, app }) = tokio::select! {
+    let (store, ShardCounts { queue, app }) = tokio::select! {
         written = write_backup(store, copies, progress) => written?,
         interrupted = interruption() => return Err(interrupted),
     };
     let record = Record::default()
         .with("directory", name.as_str())
-        .with_text("queue_groups", queue_groups(queue), queue_groups_text(queue))
-        .with("app_groups", app)
+        .with_text("queue_shards", queue_shards(queue), queue_shards_text(queue))
+        .with("app_shards", app)
         .with_duration("pause_ms", crate::units::millis(pause))
         .with("received_bytes", store.received_bytes)
         .with("linked_bytes", store.linked_bytes);
@@ -97,21 +97,21 @@ async fn create(
     Ok(())
 }
 
-/// The number of groups that hold queues, as the server's `--groups` counts them. `copies` is the
-/// number of groups copied from queue nodes, which includes the directory group.
-const fn queue_groups(copies: usize) -> usize {
+/// The number of shards that hold queues, as the server's `--shards` counts them. `copies` is the
+/// number of shards copied from queue nodes, which includes the directory shard.
+const fn queue_shards(copies: usize) -> usize {
     copies.saturating_sub(1)
 }
 
-fn queue_groups_text(copies: usize) -> String {
+fn queue_shards_text(copies: usize) -> String {
     if copies == 0 {
         return "0".to_owned();
     }
-    format!("{} and the directory group", queue_groups(copies))
+    format!("{} and the directory shard", queue_shards(copies))
 }
 
-/// How many groups were copied from each kind of server.
-struct GroupCounts {
+/// How many shards were copied from each kind of server.
+struct ShardCounts {
     queue: usize,
     app: usize,
 }
@@ -119,16 +119,16 @@ struct GroupCounts {
 /// Writes all copies, then the manifest.
 async fn write_backup(
     mut store: Store,
-    copies: Vec<GroupCopy>,
+    copies: Vec<ShardCopy>,
     mut progress: Progress,
-) -> Result<(Store, GroupCounts), Error> {
+) -> Result<(Store, ShardCounts), Error> {
     let mut manifest = Manifest::default();
     for copy in copies {
         let is_queue = copy.kind == NodeKind::Queue;
-        let groups = if is_queue { &mut manifest.queue } else { &mut manifest.app };
-        groups.push(store.receive(copy, &mut progress).await?);
+        let shards = if is_queue { &mut manifest.queue } else { &mut manifest.app };
+        shards.push(store.receive(copy, &mut progress).await?);
     }
-    let counts = GroupCounts { queue: manifest.queue.len(), app: manifest.app.len() };
+    let counts = ShardCounts { queue: manifest.queue.len(), app: manifest.app.len() };
     store.finish(manifest)?;
     Ok((store, counts))
 }
@@ -157,8 +157,8 @@ fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
     let queue = backup.manifest.queue.len();
     let record = Record::default()
         .with("ok", damaged == 0)
-        .with_text("queue_groups", queue_groups(queue), queue_groups_text(queue))
-        .with("app_groups", backup.manifest.app.len())
+        .with_text("queue_shards", queue_shards(queue), queue_shards_text(queue))
+        .with("app_shards", backup.manifest.app.len())
         .with("files", chunks.len())
         .with("damaged_files", damaged)
         .with_text("stored_bytes", bytes, format!("{bytes} (identical files are stored once)"));
@@ -168,9 +168,9 @@ fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
 
 fn print_restore_steps(output: Output, directory: &Path, manifest: &Manifest) {
     let directory = directory.display();
-    let (queue, app) = (queue_groups(manifest.queue.len()), manifest.app.len());
+    let (queue, app) = (queue_shards(manifest.queue.len()), manifest.app.len());
     let text = format!(
-        "Restore this backup ({queue} queue groups, {app} app groups) into a new cluster:
+        "Restore this backup ({queue} queue shards, {app} app shards) into a new cluster:
   1. Check it:             tercet backup verify {directory}
   2. Copy it to every node of the new cluster.
   3. Start every node with empty data and TERCET_RESTORE={directory} in its environment.
@@ -178,8 +178,8 @@ On this machine:           TERCET_RESTORE={directory} tercet dev up --dir NEW"
     );
     let record = Record::default()
         .with("directory", directory.to_string())
-        .with("queue_groups", queue)
-        .with("app_groups", app)
+        .with("queue_shards", queue)
+        .with("app_shards", app)
         .with("environment", format!("TERCET_RESTORE={directory}"));
     output.result(&text, &record);
 }
@@ -195,8 +195,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_group_is_not_counted_as_a_queue_group() {
-        assert_eq!(queue_groups_text(3), "2 and the directory group");
-        assert_eq!(queue_groups_text(0), "0");
+    fn the_directory_shard_is_not_counted_as_a_queue_shard() {
+        assert_eq!(queue_shards_text(3), "2 and the directory shard");
+        assert_eq!(queue_shards_text(0), "0");
     }
 }

@@ -1,12 +1,12 @@
-//! Makes a backup consistent across Raft groups: it begins a copy of every group while the writes
-//! of all groups are paused. The files are transferred later, after the pause.
+//! Makes a backup consistent across shards: it begins a copy of every shard while the writes
+//! of all shards are paused. The files are transferred later, after the pause.
 //!
 //! ```text
 //!  each leader: PauseWrites ─> index     the writes are paused
 //!  each source: Backup at that index   the first part confirms that the copy is at this index
 //!  each leader: ResumeWrites ─> index  the same index: the pause lasted until all copies began
 //! ```
-//! Messages and payments in transit between groups are then in the same state as after a power
+//! Messages and payments in transit between shards are then in the same state as after a power
 //! failure of the whole cluster, and are recovered in the same way.
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tercet_proto::credentials::Authorized;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use super::store::{GroupCopy, OlderBackup};
+use super::store::{OlderBackup, ShardCopy};
 use crate::admin::{self, NodeView};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
@@ -30,33 +30,33 @@ use crate::units::millis;
 /// Maximum size of a message in the stream of a copy.
 const MAX_PART_BYTES: usize = 8 * 1024 * 1024;
 
-/// A group to copy.
-struct GroupSource<'a> {
+/// A shard to copy.
+struct ShardSource<'a> {
     kind: NodeKind,
-    group: u32,
+    shard: u32,
     leader: &'a NodeEntry,
     /// The node from which the replica is copied.
     source: &'a NodeEntry,
 }
 
-impl GroupSource<'_> {
+impl ShardSource<'_> {
     fn name(&self) -> String {
-        format!("{} group {}", self.kind, self.group)
+        format!("{} shard {}", self.kind, self.shard)
     }
 }
 
-/// Begins a copy of every group. Returns the copies and how long the writes were paused. A failed
+/// Begins a copy of every shard. Returns the copies and how long the writes were paused. A failed
 /// attempt is repeated with a longer pause.
 pub(super) async fn begin_copies(
     cluster: &ClusterFile,
     older: Option<&OlderBackup>,
     progress: &Progress,
-) -> Result<(Vec<GroupCopy>, Duration), Error> {
+) -> Result<(Vec<ShardCopy>, Duration), Error> {
     let mut max_pause = FIRST_PAUSE_TIMEOUT;
     for _ in 1..PAUSE_ATTEMPTS {
         match try_begin_copies(cluster, older, max_pause).await {
             Ok(result) => return Ok(result),
-            // A group may have got a new leader, or the pause was too short.
+            // A shard may have got a new leader, or the pause was too short.
             Err(error @ Error::Call { .. }) => progress.note(&format!("{error}; trying again")),
             Err(error) => return Err(error),
         }
@@ -70,40 +70,40 @@ async fn try_begin_copies(
     cluster: &ClusterFile,
     older: Option<&OlderBackup>,
     max_pause: Duration,
-) -> Result<(Vec<GroupCopy>, Duration), Error> {
+) -> Result<(Vec<ShardCopy>, Duration), Error> {
     let (queue, app) =
         futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
-    let mut groups = group_sources(NodeKind::Queue, cluster, &queue, older)?;
-    groups.extend(group_sources(NodeKind::App, cluster, &app, older)?);
+    let mut shards = shard_sources(NodeKind::Queue, cluster, &queue, older)?;
+    shards.extend(shard_sources(NodeKind::App, cluster, &app, older)?);
     // Connects before the pause, to keep it short. Each copy has its own connection, because the
     // copies are read one after another.
     let connect = |entry: &NodeEntry| {
         let address = entry.grpc.clone();
         async move { connection::connected(&address).await.map(BackupsClient::new) }
     };
-    let mut leaders = try_join_all(groups.iter().map(|group| connect(group.leader))).await?;
-    let sources = try_join_all(groups.iter().map(|group| connect(group.source))).await?;
-    let known_chunks = |group: &GroupSource<'_>| {
-        older.map(|older| older.known_chunks(group.kind, group.group)).unwrap_or_default()
+    let mut leaders = try_join_all(shards.iter().map(|shard| connect(shard.leader))).await?;
+    let sources = try_join_all(shards.iter().map(|shard| connect(shard.source))).await?;
+    let known_chunks = |shard: &ShardSource<'_>| {
+        older.map(|older| older.known_chunks(shard.kind, shard.shard)).unwrap_or_default()
     };
-    let known: Vec<_> = groups.iter().map(known_chunks).collect();
+    let known: Vec<_> = shards.iter().map(known_chunks).collect();
 
     let began = Instant::now();
     let timeout_ms = millis(max_pause);
     let pause_indexes =
-        join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
+        join_all(shards.iter().zip(&mut leaders).map(|(shard, leader)| async move {
             let reply =
-                leader.pause_writes(PauseWritesRequest { group: group.group, timeout_ms }).await;
-            reply.map(|reply| reply.into_inner().index).map_err(to_group_error(group.name()))
+                leader.pause_writes(PauseWritesRequest { shard: shard.shard, timeout_ms }).await;
+            reply.map(|reply| reply.into_inner().index).map_err(to_shard_error(shard.name()))
         }));
     let pause_indexes: Result<Vec<u64>, Error> = pause_indexes.await.into_iter().collect();
     let copies = match &pause_indexes {
         Ok(pause_indexes) => {
-            let copies = groups.iter().zip(sources).zip(pause_indexes.iter().zip(known));
-            let copies = copies.map(|((group, source), (index, known))| {
+            let copies = shards.iter().zip(sources).zip(pause_indexes.iter().zip(known));
+            let copies = copies.map(|((shard, source), (index, known))| {
                 let (index, hash_only) = (*index, false);
-                let request = BackupRequest { group: group.group, index, known, hash_only };
-                begin_copy(group, source, request)
+                let request = BackupRequest { shard: shard.shard, index, known, hash_only };
+                begin_copy(shard, source, request)
             });
             timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(pause_expired()))
         }
@@ -111,9 +111,9 @@ async fn try_begin_copies(
     };
     // The writes are resumed also after an error.
     let resume_indexes =
-        join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
-            let reply = leader.resume_writes(ResumeWritesRequest { group: group.group }).await;
-            reply.map(|reply| reply.into_inner().index).map_err(to_group_error(group.name()))
+        join_all(shards.iter().zip(&mut leaders).map(|(shard, leader)| async move {
+            let reply = leader.resume_writes(ResumeWritesRequest { shard: shard.shard }).await;
+            reply.map(|reply| reply.into_inner().index).map_err(to_shard_error(shard.name()))
         }));
     let resume_indexes: Result<Vec<u64>, Error> = resume_indexes.await.into_iter().collect();
     let (pause, pause_indexes, copies) = (began.elapsed(), pause_indexes?, copies?);
@@ -121,66 +121,66 @@ async fn try_begin_copies(
 }
 
 fn pause_expired() -> Error {
-    Error::call("backup")("a group resumed its writes before all copies had begun")
+    Error::call("backup")("a shard resumed its writes before all copies had begun")
 }
 
-fn to_group_error(group: String) -> impl FnOnce(Status) -> Error {
+fn to_shard_error(shard: String) -> impl FnOnce(Status) -> Error {
     move |status| match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => Error::Other(status.message().to_owned()),
-        _ => Error::call::<&str>(&group)(status.message()),
+        _ => Error::call::<&str>(&shard)(status.message()),
     }
 }
 
 /// Begins a copy. Returns when it is at the requested index.
 async fn begin_copy(
-    group: &GroupSource<'_>,
+    shard: &ShardSource<'_>,
     source: BackupsClient<Authorized>,
     request: BackupRequest,
-) -> Result<GroupCopy, Error> {
+) -> Result<ShardCopy, Error> {
     let mut source = source.max_decoding_message_size(MAX_PART_BYTES);
     let index = request.index;
     let mut parts =
-        source.backup(request).await.map_err(to_group_error(group.name()))?.into_inner();
-    let first = parts.message().await.map_err(to_group_error(group.name()))?;
+        source.backup(request).await.map_err(to_shard_error(shard.name()))?.into_inner();
+    let first = parts.message().await.map_err(to_shard_error(shard.name()))?;
     if first.is_none_or(|part| part.index != index || !part.file.is_empty()) {
-        let node = &group.source.node;
+        let node = &shard.source.node;
         let reason = format!("node {node} did not begin its copy at index {index}");
-        return Err(Error::call(&group.name())(reason));
+        return Err(Error::call(&shard.name())(reason));
     }
-    Ok(GroupCopy { kind: group.kind, group: group.group, node: group.source.node.clone(), parts })
+    Ok(ShardCopy { kind: shard.kind, shard: shard.shard, node: shard.source.node.clone(), parts })
 }
 
-/// The leader and the source node of every group of one kind of server. Fails if no node responds,
-/// or if a group has no leader.
-fn group_sources<'a>(
+/// The leader and the source node of every shard of one kind of server. Fails if no node responds,
+/// or if a shard has no leader.
+fn shard_sources<'a>(
     kind: NodeKind,
     cluster: &'a ClusterFile,
     views: &[NodeView],
     older: Option<&OlderBackup>,
-) -> Result<Vec<GroupSource<'a>>, Error> {
+) -> Result<Vec<ShardSource<'a>>, Error> {
     let nodes = cluster.of(kind);
-    let groups = admin::known_groups(views);
-    if groups.is_empty() && !nodes.is_empty() {
+    let shards = admin::known_shards(views);
+    if shards.is_empty() && !nodes.is_empty() {
         let addresses: Vec<&str> = nodes.iter().map(|entry| entry.grpc.as_str()).collect();
         let reason = format!("no {kind} node responds at {}", addresses.join(", "));
         return Err(Error::Other(reason));
     }
     let entry = |name: &str| nodes.iter().find(|entry| entry.node == name);
-    let source = |group| {
-        let no_leader = || Error::call(&format!("{kind} group {group}"))("it has no leader");
-        let leader = admin::leader_of(views, group).ok_or_else(no_leader)?;
+    let source = |shard| {
+        let no_leader = || Error::call(&format!("{kind} shard {shard}"))("it has no leader");
+        let leader = admin::leader_of(views, shard).ok_or_else(no_leader)?;
         let leader = entry(&leader).ok_or_else(no_leader)?;
-        let previous_node = older.and_then(|older| older.node(kind, group));
-        let source = source_node(views, group, previous_node).and_then(entry).unwrap_or(leader);
-        Ok(GroupSource { kind, group, leader, source })
+        let previous_node = older.and_then(|older| older.node(kind, shard));
+        let source = source_node(views, shard, previous_node).and_then(entry).unwrap_or(leader);
+        Ok(ShardSource { kind, shard, leader, source })
     };
-    groups.into_iter().map(source).collect()
+    shards.into_iter().map(source).collect()
 }
 
-/// Node, group and role of every replica.
+/// Node, shard and role of every replica.
 fn replicas(views: &[NodeView]) -> impl Iterator<Item = (&str, u32, Role)> {
     admin::responding(views).flat_map(|(node, status)| {
-        status.groups.iter().map(move |group| (node, group.group, group.role()))
+        status.shards.iter().map(move |shard| (node, shard.shard, shard.role()))
     })
 }
 
@@ -188,11 +188,11 @@ fn replicas(views: &[NodeView]) -> impl Iterator<Item = (&str, u32, Role)> {
 /// are unchanged. Otherwise a follower, because a replica applies nothing while it is copied.
 fn source_node<'a>(
     views: &'a [NodeView],
-    group: u32,
+    shard: u32,
     previous_node: Option<&str>,
 ) -> Option<&'a str> {
     let find = |is_match: &dyn Fn(&str, Role) -> bool| {
-        let found = replicas(views).find(|(node, id, role)| *id == group && is_match(node, *role));
+        let found = replicas(views).find(|(node, id, role)| *id == shard && is_match(node, *role));
         found.map(|(node, _, _)| node)
     };
     let can_serve = |role| matches!(role, Role::Follower | Role::Leader);
@@ -214,7 +214,7 @@ mod tests {
             view("5", Role::Learner, 9),
         ];
         views.push(NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) });
-        for (group, previous_node, expected) in [
+        for (shard, previous_node, expected) in [
             (1, None, Some("2")),
             (1, Some("3"), Some("3")),
             (1, Some("1"), Some("1")),
@@ -223,9 +223,9 @@ mod tests {
             (2, None, None),
         ] {
             assert_eq!(
-                source_node(&views, group, previous_node),
+                source_node(&views, shard, previous_node),
                 expected,
-                "{group} {previous_node:?}"
+                "{shard} {previous_node:?}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Writes the directory of a new backup. The database files of each Raft group arrive in chunks,
+//! Writes the directory of a new backup. The database files of each shard arrive in chunks,
 //! and each chunk is stored under its SHA-256. A chunk that an older backup already has is not sent
 //! by the node, and is hard-linked from that backup instead.
 
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tercet_admin::backup::{
-    Backup, BackupFile, BackupGroup, Chunk, ChunkWriter, Manifest, NodeKind, chunk_path, from_hex,
+    Backup, BackupFile, BackupShard, Chunk, ChunkWriter, Manifest, NodeKind, chunk_path, from_hex,
     to_hex,
 };
 use tercet_proto::admin::v1::BackupPart;
@@ -41,21 +41,21 @@ impl OlderBackup {
         Ok(Self { directory: directory.to_owned(), backup, valid_chunks })
     }
 
-    fn group(&self, kind: NodeKind, group: u32) -> Option<&BackupGroup> {
+    fn shard(&self, kind: NodeKind, shard: u32) -> Option<&BackupShard> {
         let Manifest { queue, app } = &self.backup.manifest;
-        let groups = if kind == NodeKind::Queue { queue } else { app };
-        groups.iter().find(|entry| entry.group == group)
+        let shards = if kind == NodeKind::Queue { queue } else { app };
+        shards.iter().find(|entry| entry.shard == shard)
     }
 
-    /// The node from which a group was copied.
-    pub(super) fn node(&self, kind: NodeKind, group: u32) -> Option<&str> {
-        self.group(kind, group).map(|entry| entry.node.as_str())
+    /// The node from which a shard was copied.
+    pub(super) fn node(&self, kind: NodeKind, shard: u32) -> Option<&str> {
+        self.shard(kind, shard).map(|entry| entry.node.as_str())
     }
 
-    /// The checksums of the undamaged chunks of a group, which the node need not send. Chunks
+    /// The checksums of the undamaged chunks of a shard, which the node need not send. Chunks
     /// beyond `MAX_KNOWN_CHUNKS` are left out, and so are sent again.
-    pub(super) fn known_chunks(&self, kind: NodeKind, group: u32) -> Vec<Bytes> {
-        let files = self.group(kind, group).into_iter().flat_map(|entry| &entry.files);
+    pub(super) fn known_chunks(&self, kind: NodeKind, shard: u32) -> Vec<Bytes> {
+        let files = self.shard(kind, shard).into_iter().flat_map(|entry| &entry.files);
         let names: BTreeSet<&str> =
             files.flat_map(|file| &file.chunks).map(|chunk| chunk.sha256.as_str()).collect();
         let valid_chunks = names.into_iter().filter(|name| self.valid_chunks.contains(*name));
@@ -63,10 +63,10 @@ impl OlderBackup {
     }
 }
 
-/// The open backup stream of one group. Its files have not been read yet.
-pub(super) struct GroupCopy {
+/// The open backup stream of one shard. Its files have not been read yet.
+pub(super) struct ShardCopy {
     pub(super) kind: NodeKind,
-    pub(super) group: u32,
+    pub(super) shard: u32,
     /// The node from which the replica is copied.
     pub(super) node: String,
     pub(super) parts: Streaming<BackupPart>,
@@ -109,11 +109,11 @@ impl Store {
     /// Reads a copy to its end, and returns its entry in the manifest.
     pub(super) async fn receive(
         &mut self,
-        copy: GroupCopy,
+        copy: ShardCopy,
         progress: &mut Progress,
-    ) -> Result<BackupGroup, Error> {
-        let GroupCopy { kind, group, node, mut parts } = copy;
-        let name = format!("{kind} group {group}");
+    ) -> Result<BackupShard, Error> {
+        let ShardCopy { kind, shard, node, mut parts } = copy;
+        let name = format!("{kind} shard {shard}");
         let (mut files, mut writer): (Vec<BackupFile>, Option<ChunkWriter>) = (Vec::new(), None);
         let (received_before, linked_before) = (self.received_bytes, self.linked_bytes);
         loop {
@@ -134,7 +134,7 @@ impl Store {
                     "{name}: {received} bytes received, {linked} linked, at index {index} of node \
                      {node}"
                 ));
-                return Ok(BackupGroup { group, index, hash: to_hex(&part.hash), node, files });
+                return Ok(BackupShard { shard, index, hash: to_hex(&part.hash), node, files });
             }
             if starts_chunk {
                 let chunk = Chunk { sha256: to_hex(&part.chunk), bytes: part.chunk_bytes };

@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use crate::cert;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind, binary_name};
 use crate::error::Error;
-use crate::limits::{GROUPS, LOG_TAIL_BYTES, LOG_TAIL_LINES};
+use crate::limits::{LOG_TAIL_BYTES, LOG_TAIL_LINES, SHARDS};
 
 /// Environment variable with the directory of a backup, which a new node loads.
 const RESTORE_VARIABLE: &str = "TERCET_RESTORE";
@@ -121,10 +121,10 @@ fn arguments(
     if let Some(certs) = &security.certs {
         add("--tls", &certs.display().to_string());
     }
-    let groups = GROUPS.to_string();
+    let shards = SHARDS.to_string();
     match kind {
         NodeKind::Queue => {
-            add("--groups", &cluster.queue_groups.unwrap_or(GROUPS).to_string());
+            add("--shards", &cluster.queue_shards.unwrap_or(SHARDS).to_string());
             let tcp = cluster.queue.iter().filter_map(|node| node.tcp.as_deref());
             tcp.for_each(|tcp| add("--tcp-route", tcp));
             add("--push-allow", "loopback");
@@ -137,8 +137,8 @@ fn arguments(
         }
         NodeKind::App => {
             cluster.queue.iter().for_each(|node| add("--queue", &node.grpc));
-            add("--ledger-groups", &groups);
-            add("--packet-groups", &groups);
+            add("--ledger-shards", &shards);
+            add("--packet-shards", &shards);
             add("--journal-topic", "journal");
             if let Some(key) = &security.key {
                 add("--queue-key", &key.display().to_string());
@@ -187,20 +187,20 @@ mod tests {
     use crate::cluster_dir::tests::sample;
 
     #[test]
-    fn nodes_get_their_number_addresses_members_and_groups() {
+    fn nodes_get_their_number_addresses_members_and_shards() {
         let cluster = sample();
         let arguments =
             |kind, entry| arguments(&cluster, kind, entry, &Security::default()).join(" ");
         assert_eq!(
             arguments(NodeKind::Queue, &cluster.queue[0]),
             "--node 1 --grpc 127.0.0.1:100 --http 127.0.0.1:101 --tcp 127.0.0.1:102 \
-             --member 1=127.0.0.1:100 --groups 2 --tcp-route 127.0.0.1:102 \
+             --member 1=127.0.0.1:100 --shards 2 --tcp-route 127.0.0.1:102 \
              --push-allow loopback --local-key --keyless"
         );
         assert_eq!(
             arguments(NodeKind::App, &cluster.app[0]),
             "--node 1 --grpc 127.0.0.1:200 --http 127.0.0.1:201 --member 1=127.0.0.1:200 \
-             --queue 127.0.0.1:100 --ledger-groups 2 --packet-groups 2 --journal-topic journal \
+             --queue 127.0.0.1:100 --ledger-shards 2 --packet-shards 2 --journal-topic journal \
              --open-registration"
         );
     }

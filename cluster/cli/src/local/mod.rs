@@ -28,7 +28,7 @@ use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::{
-    DEFAULT_NODES, FIRST_GROUP, GROUPS, KILL_TIMEOUT, MAX_NODES, POLL_INTERVAL, READY_TIMEOUT,
+    DEFAULT_NODES, FIRST_SHARD, KILL_TIMEOUT, MAX_NODES, POLL_INTERVAL, READY_TIMEOUT, SHARDS,
 };
 
 /// gRPC, HTTP, and the TCP protocol of CMQ (Tencent's queue API).
@@ -48,9 +48,9 @@ pub struct LocalClusterOptions {
     /// Start app nodes as well: wallets and red packets.
     #[arg(long)]
     pub app: bool,
-    /// Number of groups that hold queues [default: 2].
+    /// Number of shards that hold queues [default: 2].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16))]
-    pub queue_groups: Option<u32>,
+    pub queue_shards: Option<u32>,
     /// Further arguments of the servers.
     #[command(flatten)]
     pub flags: ServerFlags,
@@ -72,9 +72,9 @@ pub struct ServerFlags {
 pub enum NodeSelector {
     /// The node of this name.
     Node(String),
-    /// The leader of the first queue group.
+    /// The leader of the first queue shard.
     Leader,
-    /// The leader of the first ledger group.
+    /// The leader of the first ledger shard.
     LedgerLeader,
 }
 
@@ -137,11 +137,11 @@ fn add_missing_nodes(
     let existing_nodes = u64::try_from(cluster.queue.len()).unwrap_or(u64::MAX);
     let is_new = existing_nodes == 0;
     let nodes = options.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { existing_nodes });
-    let groups = cluster.queue_groups.unwrap_or(GROUPS);
+    let shards = cluster.queue_shards.unwrap_or(SHARDS);
     let adds_app = options.app && cluster.app.is_empty();
     let changes = [
         (nodes != existing_nodes, "number of nodes"),
-        (options.queue_groups.is_some_and(|wanted| wanted != groups), "number of groups"),
+        (options.queue_shards.is_some_and(|wanted| wanted != shards), "number of shards"),
         (options.base_port.is_some() && !adds_app, "ports"),
     ];
     if let Some((_, what)) = changes.iter().find(|(is_changed, _)| *is_changed && !is_new) {
@@ -163,7 +163,7 @@ fn add_missing_nodes(
         tcp: (kind == NodeKind::Queue).then(&mut address),
     };
     if is_new {
-        cluster.queue_groups = options.queue_groups;
+        cluster.queue_shards = options.queue_shards;
         cluster.queue =
             (1..=nodes).map(|number| node(number.to_string(), NodeKind::Queue)).collect();
     }
@@ -207,22 +207,22 @@ pub async fn kill_node(directory: &ClusterDir, name: &str, signal: Signal) -> Re
     Ok(())
 }
 
-/// The name of the node that the selector currently matches. Fails if its group has no leader.
+/// The name of the node that the selector currently matches. Fails if its shard has no leader.
 async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String, Error> {
-    let (kind, group) = match target {
+    let (kind, shard) = match target {
         NodeSelector::Node(name) => return Ok(name.clone()),
-        NodeSelector::Leader => (NodeKind::Queue, "the first queue group"),
-        NodeSelector::LedgerLeader => (NodeKind::App, "the first ledger group"),
+        NodeSelector::Leader => (NodeKind::Queue, "the first queue shard"),
+        NodeSelector::LedgerLeader => (NodeKind::App, "the first ledger shard"),
     };
     let cluster = directory.cluster()?;
     if cluster.of(kind).is_empty() {
         return Err(Error::NoApp);
     }
     let views = admin::fetch_statuses(cluster.of(kind)).await;
-    admin::leader_of(&views, FIRST_GROUP).ok_or(Error::NoLeader { group })
+    admin::leader_of(&views, FIRST_SHARD).ok_or(Error::NoLeader { shard })
 }
 
-/// The name of the node that the selector matches. Waits until the selected group has a leader.
+/// The name of the node that the selector matches. Waits until the selected shard has a leader.
 pub async fn wait_for_leader(
     directory: &ClusterDir,
     target: &NodeSelector,
@@ -324,16 +324,16 @@ fn running_processes<'a>(
     processes.filter(|(process, _)| process.is_running())
 }
 
-/// Starts a new, empty node in a running cluster. Returns when it has opened its groups. It is not
+/// Starts a new, empty node in a running cluster. Returns when it has opened its shards. It is not
 /// a member of them yet.
 pub(crate) async fn start_new_node(
     directory: &ClusterDir,
     kind: NodeKind,
 ) -> Result<NodeEntry, Error> {
-    let (entry, groups) = {
+    let (entry, shards) = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
-        let groups = group_count(&cluster, kind);
+        let shards = shard_count(&cluster, kind);
         let prefix = if kind == NodeKind::App { "a" } else { "" };
         // The data of a former node may still exist, so its number is not used again.
         let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
@@ -351,7 +351,7 @@ pub(crate) async fn start_new_node(
         entry.pid = launch::launch(directory, &cluster, kind, &entry)?;
         cluster.set_pid(&entry.node, entry.pid);
         directory.write(&cluster)?;
-        (entry, groups)
+        (entry, shards)
     };
     // The readiness probe cannot be used here: it fails until the node is a member and has a
     // leader.
@@ -359,12 +359,12 @@ pub(crate) async fn start_new_node(
     loop {
         let views = admin::fetch_statuses(std::slice::from_ref(&entry)).await;
         let mut statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
-        if statuses.any(|status| status.groups.len() + status.remote_groups.len() >= groups) {
+        if statuses.any(|status| status.shards.len() + status.remote_shards.len() >= shards) {
             return Ok(entry);
         }
         if Instant::now() >= until {
             return Err(Error::NotReady {
-                what: format!("has not opened its groups within {} s", READY_TIMEOUT.as_secs()),
+                what: format!("has not opened its shards within {} s", READY_TIMEOUT.as_secs()),
                 tail: log_tail(&directory.log(&entry.node)),
                 node: entry.node,
             });
@@ -373,18 +373,18 @@ pub(crate) async fn start_new_node(
     }
 }
 
-/// The number of groups that a node of a kind opens.
-fn group_count(cluster: &ClusterFile, kind: NodeKind) -> usize {
-    let groups = match kind {
-        // The queue groups and the directory.
-        NodeKind::Queue => cluster.queue_groups.unwrap_or(GROUPS) + 1,
-        // The groups of the ledger and of packets.
-        NodeKind::App => 2 * GROUPS,
+/// The number of shards that a node of a kind opens.
+fn shard_count(cluster: &ClusterFile, kind: NodeKind) -> usize {
+    let shards = match kind {
+        // The queue shards and the directory.
+        NodeKind::Queue => cluster.queue_shards.unwrap_or(SHARDS) + 1,
+        // The shards of the ledger and of packets.
+        NodeKind::App => 2 * SHARDS,
     };
-    groups as usize
+    shards as usize
 }
 
-/// Stops a node that was removed from all groups, and removes it from the cluster's file. Its data
+/// Stops a node that was removed from all shards, and removes it from the cluster's file. Its data
 /// stays.
 pub(crate) async fn remove_node(directory: &ClusterDir, name: &str) -> Result<(), Error> {
     let _lock = directory.lock()?;
@@ -442,14 +442,14 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_cluster_keeps_its_nodes_groups_and_ports() {
+    fn an_existing_cluster_keeps_its_nodes_shards_and_ports() {
         let mut cluster = sample();
         add_missing_nodes(&mut cluster, &LocalClusterOptions::default())
             .expect("nothing is missing");
         assert_eq!(cluster, sample());
         for options in [
             LocalClusterOptions { nodes: Some(3), ..LocalClusterOptions::default() },
-            LocalClusterOptions { queue_groups: Some(5), ..LocalClusterOptions::default() },
+            LocalClusterOptions { queue_shards: Some(5), ..LocalClusterOptions::default() },
             LocalClusterOptions { base_port: Some(7000), ..LocalClusterOptions::default() },
         ] {
             assert!(add_missing_nodes(&mut cluster, &options).is_err(), "{options:?}");
@@ -457,11 +457,11 @@ mod tests {
     }
 
     #[test]
-    fn a_node_opens_all_groups_of_its_kind() {
-        for (queue_groups, expected) in [(None, 3), (Some(1), 2), (Some(5), 6)] {
-            let cluster = ClusterFile { queue_groups, ..ClusterFile::default() };
-            let groups = [NodeKind::Queue, NodeKind::App].map(|kind| group_count(&cluster, kind));
-            assert_eq!(groups, [expected, 4]);
+    fn a_node_opens_all_shards_of_its_kind() {
+        for (queue_shards, expected) in [(None, 3), (Some(1), 2), (Some(5), 6)] {
+            let cluster = ClusterFile { queue_shards, ..ClusterFile::default() };
+            let shards = [NodeKind::Queue, NodeKind::App].map(|kind| shard_count(&cluster, kind));
+            assert_eq!(shards, [expected, 4]);
         }
     }
 }

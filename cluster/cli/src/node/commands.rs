@@ -1,10 +1,10 @@
-//! The implementation of `tercet node` and `tercet group`. A command changes the Raft groups one
+//! The implementation of `tercet node` and `tercet shard`. A command changes the shards one
 //! after another.
 //!
-//! An app node (payment server) replicates every group of its kind. A queue node replicates the
-//! directory, which is the group that maps names to groups, and only some of the queue groups. A
-//! standby is a node that was added but holds no queue group, or for an app node, does not vote. A
-//! drained node leads no group.
+//! An app node (payment server) replicates every shard of its kind. A queue node replicates the
+//! directory, which is the shard that maps names to shards, and only some of the queue shards. A
+//! standby is a node that was added but holds no queue shard, or for an app node, does not vote. A
+//! drained node leads no shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tercet_admin::placement::Placement;
 use tercet_proto::admin::v1::{DrainRequest, Role};
 use tokio::time::{Instant, sleep};
 
-use super::members::{GroupChange, Members, client, led_by};
+use super::members::{Members, ShardChange, client, led_by};
 use super::new_node::NewNode;
 use super::placement::{
     apply_moves, join_directory, leave_directory, replacement_moves, responding_nodes,
@@ -41,21 +41,21 @@ pub(super) async fn add(
     let (cluster, entry) = new_node.start(options, new_node.kind()).await?;
     let node = entry.node.as_str();
     let text = if new_node.kind() == NodeKind::App {
-        join_all_groups(&cluster, &entry, is_standby).await?;
-        format!("node {node} {} all groups", if is_standby { "replicates" } else { "votes in" })
+        join_all_shards(&cluster, &entry, is_standby).await?;
+        format!("node {node} {} all shards", if is_standby { "replicates" } else { "votes in" })
     } else {
         let members = Members::of_node(&cluster, node)?;
         join_directory(&members, &entry, &mut Progress::default()).await?;
         if !is_standby {
             rebalance_onto(&members, node).await?;
         }
-        describe_groups(&members.statuses().await, node)
+        describe_shards(&members.statuses().await, node)
     };
     print_result(options.output, node, &text);
     Ok(true)
 }
 
-/// Spreads replicas and leaders over `node` and all nodes that hold queue groups.
+/// Spreads replicas and leaders over `node` and all nodes that hold queue shards.
 async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> {
     let views = members.statuses().await;
     let placement = placement(&views);
@@ -66,29 +66,29 @@ async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> 
     spread_leaders(members).await.map(drop)
 }
 
-/// The placement of the queue groups. Fails if no node reports it.
+/// The placement of the queue shards. Fails if no node reports it.
 fn known_placement(views: &[NodeView]) -> Result<Placement, Error> {
     let placement = placement(views);
     if placement.0.is_empty() {
-        return Err(Error::Other("no leader of a queue group responds".to_owned()));
+        return Err(Error::Other("no leader of a queue shard responds".to_owned()));
     }
     Ok(placement)
 }
 
-/// The queue groups of a node as a sentence.
-fn describe_groups(views: &[NodeView], node: &str) -> String {
+/// The queue shards of a node as a sentence.
+fn describe_shards(views: &[NodeView], node: &str) -> String {
     let placement = placement(views);
-    let groups = placement.0.iter().filter(|(_, members)| members.voters.contains(node));
-    let groups: Vec<String> = groups.map(|(group, _)| group.to_string()).collect();
-    if groups.is_empty() {
+    let shards = placement.0.iter().filter(|(_, members)| members.voters.contains(node));
+    let shards: Vec<String> = shards.map(|(shard, _)| shard.to_string()).collect();
+    if shards.is_empty() {
         format!("node {node} is a standby")
     } else {
-        format!("node {node} holds groups {}", groups.join(", "))
+        format!("node {node} holds shards {}", shards.join(", "))
     }
 }
 
-/// Adds an app node to every group.
-async fn join_all_groups(
+/// Adds an app node to every shard.
+async fn join_all_shards(
     cluster: &ClusterFile,
     entry: &NodeEntry,
     is_standby: bool,
@@ -96,17 +96,17 @@ async fn join_all_groups(
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
     let members = Members::of_node(cluster, node)?;
     let mut progress = Progress::default();
-    let groups = members.groups().await?;
-    for (index, group) in groups.iter().enumerate() {
-        members.change(*group, GroupChange::Add { node, grpc }).await?;
-        members.wait_for_catch_up(*group, node, &mut progress).await?;
+    let shards = members.shards().await?;
+    for (index, shard) in shards.iter().enumerate() {
+        members.change(*shard, ShardChange::Add { node, grpc }).await?;
+        members.wait_for_catch_up(*shard, node, &mut progress).await?;
         if !is_standby {
-            members.change(*group, GroupChange::Promote { node }).await?;
+            members.change(*shard, ShardChange::Promote { node }).await?;
         }
         progress.note(&format!(
-            "group {group}: node {node} joined ({} of {})",
+            "shard {shard}: node {node} joined ({} of {})",
             index + 1,
-            groups.len()
+            shards.len()
         ));
     }
     Ok(())
@@ -119,21 +119,21 @@ pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool,
         // Fails early if no leader responds.
         known_placement(&members.statuses().await)?;
         rebalance_onto(&members, node).await?;
-        describe_groups(&members.statuses().await, node)
+        describe_shards(&members.statuses().await, node)
     } else {
         let mut progress = Progress::default();
-        for group in members.groups().await? {
-            members.wait_for_catch_up(group, node, &mut progress).await?;
-            members.change(group, GroupChange::Promote { node }).await?;
+        for shard in members.shards().await? {
+            members.wait_for_catch_up(shard, node, &mut progress).await?;
+            members.change(shard, ShardChange::Promote { node }).await?;
         }
-        format!("node {node} votes in all groups")
+        format!("node {node} votes in all shards")
     };
     print_result(options.output, node, &text);
     Ok(true)
 }
 
 pub(super) async fn remove(options: &CommonOptions, node: &str) -> Result<bool, Error> {
-    leave_all_groups(&options.cluster.nodes().await?, node, None).await?;
+    leave_all_shards(&options.cluster.nodes().await?, node, None).await?;
     stop_local(options, node).await?;
     print_result(options.output, node, &format!("node {node} removed"));
     Ok(true)
@@ -147,9 +147,9 @@ async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     }
 }
 
-/// Removes a node from every group. The replicas of a queue node go to `successor`, or else to the
+/// Removes a node from every shard. The replicas of a queue node go to `successor`, or else to the
 /// nodes with the fewest replicas.
-async fn leave_all_groups(
+async fn leave_all_shards(
     cluster: &ClusterFile,
     node: &str,
     successor: Option<&str>,
@@ -164,10 +164,10 @@ async fn leave_all_groups(
         apply_moves(&members, &moves, &mut Progress::default()).await?;
         return leave_directory(&members, node, successor).await;
     }
-    let groups = members.groups().await?;
-    for (index, group) in groups.iter().enumerate() {
-        members.remove(*group, node).await?;
-        note(&format!("group {group}: removed node {node} ({} of {})", index + 1, groups.len()));
+    let shards = members.shards().await?;
+    for (index, shard) in shards.iter().enumerate() {
+        members.remove(*shard, node).await?;
+        note(&format!("shard {shard}: removed node {node} ({} of {})", index + 1, shards.len()));
     }
     Ok(())
 }
@@ -186,9 +186,9 @@ pub(super) async fn replace(
         join_directory(&members, &entry, &mut Progress::default()).await?;
     } else {
         let is_standby = false;
-        join_all_groups(&cluster, &entry, is_standby).await?;
+        join_all_shards(&cluster, &entry, is_standby).await?;
     }
-    leave_all_groups(&cluster, node, Some(&entry.node)).await?;
+    leave_all_shards(&cluster, node, Some(&entry.node)).await?;
     stop_local(options, node).await?;
     let text = format!("node {} ({}) replaced node {node}", entry.node, entry.grpc);
     print_result(options.output, &entry.node, &text);
@@ -197,13 +197,13 @@ pub(super) async fn replace(
 
 pub(super) async fn transfer_leader(
     options: &CommonOptions,
-    group: u32,
+    shard: u32,
     to: Option<&str>,
     is_app: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let leader = transfer_candidates(&cluster, to, is_app)?.transfer_leader(group, to).await?;
-    print_result(options.output, &leader, &format!("node {leader} leads group {group}"));
+    let leader = transfer_candidates(&cluster, to, is_app)?.transfer_leader(shard, to).await?;
+    print_result(options.output, &leader, &format!("node {leader} leads shard {shard}"));
     Ok(true)
 }
 
@@ -225,7 +225,7 @@ fn transfer_candidates<'a>(
     Ok(members)
 }
 
-/// Spreads replicas and leaders over the queue nodes that hold groups. App nodes balance their
+/// Spreads replicas and leaders over the queue nodes that hold shards. App nodes balance their
 /// leaders automatically.
 pub(super) async fn rebalance(
     options: &CommonOptions,
@@ -241,7 +241,7 @@ pub(super) async fn rebalance(
             let advice = "promote a standby with: tercet node promote NODE";
             let count = nodes.len();
             return Err(Error::Other(format!(
-                "{replicas} replicas need {replicas} nodes, but only {count} hold groups; {advice}"
+                "{replicas} replicas need {replicas} nodes, but only {count} hold shards; {advice}"
             )));
         }
         if let Some(down) = nodes.iter().find(|node| !responding.contains(*node)) {
@@ -262,9 +262,9 @@ pub(super) async fn rebalance(
 /// Spreads the leaders over the nodes. Returns the number of transfers.
 async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
     let transfers = plan::leader_transfers(&members.statuses().await);
-    for plan::LeaderTransfer { group, from, to } in &transfers {
-        members.transfer_leader(*group, Some(to)).await?;
-        note(&format!("group {group}: leader moved from node {from} to node {to}"));
+    for plan::LeaderTransfer { shard, from, to } in &transfers {
+        members.transfer_leader(*shard, Some(to)).await?;
+        note(&format!("shard {shard}: leader moved from node {from} to node {to}"));
     }
     Ok(transfers.len())
 }
@@ -300,10 +300,10 @@ pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool,
     let cluster = options.cluster.nodes().await?;
     set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
     let advice = match NodeEntry::kind_of(node) {
-        NodeKind::Queue => "; give it leaders with: tercet group rebalance",
+        NodeKind::Queue => "; give it leaders with: tercet shard rebalance",
         NodeKind::App => "",
     };
-    print_result(options.output, node, &format!("node {node} can lead groups again{advice}"));
+    print_result(options.output, node, &format!("node {node} can lead shards again{advice}"));
     Ok(true)
 }
 
@@ -312,7 +312,7 @@ async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result
     call.map(drop).map_err(|status| Error::call::<&str>("drain")(status.message()))
 }
 
-/// Moves the leadership of all groups away from a node. Returns `false` if the other nodes could
+/// Moves the leadership of all shards away from a node. Returns `false` if the other nodes could
 /// not take it over.
 pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
@@ -327,23 +327,23 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
     let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let views = members.statuses().await;
-        let groups = led_by(&views, node);
-        if groups.is_empty() {
+        let shards = led_by(&views, node);
+        if shards.is_empty() {
             print_result(options.output, node, &format!("node {node} is drained"));
             return Ok(true);
         }
         if Instant::now() > until {
-            return Err(Error::Other(format!("node {node} still leads groups {groups:?}")));
+            return Err(Error::Other(format!("node {node} still leads shards {shards:?}")));
         }
-        for group in groups {
+        for shard in shards {
             // The drained node has tried each transfer only once, so this command repeats it.
             let can_lead = |view: &&NodeView| {
                 let status = view.reply.as_ref().ok().filter(|status| !status.drained);
-                let replica = status.and_then(|status| plan::replica(status, group));
+                let replica = status.and_then(|status| plan::replica(status, shard));
                 view.node != node && replica.is_some_and(|replica| replica.role() == Role::Follower)
             };
             if let Some(view) = views.iter().find(can_lead) {
-                members.transfer_leader(group, Some(&view.node)).await?;
+                members.transfer_leader(shard, Some(&view.node)).await?;
             }
         }
         sleep(POLL_INTERVAL).await;
@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_of_an_app_group_moves_only_to_an_app_node() {
+    fn the_leader_of_an_app_shard_moves_only_to_an_app_node() {
         let nodes = |name: &str| vec![NodeEntry { node: name.to_owned(), ..NodeEntry::default() }];
         let cluster = ClusterFile { queue: nodes("3"), app: nodes("a3"), ..ClusterFile::default() };
         // The last column is whether the app nodes are chosen, or `None` for an error.

@@ -1,11 +1,11 @@
-//! Changes the members or the leader of one Raft group, by calls to its current leader.
+//! Changes the members or the leader of one shard, by calls to its current leader.
 //!
 //! A leader may fail in the middle of a change, so the change is repeated until its outcome is
 //! known. That is safe because changes are idempotent. A refused change is not repeated.
 
 use std::time::Duration;
 
-use tercet_admin::placement::GroupMembers;
+use tercet_admin::placement::ShardMembers;
 use tercet_proto::admin::v1::members_client::MembersClient;
 use tercet_proto::admin::v1::{
     AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, Role, TransferLeaderRequest,
@@ -30,9 +30,9 @@ use crate::output::Progress;
 /// that the transfer is not requested twice.
 const TRANSFER_WAIT: Duration = Duration::from_millis(250);
 
-/// A change of a group.
+/// A change of a shard.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum GroupChange<'a> {
+pub(super) enum ShardChange<'a> {
     /// Add a node that does not vote yet.
     Add { node: &'a str, grpc: &'a str },
     /// Make a node a voter.
@@ -42,7 +42,7 @@ pub(super) enum GroupChange<'a> {
 }
 
 /// All nodes of one kind of server, the queue server or the payment server. The members of its
-/// groups are among them.
+/// shards are among them.
 pub(super) struct Members<'a> {
     nodes: &'a [NodeEntry],
 }
@@ -64,13 +64,13 @@ impl<'a> Members<'a> {
         admin::fetch_statuses(self.nodes).await
     }
 
-    /// All groups. Fails if no node responds.
-    pub(super) async fn groups(&self) -> Result<Vec<u32>, Error> {
-        let groups: Vec<u32> = plan::groups(&self.statuses().await).into_keys().collect();
-        if groups.is_empty() {
+    /// All shards. Fails if no node responds.
+    pub(super) async fn shards(&self) -> Result<Vec<u32>, Error> {
+        let shards: Vec<u32> = plan::shards(&self.statuses().await).into_keys().collect();
+        if shards.is_empty() {
             return Err(Error::Other("no node responds".to_owned()));
         }
-        Ok(groups)
+        Ok(shards)
     }
 
     pub(super) fn address(&self, node: &str) -> Result<&'a str, Error> {
@@ -82,24 +82,24 @@ impl<'a> Members<'a> {
     }
 
     /// Makes a change. Fails if it is refused, or its outcome is not known in time.
-    pub(super) async fn change(&self, group: u32, change: GroupChange<'_>) -> Result<(), Error> {
+    pub(super) async fn change(&self, shard: u32, change: ShardChange<'_>) -> Result<(), Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            let reason = match admin::leader_of(&self.statuses().await, group) {
+            let reason = match admin::leader_of(&self.statuses().await, shard) {
                 None => "it has no leader".to_owned(),
-                Some(leader) => match self.try_change(&leader, group, change).await {
+                Some(leader) => match self.try_change(&leader, shard, change).await {
                     Ok(()) => return Ok(()),
                     Err(status) => match outcome_of(&status) {
                         Outcome::Refused { .. } => {
                             let reason = status.message();
-                            return Err(Error::Other(format!("group {group}: {reason}")));
+                            return Err(Error::Other(format!("shard {shard}: {reason}")));
                         }
                         Outcome::NotApplied(_) | Outcome::Unknown(_) => status.message().to_owned(),
                     },
                 },
             };
             if Instant::now() > until {
-                return Err(Error::Other(format!("group {group}: {reason}")));
+                return Err(Error::Other(format!("shard {shard}: {reason}")));
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
@@ -108,24 +108,24 @@ impl<'a> Members<'a> {
     async fn try_change(
         &self,
         leader: &str,
-        group: u32,
-        change: GroupChange<'_>,
+        shard: u32,
+        change: ShardChange<'_>,
     ) -> Result<(), Status> {
         let client = self.address(leader).and_then(client);
         let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
         let call = async {
             match change {
-                GroupChange::Add { node, grpc } => {
+                ShardChange::Add { node, grpc } => {
                     let (node, grpc) = (node.to_owned(), grpc.to_owned());
-                    let request = AddMemberRequest { group, node, grpc };
+                    let request = AddMemberRequest { shard, node, grpc };
                     client.add_member(request).await.map(drop)
                 }
-                GroupChange::Promote { node } => {
-                    let request = PromoteMemberRequest { group, node: node.to_owned() };
+                ShardChange::Promote { node } => {
+                    let request = PromoteMemberRequest { shard, node: node.to_owned() };
                     client.promote_member(request).await.map(drop)
                 }
-                GroupChange::Remove { node } => {
-                    let request = RemoveMemberRequest { group, node: node.to_owned() };
+                ShardChange::Remove { node } => {
+                    let request = RemoveMemberRequest { shard, node: node.to_owned() };
                     client.remove_member(request).await.map(drop)
                 }
             }
@@ -134,50 +134,50 @@ impl<'a> Members<'a> {
         timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| timed_out())
     }
 
-    /// The members of a group, according to its leader. Fails if it has no leader for a long time.
-    pub(super) async fn group_members(&self, group: u32) -> Result<GroupMembers, Error> {
+    /// The members of a shard, according to its leader. Fails if it has no leader for a long time.
+    pub(super) async fn shard_members(&self, shard: u32) -> Result<ShardMembers, Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            if let Some(Some(leader)) = plan::groups(&self.statuses().await).remove(&group) {
-                return Ok(GroupMembers::from_status(leader.status));
+            if let Some(Some(leader)) = plan::shards(&self.statuses().await).remove(&shard) {
+                return Ok(ShardMembers::from_status(leader.status));
             }
             if Instant::now() > until {
-                return Err(Error::Other(format!("group {group} has no leader")));
+                return Err(Error::Other(format!("shard {shard} has no leader")));
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
-    /// Removes a node from a group. If it is the leader, another node becomes leader first.
-    pub(super) async fn remove(&self, group: u32, node: &str) -> Result<(), Error> {
-        if led_by(&self.statuses().await, node).contains(&group) {
-            self.transfer_leader(group, None).await?;
+    /// Removes a node from a shard. If it is the leader, another node becomes leader first.
+    pub(super) async fn remove(&self, shard: u32, node: &str) -> Result<(), Error> {
+        if led_by(&self.statuses().await, node).contains(&shard) {
+            self.transfer_leader(shard, None).await?;
         }
-        self.change(group, GroupChange::Remove { node }).await
+        self.change(shard, ShardChange::Remove { node }).await
     }
 
-    /// Waits until a node has applied the committed entries of a group, except for a small lag.
+    /// Waits until a node has applied the committed entries of a shard, except for a small lag.
     pub(super) async fn wait_for_catch_up(
         &self,
-        group: u32,
+        shard: u32,
         node: &str,
         progress: &mut Progress,
     ) -> Result<(), Error> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             let views = self.statuses().await;
-            let groups = plan::groups(&views);
-            let leader = groups.get(&group).copied().flatten();
+            let shards = plan::shards(&views);
+            let leader = shards.get(&shard).copied().flatten();
             let committed = leader.map_or(0, |leader| leader.status.committed_index);
             let node_view = views.iter().find(|view| view.node == node);
             let replica =
-                node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, group));
+                node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, shard));
             let applied = replica.map_or(0, |replica| replica.applied_index);
             if committed > 0 && applied > 0 && applied + MAX_LAG_ENTRIES >= committed {
                 return Ok(());
             }
             let text =
-                format!("group {group}: node {node} has applied {applied} of {committed} entries");
+                format!("shard {shard}: node {node} has applied {applied} of {committed} entries");
             if Instant::now() > until {
                 return Err(Error::Other(text));
             }
@@ -186,21 +186,21 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Moves the leader of a group to `to`, or to the node with the most entries. Returns the new
+    /// Moves the leader of a shard to `to`, or to the node with the most entries. Returns the new
     /// leader.
     pub(super) async fn transfer_leader(
         &self,
-        group: u32,
+        shard: u32,
         to: Option<&str>,
     ) -> Result<String, Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
-        if let Some(reason) = plan::transfer_blocker(&self.statuses().await, group, to) {
+        if let Some(reason) = plan::transfer_blocker(&self.statuses().await, shard, to) {
             return Err(Error::Other(reason));
         }
         let mut old_leader: Option<String> = None;
-        let mut reason = format!("group {group} has no leader");
+        let mut reason = format!("shard {shard} has no leader");
         loop {
-            if let Some(leader) = admin::leader_of(&self.statuses().await, group) {
+            if let Some(leader) = admin::leader_of(&self.statuses().await, shard) {
                 let is_done = match to {
                     Some(to) => leader == to,
                     None => old_leader.as_ref().is_some_and(|old_leader| *old_leader != leader),
@@ -210,9 +210,9 @@ impl<'a> Members<'a> {
                 }
                 let to = to.unwrap_or_default().to_owned();
                 let mut client = admin::client(self.address(&leader)?)?;
-                let call = client.transfer_leader(TransferLeaderRequest { group, to });
+                let call = client.transfer_leader(TransferLeaderRequest { shard, to });
                 if let Err(status) = call.await {
-                    reason = format!("group {group}: {}", status.message());
+                    reason = format!("shard {shard}: {}", status.message());
                 }
                 old_leader = old_leader.or(Some(leader));
             }
@@ -224,12 +224,12 @@ impl<'a> Members<'a> {
     }
 }
 
-/// The groups that a node leads.
+/// The shards that a node leads.
 pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
     let node_view = views.iter().find(|view| view.node == node);
-    let groups = node_view.and_then(|view| view.reply.as_ref().ok()).into_iter();
-    let groups = groups.flat_map(|status| &status.groups);
-    groups.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.group).collect()
+    let shards = node_view.and_then(|view| view.reply.as_ref().ok()).into_iter();
+    let shards = shards.flat_map(|status| &status.shards);
+    shards.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.shard).collect()
 }
 
 /// A client for changes of members, connected when it is first used.

@@ -1,9 +1,9 @@
-//! `tercet node` and `tercet group`: commands that change the members and leaders of Raft groups.
+//! `tercet node` and `tercet shard`: commands that change the members and leaders of shards.
 //! `commands` implements them with these modules:
 //!
 //! ```text
-//!  command ──> members    one change of one group, repeated until its outcome is known
-//!         ├──> placement  replicas of queue groups move as `tercet_admin::placement` plans it
+//!  command ──> members    one change of one shard, repeated until its outcome is known
+//!         ├──> placement  replicas of queue shards move as `tercet_admin::placement` plans it
 //!         └──> plan       pure decisions: whether a node may stop, which leaders move
 //! ```
 //! Every command can be repeated after it was interrupted: finished steps are skipped.
@@ -31,25 +31,25 @@ pub(crate) enum NodeCommand {
     /// List all nodes.
     #[command(after_help = "Example: tercet node list -o wide")]
     List,
-    /// Add a node. A queue node takes its share of the queue groups; an app node joins every app
-    /// group. In a local cluster, this also starts the node.
+    /// Add a node. A queue node takes its share of the queue shards; an app node joins every app
+    /// shard. In a local cluster, this also starts the node.
     #[command(after_help = "Examples:
   tercet node add --dir /var/tmp/test
   tercet node add --server 10.0.0.1:7101 --name 4 --address 10.0.0.4:7101")]
     Add {
         #[command(flatten)]
         new: NewNode,
-        /// Add it as a standby, without votes and queue groups, until `node promote`.
+        /// Add it as a standby, without votes and queue shards, until `node promote`.
         #[arg(long)]
         standby: bool,
     },
-    /// Give a standby node its share of the queue groups, or make an app node a voter.
+    /// Give a standby node its share of the queue shards, or make an app node a voter.
     #[command(after_help = "Example: tercet node promote 4")]
     Promote {
         /// Name of the node.
         node: String,
     },
-    /// Remove a node from all groups after other nodes have copied its replicas. In a local
+    /// Remove a node from all shards after other nodes have copied its replicas. In a local
     /// cluster, this also stops the node.
     #[command(after_help = "Example: tercet node remove 2")]
     Remove {
@@ -70,26 +70,26 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Move all leaders away from a node. It leads no group until `node undrain`, even after a
+    /// Move all leaders away from a node. It leads no shard until `node undrain`, even after a
     /// restart.
     #[command(after_help = "Example: tercet node drain 2")]
     Drain {
         /// Name of the node.
         node: String,
     },
-    /// Allow a drained node to lead groups again.
+    /// Allow a drained node to lead shards again.
     #[command(after_help = "Example: tercet node undrain 2")]
     Undrain {
         /// Name of the node.
         node: String,
     },
-    /// Check whether a node can stop now: every group must keep a majority. Exits with 1 if not.
+    /// Check whether a node can stop now: every shard must keep a majority. Exits with 1 if not.
     #[command(after_help = "Example: tercet node check-stop 2 --wait 5m")]
     CheckStop {
         /// Name of the node.
         node: String,
         /// Maximum time to wait until the node can stop. The check fails at once if the node is the
-        /// only voter of a group.
+        /// only voter of a shard.
         #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
         wait: Duration,
     },
@@ -120,29 +120,29 @@ pub(crate) async fn run(options: &CommonOptions, command: NodeCommand) -> Result
     }
 }
 
-/// Commands of `tercet group`.
+/// Commands of `tercet shard`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum GroupCommand {
-    /// List all groups with their leaders and members.
-    #[command(after_help = "Example: tercet group list")]
+pub(crate) enum ShardCommand {
+    /// List all shards with their leaders and members.
+    #[command(after_help = "Example: tercet shard list")]
     List,
-    /// Move the leader of a group to another node.
-    #[command(after_help = "Example: tercet group transfer-leader 1 --to 3")]
+    /// Move the leader of a shard to another node.
+    #[command(after_help = "Example: tercet shard transfer-leader 1 --to 3")]
     TransferLeader {
-        /// Number of the group.
-        group: u32,
+        /// Number of the shard.
+        shard: u32,
         /// Name of the node [default: the one with the longest log that is not drained].
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
-        /// The group belongs to the app. Queue and app number their groups separately.
+        /// The shard belongs to the app. Queue and app number their shards separately.
         #[arg(long)]
         app: bool,
     },
-    /// Spread the replicas and leaders of the queue groups evenly over the nodes. Standby nodes get
+    /// Spread the replicas and leaders of the queue shards evenly over the nodes. Standby nodes get
     /// none.
-    #[command(after_help = "Example: tercet group rebalance --replicas 5")]
+    #[command(after_help = "Example: tercet shard rebalance --replicas 5")]
     Rebalance {
-        /// New number of replicas of each queue group, 3 or 5.
+        /// New number of replicas of each queue shard, 3 or 5.
         #[arg(long, value_name = "REPLICAS", value_parser = parse_replicas)]
         replicas: Option<usize>,
     },
@@ -150,23 +150,23 @@ pub(crate) enum GroupCommand {
 
 fn parse_replicas(text: &str) -> Result<usize, String> {
     let replicas = text.parse().ok().filter(|replicas| [3, 5].contains(replicas));
-    replicas.ok_or_else(|| "a group has 3 or 5 replicas".to_owned())
+    replicas.ok_or_else(|| "a shard has 3 or 5 replicas".to_owned())
 }
 
-/// Runs a command of `tercet group`.
-pub(crate) async fn run_group(
+/// Runs a command of `tercet shard`.
+pub(crate) async fn run_shard(
     options: &CommonOptions,
-    command: GroupCommand,
+    command: ShardCommand,
 ) -> Result<bool, Error> {
     match command {
-        GroupCommand::List => {
+        ShardCommand::List => {
             let view = ClusterView::fetch(&options.cluster.nodes().await?).await;
-            options.output.list(&view.group_records());
+            options.output.list(&view.shard_records());
             Ok(true)
         }
-        GroupCommand::TransferLeader { group, to, app } => {
-            commands::transfer_leader(options, group, to.as_deref(), app).await
+        ShardCommand::TransferLeader { shard, to, app } => {
+            commands::transfer_leader(options, shard, to.as_deref(), app).await
         }
-        GroupCommand::Rebalance { replicas } => commands::rebalance(options, replicas).await,
+        ShardCommand::Rebalance { replicas } => commands::rebalance(options, replicas).await,
     }
 }

@@ -1,32 +1,32 @@
-//! Moves replicas of the queue server's Raft groups between nodes. [`tercet_admin::placement`] plans the
+//! Moves replicas of the queue server's shards between nodes. [`tercet_admin::placement`] plans the
 //! moves, and this module carries them out.
 //!
 //! ```text
 //!  statuses ─> placement ─> moves ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
 //! ```
 //!
-//! The directory, the group that maps names to groups, is handled separately. Every queue node
-//! replicates it, but it has only as many voters as a queue group.
+//! The directory, the shard that maps names to shards, is handled separately. Every queue node
+//! replicates it, but it has only as many voters as a queue shard.
 //!
 //! Invariant: a replica is removed only after its replacement has become a voter.
 
 use std::collections::BTreeSet;
 
-use tercet_admin::placement::{GroupMembers, MembershipChange, Placement, REPLICAS, ReplicaMove};
+use tercet_admin::placement::{MembershipChange, Placement, REPLICAS, ReplicaMove, ShardMembers};
 use tokio::time::{Instant, sleep};
 
-use super::members::{GroupChange, Members};
-use crate::admin::{NodeView, known_groups, placement};
+use super::members::{Members, ShardChange};
+use crate::admin::{NodeView, known_shards, placement};
 use crate::cluster_dir::NodeEntry;
 use crate::error::Error;
 use crate::limits::{CHANGE_TIMEOUT, STATUS_POLL_INTERVAL};
 use crate::output::Progress;
 
-/// The directory's group.
+/// The directory's shard.
 const DIRECTORY: u32 = 0;
 
-/// Waits until every queue group has a leader. Returns the statuses of the nodes and the placement.
-/// Fails if a group stays without a leader for `CHANGE_TIMEOUT`.
+/// Waits until every queue shard has a leader. Returns the statuses of the nodes and the placement.
+/// Fails if a shard stays without a leader for `CHANGE_TIMEOUT`.
 pub(super) async fn wait_for_placement(
     members: &Members<'_>,
 ) -> Result<(Vec<NodeView>, Placement), Error> {
@@ -34,8 +34,8 @@ pub(super) async fn wait_for_placement(
     loop {
         let views = members.statuses().await;
         let placement = placement(&views);
-        let reason = match leaderless_group(&views, &placement) {
-            Some(group) => format!("group {group} has no leader"),
+        let reason = match leaderless_shard(&views, &placement) {
+            Some(shard) => format!("shard {shard} has no leader"),
             None if placement.0.is_empty() => "no node responds".to_owned(),
             None => return Ok((views, placement)),
         };
@@ -46,10 +46,10 @@ pub(super) async fn wait_for_placement(
     }
 }
 
-/// A queue group without a leader.
-fn leaderless_group(views: &[NodeView], placement: &Placement) -> Option<u32> {
-    let mut groups = known_groups(views).into_iter();
-    groups.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
+/// A queue shard without a leader.
+fn leaderless_shard(views: &[NodeView], placement: &Placement) -> Option<u32> {
+    let mut shards = known_shards(views).into_iter();
+    shards.find(|shard| *shard != DIRECTORY && !placement.0.contains_key(shard))
 }
 
 pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
@@ -63,22 +63,22 @@ pub(super) async fn apply_moves(
     progress: &mut Progress,
 ) -> Result<(), Error> {
     for (index, replica_move) in moves.iter().enumerate() {
-        let group = replica_move.group;
-        while let Some(change) = replica_move.next_change(&members.group_members(group).await?) {
+        let shard = replica_move.shard;
+        while let Some(change) = replica_move.next_change(&members.shard_members(shard).await?) {
             match change {
                 MembershipChange::Add(node) => {
                     let grpc = members.address(node)?;
-                    members.change(group, GroupChange::Add { node, grpc }).await?;
+                    members.change(shard, ShardChange::Add { node, grpc }).await?;
                 }
                 MembershipChange::Promote(node) => {
-                    members.wait_for_catch_up(group, node, progress).await?;
-                    members.change(group, GroupChange::Promote { node }).await?;
+                    members.wait_for_catch_up(shard, node, progress).await?;
+                    members.change(shard, ShardChange::Promote { node }).await?;
                 }
                 MembershipChange::TransferLeader => {
-                    drop(members.transfer_leader(group, None).await?);
+                    drop(members.transfer_leader(shard, None).await?);
                 }
                 MembershipChange::Remove(node) => {
-                    members.change(group, GroupChange::Remove { node }).await?;
+                    members.change(shard, ShardChange::Remove { node }).await?;
                 }
             }
         }
@@ -87,12 +87,12 @@ pub(super) async fn apply_moves(
         };
         let (added, removed) =
             (text("added", &replica_move.add), text("removed", &replica_move.remove));
-        progress.note(&format!("group {group}{added}{removed} ({} of {})", index + 1, moves.len()));
+        progress.note(&format!("shard {shard}{added}{removed} ({} of {})", index + 1, moves.len()));
     }
     Ok(())
 }
 
-/// Adds a node to the directory group as a learner. Promotes it if that group has fewer than
+/// Adds a node to the directory shard as a learner. Promotes it if that shard has fewer than
 /// `REPLICAS` voters.
 pub(super) async fn join_directory(
     members: &Members<'_>,
@@ -100,10 +100,10 @@ pub(super) async fn join_directory(
     progress: &mut Progress,
 ) -> Result<(), Error> {
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
-    members.change(DIRECTORY, GroupChange::Add { node, grpc }).await?;
+    members.change(DIRECTORY, ShardChange::Add { node, grpc }).await?;
     members.wait_for_catch_up(DIRECTORY, node, progress).await?;
-    if members.group_members(DIRECTORY).await?.voters.len() < REPLICAS {
-        members.change(DIRECTORY, GroupChange::Promote { node }).await?;
+    if members.shard_members(DIRECTORY).await?.voters.len() < REPLICAS {
+        members.change(DIRECTORY, ShardChange::Promote { node }).await?;
     }
     Ok(())
 }
@@ -115,7 +115,7 @@ pub(super) async fn leave_directory(
     node: &str,
     successor: Option<&str>,
 ) -> Result<(), Error> {
-    let directory = Placement([(DIRECTORY, members.group_members(DIRECTORY).await?)].into());
+    let directory = Placement([(DIRECTORY, members.shard_members(DIRECTORY).await?)].into());
     let candidates = match successor {
         Some(successor) => [successor.to_owned()].into(),
         None => responding_nodes(&members.statuses().await),
@@ -130,17 +130,17 @@ pub(super) fn replacement_moves(
     node: &str,
     successor: &str,
 ) -> Vec<ReplicaMove> {
-    let groups = placement.0.iter();
-    let groups_on_node = groups
+    let shards = placement.0.iter();
+    let shards_on_node = shards
         .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
-    let replica_move = |(group, members): (&u32, &GroupMembers)| {
+    let replica_move = |(shard, members): (&u32, &ShardMembers)| {
         // A learner that an interrupted move left behind needs no successor.
         let needs_voter = members.voters.contains(node) || members.voters.len() < REPLICAS;
         let add =
             (needs_voter && !members.voters.contains(successor)).then(|| successor.to_owned());
-        ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
+        ReplicaMove { shard: *shard, add, remove: Some(node.to_owned()) }
     };
-    groups_on_node.map(replica_move).collect()
+    shards_on_node.map(replica_move).collect()
 }
 
 #[cfg(test)]
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn replacing_a_learner_adds_no_fourth_voter() {
-        let members = GroupMembers {
+        let members = ShardMembers {
             leader: "1".to_owned(),
             voters: ["1", "2", "3"].map(str::to_owned).into(),
             learners: ["4".to_owned()].into(),

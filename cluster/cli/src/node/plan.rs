@@ -1,58 +1,58 @@
-//! Decides whether a node may stop or be drained, and which leaders of Raft groups should move. A
-//! drained node leads no group. The functions only read the statuses of the nodes and make no
+//! Decides whether a node may stop or be drained, and which leaders of shards should move. A
+//! drained node leads no shard. The functions only read the statuses of the nodes and make no
 //! calls.
 //!
-//! Invariant: a node may stop only if every group keeps a majority of voters that are up and have
+//! Invariant: a node may stop only if every shard keeps a majority of voters that are up and have
 //! the committed entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_proto::admin::v1::{GroupStatus, Role, StatusReply};
+use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
 use tercet_proto::limits::MAX_LAG_ENTRIES;
 
-use crate::admin::{NodeView, known_groups, responding};
+use crate::admin::{NodeView, known_shards, responding};
 
-/// The leader of a group, and its view of the group.
+/// The leader of a shard, and its view of the shard.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GroupLeader<'a> {
+pub(super) struct ShardLeader<'a> {
     node: &'a str,
-    pub(super) status: &'a GroupStatus,
+    pub(super) status: &'a ShardStatus,
 }
 
-/// A planned move of a group's leadership from one node to another.
+/// A planned move of a shard's leadership from one node to another.
 #[derive(Debug)]
 pub(super) struct LeaderTransfer {
-    pub(super) group: u32,
+    pub(super) shard: u32,
     pub(super) from: String,
     pub(super) to: String,
 }
 
-/// A node's replica of a group.
-pub(super) fn replica(status: &StatusReply, group: u32) -> Option<&GroupStatus> {
-    status.groups.iter().find(|replica| replica.group == group)
+/// A node's replica of a shard.
+pub(super) fn replica(status: &StatusReply, shard: u32) -> Option<&ShardStatus> {
+    status.shards.iter().find(|replica| replica.shard == shard)
 }
 
-/// Every known group with its leader.
-pub(super) fn groups(views: &[NodeView]) -> BTreeMap<u32, Option<GroupLeader<'_>>> {
-    let mut groups: BTreeMap<u32, Option<GroupLeader<'_>>> = BTreeMap::new();
+/// Every known shard with its leader.
+pub(super) fn shards(views: &[NodeView]) -> BTreeMap<u32, Option<ShardLeader<'_>>> {
+    let mut shards: BTreeMap<u32, Option<ShardLeader<'_>>> = BTreeMap::new();
     for (node, status) in responding(views) {
-        for replica in &status.groups {
-            let leader = groups.entry(replica.group).or_default();
+        for replica in &status.shards {
+            let leader = shards.entry(replica.shard).or_default();
             // If two nodes claim to lead, the one with the later term counts.
             let is_newer = leader.is_none_or(|leader| leader.status.term < replica.term);
             if replica.role() == Role::Leader && is_newer {
-                *leader = Some(GroupLeader { node, status: replica });
+                *leader = Some(ShardLeader { node, status: replica });
             }
         }
     }
-    groups
+    shards
 }
 
-/// The voters of a group that are up and have its committed entries.
-fn caught_up_voters<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTreeSet<&'a str> {
+/// The voters of a shard that are up and have its committed entries.
+fn caught_up_voters<'a>(views: &'a [NodeView], leader: &ShardLeader<'_>) -> BTreeSet<&'a str> {
     let voters = voters(leader.status);
     let is_caught_up = |status: &StatusReply| {
-        replica(status, leader.status.group).is_some_and(|replica| {
+        replica(status, leader.status.shard).is_some_and(|replica| {
             matches!(replica.role(), Role::Leader | Role::Follower)
                 && replica.halted.is_empty()
                 && replica.repairing.is_empty()
@@ -65,21 +65,21 @@ fn caught_up_voters<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTre
     caught_up.map(|(node, _)| node).collect()
 }
 
-fn voters(status: &GroupStatus) -> BTreeSet<&str> {
+fn voters(status: &ShardStatus) -> BTreeSet<&str> {
     let voters = status.members.iter().filter(|member| member.is_voter);
     voters.map(|member| member.node.as_str()).collect()
 }
 
 /// Reasons why a node must not stop now.
 pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
-    let groups = groups(views);
+    let shards = shards(views);
     let mut reasons = Vec::new();
-    if groups.is_empty() {
+    if shards.is_empty() {
         reasons.push("no node responds".to_owned());
     }
-    for (group, leader) in groups {
+    for (shard, leader) in shards {
         let Some(leader) = leader else {
-            reasons.push(format!("group {group} has no leader"));
+            reasons.push(format!("shard {shard} has no leader"));
             continue;
         };
         let voters = voters(leader.status);
@@ -91,49 +91,49 @@ pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
         if remaining <= voters.len() / 2 {
             let total = voters.len();
             reasons.push(format!(
-                "group {group}: only {remaining} of {total} voters would be up and caught up"
+                "shard {shard}: only {remaining} of {total} voters would be up and caught up"
             ));
         }
     }
     reasons
 }
 
-/// Whether a node is the only voter of a group. Then no wait makes it safe to stop.
+/// Whether a node is the only voter of a shard. Then no wait makes it safe to stop.
 pub(super) fn is_only_voter(views: &[NodeView], node: &str) -> bool {
-    let mut leaders = groups(views).into_values().flatten();
+    let mut leaders = shards(views).into_values().flatten();
     leaders.any(|leader| voters(leader.status) == BTreeSet::from([node]))
 }
 
-/// Reasons why a node must not be drained now: the other nodes must be able to lead its groups,
+/// Reasons why a node must not be drained now: the other nodes must be able to lead its shards,
 /// also when one of them fails.
 pub(super) fn drain_blockers(views: &[NodeView], node: &str) -> Vec<String> {
     let is_drained =
         |other: &str| responding(views).any(|(name, status)| name == other && status.drained);
     let mut reasons = Vec::new();
-    for (group, leader) in groups(views) {
+    for (shard, leader) in shards(views) {
         let Some(leader) = leader else {
-            reasons.push(format!("group {group} has no leader"));
+            reasons.push(format!("shard {shard} has no leader"));
             continue;
         };
         let candidates = caught_up_voters(views, &leader).into_iter();
         let remaining = candidates.filter(|other| *other != node && !is_drained(other)).count();
         let voters = voters(leader.status).len();
         if remaining <= voters / 2 && voters > 1 {
-            reasons.push(format!("group {group}: only {remaining} voters would be able to lead"));
+            reasons.push(format!("shard {shard}: only {remaining} voters would be able to lead"));
         }
     }
     reasons
 }
 
-/// Why the leadership of a group cannot move to `node`. If `node` is `None`, it only checks that
-/// the group exists. Returns `None` if the statuses show no obstacle.
+/// Why the leadership of a shard cannot move to `node`. If `node` is `None`, it only checks that
+/// the shard exists. Returns `None` if the statuses show no obstacle.
 pub(super) fn transfer_blocker(
     views: &[NodeView],
-    group: u32,
+    shard: u32,
     node: Option<&str>,
 ) -> Option<String> {
-    if responding(views).next().is_some() && !known_groups(views).contains(&group) {
-        return Some(format!("group {group} not found"));
+    if responding(views).next().is_some() && !known_shards(views).contains(&shard) {
+        return Some(format!("shard {shard} not found"));
     }
     let node = node?;
     let Some((_, status)) = responding(views).find(|(name, _)| *name == node) else {
@@ -142,45 +142,45 @@ pub(super) fn transfer_blocker(
     if status.drained {
         return Some(format!("node {node} is drained; undo with: tercet node undrain {node}"));
     }
-    let leader = groups(views).remove(&group).flatten()?;
+    let leader = shards(views).remove(&shard).flatten()?;
     (!voters(leader.status).contains(node))
-        .then(|| format!("node {node} is not a voter of group {group}"))
+        .then(|| format!("node {node} is not a voter of shard {shard}"))
 }
 
-/// The transfers that even out the number of groups that the nodes lead. Only voters that are
+/// The transfers that even out the number of shards that the nodes lead. Only voters that are
 /// caught up and not drained get a leadership.
 pub(super) fn leader_transfers(views: &[NodeView]) -> Vec<LeaderTransfer> {
     let drained: BTreeSet<&str> =
         responding(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect();
-    // For each group, its leader and the nodes that could lead it.
+    // For each shard, its leader and the nodes that could lead it.
     let mut leaders: BTreeMap<u32, (&str, BTreeSet<&str>)> = BTreeMap::new();
-    let mut groups_led: BTreeMap<&str, usize> =
+    let mut shards_led: BTreeMap<&str, usize> =
         responding(views).map(|(node, _)| (node, 0)).collect();
-    for (group, leader) in groups(views) {
+    for (shard, leader) in shards(views) {
         let Some(leader) = leader else { continue };
         let candidates = caught_up_voters(views, &leader).into_iter();
         let candidates = candidates.filter(|node| !drained.contains(node)).collect();
-        *groups_led.entry(leader.node).or_default() += 1;
-        leaders.insert(group, (leader.node, candidates));
+        *shards_led.entry(leader.node).or_default() += 1;
+        leaders.insert(shard, (leader.node, candidates));
     }
     let mut transfers = Vec::new();
     // Each transfer makes the counts more even, so the loop ends long before this bound.
     for _ in 0..leaders.len().saturating_mul(leaders.len()) {
-        let count = |node: &str| groups_led.get(node).copied().unwrap_or(0);
-        let improvements = leaders.iter().filter_map(|(group, (leader, candidates))| {
+        let count = |node: &str| shards_led.get(node).copied().unwrap_or(0);
+        let improvements = leaders.iter().filter_map(|(shard, (leader, candidates))| {
             let to = candidates.iter().copied().min_by_key(|node| count(node))?;
             let is_better = drained.contains(leader) || count(to) + 1 < count(leader);
-            is_better.then_some((*group, *leader, to))
+            is_better.then_some((*shard, *leader, to))
         });
         // Taking from the node with the most leaderships keeps the number of transfers low.
         let best = improvements.max_by_key(|(_, from, _)| (drained.contains(from), count(from)));
-        let Some((group, from, to)) = best else { break };
-        *groups_led.entry(from).or_default() -= 1;
-        *groups_led.entry(to).or_default() += 1;
-        if let Some((leader, _)) = leaders.get_mut(&group) {
+        let Some((shard, from, to)) = best else { break };
+        *shards_led.entry(from).or_default() -= 1;
+        *shards_led.entry(to).or_default() += 1;
+        if let Some((leader, _)) = leaders.get_mut(&shard) {
             *leader = to;
         }
-        transfers.push(LeaderTransfer { group, from: from.to_owned(), to: to.to_owned() });
+        transfers.push(LeaderTransfer { shard, from: from.to_owned(), to: to.to_owned() });
     }
     transfers
 }
@@ -191,26 +191,26 @@ mod tests {
 
     use super::*;
 
-    /// Nodes with groups 0, 1, … that are led by `leaders`; the nodes in `behind` lack entries.
+    /// Nodes with shards 0, 1, … that are led by `leaders`; the nodes in `behind` lack entries.
     fn views(nodes: &[&str], leaders: &[&str], behind: &[&str], drained: &[&str]) -> Vec<NodeView> {
         let member =
             |node: &&str| Member { node: (*node).to_owned(), is_voter: true, ..Member::default() };
         let members: Vec<Member> = nodes.iter().map(member).collect();
-        let group = |node: &str, group: usize, leader: &str| GroupStatus {
-            group: u32::try_from(group).expect("few groups"),
+        let shard = |node: &str, shard: usize, leader: &str| ShardStatus {
+            shard: u32::try_from(shard).expect("few shards"),
             role: if node == leader { Role::Leader } else { Role::Follower }.into(),
             term: 1,
             committed_index: 1000,
             applied_index: if behind.contains(&node) { 1 } else { 1000 },
             leader: leader.to_owned(),
             members: if node == leader { members.clone() } else { Vec::new() },
-            ..GroupStatus::default()
+            ..ShardStatus::default()
         };
         let view = |node: &&str| {
-            let groups = leaders.iter().enumerate();
-            let groups = groups.map(|(number, leader)| group(node, number, leader)).collect();
+            let shards = leaders.iter().enumerate();
+            let shards = shards.map(|(number, leader)| shard(node, number, leader)).collect();
             let (name, drained) = ((*node).to_owned(), drained.contains(node));
-            let status = StatusReply { node: name, groups, drained, ..StatusReply::default() };
+            let status = StatusReply { node: name, shards, drained, ..StatusReply::default() };
             NodeView { node: (*node).to_owned(), reply: Ok(status) }
         };
         nodes.iter().map(view).collect()
@@ -228,23 +228,23 @@ mod tests {
         assert!(stop_blockers(&three(), "1").is_empty());
         assert_eq!(stop_blockers(&with_node_down(three(), "3"), "2").len(), 2);
         assert!(stop_blockers(&with_node_down(three(), "3"), "3").is_empty(), "it is down already");
-        let reason = ["group 0: only 1 of 3 voters would be up and caught up"];
+        let reason = ["shard 0: only 1 of 3 voters would be up and caught up"];
         let lagging = views(&["1", "2", "3"], &["1"], &["3"], &[]);
         assert_eq!(stop_blockers(&lagging, "2"), reason);
         assert!(stop_blockers(&lagging, "3").is_empty());
         let mut damaged = three();
         if let Ok(status) = &mut damaged[2].reply {
-            status.groups[0].repairing = "a body".to_owned();
+            status.shards[0].repairing = "a body".to_owned();
         }
         assert_eq!(stop_blockers(&damaged, "2"), reason);
-        assert_eq!(stop_blockers(&with_node_down(three(), "1"), "9")[0], "group 0 has no leader");
+        assert_eq!(stop_blockers(&with_node_down(three(), "1"), "9")[0], "shard 0 has no leader");
         assert_eq!(stop_blockers(&[], "1"), ["no node responds"]);
         let five = views(&["1", "2", "3", "4", "5"], &["1"], &[], &[]);
         assert!(stop_blockers(&with_node_down(five, "5"), "4").is_empty());
     }
 
     #[test]
-    fn the_only_voter_of_a_group_never_becomes_safe_to_stop() {
+    fn the_only_voter_of_a_shard_never_becomes_safe_to_stop() {
         let one = views(&["1"], &["1", "1"], &[], &[]);
         assert!(is_only_voter(&one, "1") && !stop_blockers(&one, "1").is_empty());
         assert!(!is_only_voter(&one, "2"));
@@ -268,20 +268,20 @@ mod tests {
     #[test]
     fn a_leader_must_be_up_and_vote_and_not_be_drained() {
         let mut views = with_node_down(views(&["1", "2", "3", "4"], &["1"], &[], &["3"]), "4");
-        let check = |views: &[NodeView], group, node, reason: &str| {
-            let blocker = transfer_blocker(views, group, node).unwrap_or_default();
-            assert_eq!(blocker, reason, "{group} {node:?}");
+        let check = |views: &[NodeView], shard, node, reason: &str| {
+            let blocker = transfer_blocker(views, shard, node).unwrap_or_default();
+            assert_eq!(blocker, reason, "{shard} {node:?}");
         };
         check(&views, 0, None, "");
         check(&views, 0, Some("2"), "");
-        check(&views, 7, None, "group 7 not found");
+        check(&views, 7, None, "shard 7 not found");
         check(&views, 0, Some("3"), "node 3 is drained; undo with: tercet node undrain 3");
         check(&views, 0, Some("4"), "node 4 is not up");
         check(&views, 0, Some("9"), "node 9 is not up");
         if let Ok(leader) = &mut views[0].reply {
-            leader.groups[0].members.truncate(1);
+            leader.shards[0].members.truncate(1);
         }
-        check(&views, 0, Some("2"), "node 2 is not a voter of group 0");
+        check(&views, 0, Some("2"), "node 2 is not a voter of shard 0");
         check(&[], 0, None, "");
     }
 

@@ -42,9 +42,9 @@ pub(crate) struct AttributeOptions {
     /// Default time that a receive waits for the first message, up to 30s.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     wait: Option<u32>,
-    /// Default length of a lease, up to 12h. With 0s received messages stay visible.
+    /// How long a received message stays invisible by default, up to 12h. With 0s received messages stay visible.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    lease: Option<u32>,
+    visibility_timeout: Option<u32>,
     /// Delay of messages that have none of their own, up to 15m.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     delay: Option<u32>,
@@ -77,7 +77,7 @@ pub(crate) struct AttributeOptions {
     /// Queue for messages that failed too often. It must exist already.
     #[arg(long, value_name = "QUEUE", requires = "dead_letter_after")]
     dead_letter_queue: Option<String>,
-    /// Failures after which a message goes to the dead-letter queue. A failure is a lease that
+    /// Failures after which a message goes to the dead-letter queue. A failure is a visibility timeout that
     /// expires, or a release of the message as failed.
     #[arg(long, value_name = "FAILURES", requires = "dead_letter_queue")]
     dead_letter_after: Option<u32>,
@@ -96,7 +96,7 @@ impl From<AttributeOptions> for QueueAttributes {
         Self {
             max_messages: options.max_messages,
             poll_wait_s: options.wait,
-            lease_s: options.lease,
+            lease_s: options.visibility_timeout,
             max_message_bytes: options.max_message_bytes,
             retention_s: options.retention,
             rewind_s: options.rewind,
@@ -127,7 +127,7 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         .with("max_messages", attributes.max_messages)
         .with("max_message_bytes", attributes.max_message_bytes)
         .with_seconds("poll_wait_s", attributes.poll_wait_s)
-        .with_seconds("lease_s", attributes.lease_s)
+        .with_seconds("visibility_timeout_s", attributes.lease_s)
         .with_seconds("retention_s", attributes.retention_s)
         .with_seconds("rewind_s", attributes.rewind_s)
         .with_seconds("dedup_window_s", attributes.dedup_window_s)

@@ -207,9 +207,9 @@ pub(crate) struct ReceiveOptions {
     /// Time to wait for the first message.
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
     wait: Duration,
-    /// Length of the leases [default: that of the queue].
+    /// How long the messages stay invisible [default: that of the queue].
     #[arg(long, value_name = "DURATION", value_parser = units::duration)]
-    lease: Option<Duration>,
+    visibility_timeout: Option<Duration>,
     /// Acknowledge the messages after they are printed.
     #[arg(long)]
     ack: bool,
@@ -232,7 +232,7 @@ pub(super) async fn receive(
         let request = Receive {
             max_messages: (options.count - received).min(MAX_MESSAGES_PER_CALL),
             wait,
-            lease: options.lease,
+            lease: options.visibility_timeout,
             ..Receive::default()
         };
         let messages = client.receive(queue, request).await.map_err(Error::queue(queue))?;
@@ -248,9 +248,9 @@ pub(super) async fn receive(
         } else {
             let record = |message: &Message| {
                 let record = Record::default().with("id", message.id);
-                let record = record.with("receipt", message.receipt);
+                let record = record.with("receipt_handle", message.receipt);
                 with_message(record, message)
-                    .with_time("lease_until_ms", message.lease_until_ms)
+                    .with_time("invisible_until_ms", message.lease_until_ms)
                     .wide()
             };
             output.stream(&messages.iter().map(record).collect::<Vec<_>>(), received == 0)
@@ -316,7 +316,7 @@ enum StateOption {
     #[default]
     Visible,
     /// Received and not acknowledged yet.
-    Leased,
+    InFlight,
     /// Waiting for the end of their delay.
     Delayed,
     /// Sent in a transaction that is not committed.
@@ -329,7 +329,7 @@ impl From<StateOption> for MessageState {
     fn from(state: StateOption) -> Self {
         match state {
             StateOption::Visible => Self::Visible,
-            StateOption::Leased => Self::Leased,
+            StateOption::InFlight => Self::Leased,
             StateOption::Delayed => Self::Delayed,
             StateOption::Half => Self::Half,
             StateOption::Rewindable => Self::Rewindable,
@@ -382,7 +382,7 @@ pub(crate) struct TailOptions {
     follow: bool,
 }
 
-/// Prints the visible and leased messages that were sent since `--since`. With `--follow`, keeps
+/// Prints the visible and in-flight messages that were sent since `--since`. With `--follow`, keeps
 /// searching from the time of the newest printed message.
 pub(super) async fn tail(
     client: &Client,

@@ -1,5 +1,5 @@
 //! `tercet queue`: manages queues and their messages. It uses the same client library and the same
-//! calls as any other program. Each queue, or each of its partitions, is stored in one Raft group.
+//! calls as any other program. Each queue, or each of its partitions, is stored in one shard.
 
 mod attributes;
 mod messages;
@@ -28,7 +28,7 @@ pub(crate) enum QueueCommand {
     Create {
         /// Name of the queue.
         queue: String,
-        /// Number of partitions, each in a group of its own, for more load than one group can take.
+        /// Number of partitions, each in a shard of its own, for more load than one shard can take.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
         partitions: u32,
         #[command(flatten)]
@@ -48,7 +48,9 @@ pub(crate) enum QueueCommand {
         queue: String,
     },
     /// Change attributes of a queue. The others keep their values.
-    #[command(after_help = "Example: tercet queue update orders --lease 2m --no-trace")]
+    #[command(
+        after_help = "Example: tercet queue update orders --visibility-timeout 2m --no-trace"
+    )]
     Update {
         /// Name of the queue.
         queue: String,
@@ -68,7 +70,7 @@ pub(crate) enum QueueCommand {
   tercet queue send orders '{\"order\": 7}'
   tercet queue send orders --lines --file orders.jsonl")]
     Send(SendOptions),
-    /// Receive messages. Without --ack they return to the queue when their leases end. Exits with 1
+    /// Receive messages. Without --ack they return to the queue after the visibility timeout. Exits with 1
     /// if none was received.
     #[command(after_help = "Examples:
   tercet queue receive orders --ack
@@ -79,17 +81,17 @@ pub(crate) enum QueueCommand {
     Ack {
         /// Name of the queue.
         queue: String,
-        /// Receipts, as `receive` prints them.
-        #[arg(required = true)]
+        /// Receipt handles, as `receive` prints them.
+        #[arg(required = true, value_name = "RECEIPT_HANDLE")]
         receipts: Vec<u64>,
     },
     /// Print messages in the order they were sent, without receiving them.
     #[command(after_help = "Example: tercet queue tail orders --since -1h -f")]
     Tail(TailOptions),
     /// Print the next messages of a queue without receiving them.
-    #[command(after_help = "Example: tercet queue peek orders --state leased -n 5")]
+    #[command(after_help = "Example: tercet queue peek orders --state in-flight -n 5")]
     Peek(PeekOptions),
-    /// Delete all messages of a queue except leased ones.
+    /// Delete all messages of a queue except those in flight.
     #[command(after_help = "Example: tercet queue purge orders")]
     Purge {
         /// Name of the queue.
@@ -119,7 +121,7 @@ pub(crate) enum QueueCommand {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
         partitions: u32,
     },
-    /// Migrate a queue to another group while it is in use.
+    /// Migrate a queue to another shard while it is in use.
     #[command(subcommand, visible_alias = "move")]
     Migrate(MigrateCommand),
 }
@@ -132,9 +134,9 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             let created =
                 client.create_partitioned_queue(&queue, partitions, attributes.into()).await;
             created.map_err(Error::queue(&queue))?;
-            let groups = groups(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
-            let text = format!("queue {queue} created in {}", describe_groups(&groups));
-            output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
+            let shards = shards(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
+            let text = format!("queue {queue} created in {}", describe_shards(&shards));
+            output.result(&text, &Record::default().with("queue", queue).with("shard_ids", shards));
         }
         QueueCommand::List { search } => list(options, &client, &search).await?,
         QueueCommand::Describe { queue } => {
@@ -182,10 +184,10 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         }
         QueueCommand::Redrive(command) => transfers::redrive(&client, output, command).await?,
         QueueCommand::Scale { queue, partitions } => {
-            let groups = client.scale_queue(&queue, partitions).await;
-            let groups = groups.map_err(Error::queue(&queue))?;
-            let text = format!("queue {queue} is in {}", describe_groups(&groups));
-            output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
+            let shards = client.scale_queue(&queue, partitions).await;
+            let shards = shards.map_err(Error::queue(&queue))?;
+            let text = format!("queue {queue} is in {}", describe_shards(&shards));
+            output.result(&text, &Record::default().with("queue", queue).with("shard_ids", shards));
         }
         QueueCommand::Migrate(command) => {
             return transfers::migrate_queue(&client, output, command).await;
@@ -203,7 +205,7 @@ async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<
         let partitions = queue.partitions.max(1);
         Record::default()
             .with("queue", queue.queue)
-            .with("group", queue.group)
+            .with("shard", queue.shard)
             .with("partitions", partitions)
     });
     options.output.list(&records.collect::<Vec<_>>());
@@ -215,24 +217,24 @@ async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<usize, Er
     let results = client.ack(queue, receipts).await.map_err(Error::queue(queue))?;
     let refused: Vec<_> = results.iter().filter(|result| result.refusal != 0).collect();
     for result in &refused {
-        note(&format!("receipt {}: {}", result.receipt, result.text));
+        note(&format!("receipt handle {}: {}", result.receipt, result.text));
     }
     Ok(results.len() - refused.len())
 }
 
-/// The groups that hold the partitions of a queue.
-fn groups(queue: &GetQueueReply) -> Vec<u32> {
+/// The shards that hold the partitions of a queue.
+fn shards(queue: &GetQueueReply) -> Vec<u32> {
     if queue.partitions.is_empty() {
-        return vec![queue.group];
+        return vec![queue.shard];
     }
-    queue.partitions.iter().map(|partition| partition.group).collect()
+    queue.partitions.iter().map(|partition| partition.shard).collect()
 }
 
-fn describe_groups(groups: &[u32]) -> String {
-    let names: Vec<String> = groups.iter().map(u32::to_string).collect();
+fn describe_shards(shards: &[u32]) -> String {
+    let names: Vec<String> = shards.iter().map(u32::to_string).collect();
     match names.len() {
-        1 => format!("group {}", names.concat()),
-        count => format!("{count} partitions, in groups {}", names.join(", ")),
+        1 => format!("shard {}", names.concat()),
+        count => format!("{count} partitions, in shards {}", names.join(", ")),
     }
 }
 
@@ -245,11 +247,11 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     let counters = queue.counters.unwrap_or_default();
     let mut record = Record::default()
         .with("queue", queue.queue.as_str())
-        .with("group_ids", groups(queue))
+        .with("shard_ids", shards(queue))
         .with_time("created_ms", queue.created_ms);
     for (name, value) in [
         ("visible", counters.visible),
-        ("leased", counters.leased),
+        ("in_flight", counters.leased),
         ("delayed", counters.delayed),
         ("arriving", counters.arriving),
         ("half", counters.half),
@@ -266,10 +268,10 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     }
     record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
     let partitions = queue.partitions.iter().map(|partition| {
-        let (group, counters) = (partition.group, partition.counters.unwrap_or_default());
+        let (shard, counters) = (partition.shard, partition.counters.unwrap_or_default());
         let (visible, leased) = (counters.visible, counters.leased);
-        let json = json!({"group": group, "visible": visible, "leased": leased});
-        let text = format!("group {group}: {visible} visible, {leased} leased");
+        let json = json!({"shard": shard, "visible": visible, "in_flight": leased});
+        let text = format!("shard {shard}: {visible} visible, {leased} in flight");
         (json, text)
     });
     let (json, texts): (Vec<_>, Vec<_>) = partitions.unzip();
@@ -290,13 +292,13 @@ mod tests {
         let attributes = QueueAttributes { lease_s: Some(90), ..QueueAttributes::default() };
         let queue = GetQueueReply {
             queue: "orders".to_owned(),
-            group: 2,
+            shard: 2,
             attributes: Some(attributes),
             ..GetQueueReply::default()
         };
         let json = queue_record(&queue).json();
-        assert_eq!(json["group_ids"], json!([2]));
-        assert_eq!((&json["visible"], &json["lease_s"]), (&json!(0), &json!(90)));
-        assert_eq!(describe_groups(&[1, 2]), "2 partitions, in groups 1, 2");
+        assert_eq!(json["shard_ids"], json!([2]));
+        assert_eq!((&json["visible"], &json["visibility_timeout_s"]), (&json!(0), &json!(90)));
+        assert_eq!(describe_shards(&[1, 2]), "2 partitions, in shards 1, 2");
     }
 }

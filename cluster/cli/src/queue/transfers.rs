@@ -1,6 +1,6 @@
 //! `tercet queue redrive` and `tercet queue migrate`. A redrive moves messages out of a queue,
 //! usually from a dead-letter queue back to their source. A migration moves a whole queue to
-//! another Raft group. The cluster does both in the background, and these commands only start,
+//! another shard. The cluster does both in the background, and these commands only start,
 //! watch and cancel them.
 
 use std::time::Duration;
@@ -108,13 +108,13 @@ fn redrive_record(progress: &GetRedriveReply) -> Record {
 /// Commands of `tercet queue migrate`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
-    /// Start to migrate a queue to another group.
+    /// Start to migrate a queue to another shard.
     #[command(after_help = "Example: tercet queue migrate start orders --to 2 --wait")]
     Start {
         /// Name of the queue.
         queue: String,
-        /// Number of the group.
-        #[arg(long, value_name = "GROUP")]
+        /// Number of the shard.
+        #[arg(long, value_name = "SHARD")]
         to: u32,
         /// Wait until all messages have moved. Exits with 1 if the migration did not complete.
         #[arg(long)]
@@ -126,7 +126,7 @@ pub(crate) enum MigrateCommand {
         /// Name of the queue.
         queue: String,
     },
-    /// Cancel a migration. It is too late once the new group serves the queue.
+    /// Cancel a migration. It is too late once the new shard serves the queue.
     #[command(after_help = "Example: tercet queue migrate cancel orders")]
     Cancel {
         /// Name of the queue.
@@ -172,9 +172,9 @@ pub(super) async fn migrate_queue(
 fn migration_record(progress: &GetMigrationReply) -> Record {
     let state = match progress.phase() {
         MigrationPhase::Unspecified => "never migrated",
-        MigrationPhase::Requested => "preparing: the new group reserves room",
+        MigrationPhase::Requested => "preparing: the new shard reserves room",
         MigrationPhase::Windows => "preparing: deduplication ids are copied",
-        MigrationPhase::Leases => "switching: leases are copied, calls wait",
+        MigrationPhase::Leases => "switching: messages in flight are copied, calls wait",
         MigrationPhase::Backlog => "switched: the remaining messages are copied",
         MigrationPhase::Done => "done",
         MigrationPhase::Declined => "declined",

@@ -1,8 +1,8 @@
 //! A later release appends a field to a command and to a row.
 
 use tercet_machine::{
-    Context, DecodeError, GroupId, HaltReason, Key, Layout, LoadError, LogIndex, Machine,
-    MemoryStore, RequestId, RowSource, Rows, Tagged, TimestampMs,
+    Context, DecodeError, HaltReason, Key, Layout, LoadError, LogIndex, Machine, MemoryStore,
+    RequestId, RowSource, Rows, ShardId, Tagged, TimestampMs,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, bilrost::Message)]
@@ -52,7 +52,7 @@ where
     let mut entry = tercet_machine::EntryWriter::default();
     entry.push(RequestId::NONE, &tercet_machine::Command::Machine(command.to_bytes()));
     let mut store = MemoryStore::default();
-    let mut host = store.host::<Store<T>>(GroupId(1)).expect("the store is empty");
+    let mut host = store.host::<Store<T>>(ShardId(1)).expect("the store is empty");
     let applied = host.apply(&[(LogIndex(1), entry.finish(TimestampMs(1), 1))], &store);
     let applied = applied.expect("rows in memory can be read");
     store.commit(&applied.rows);
@@ -65,7 +65,7 @@ fn rows_and_log_entries_without_the_field_are_read() {
     let old_rows = apply::<OldSettings>(&old).expect("the old release applies its entry");
     let replayed = apply::<NewSettings>(&old).expect("the new release applies the old entry");
     assert!(old_rows.rows().eq(replayed.rows()), "both releases write the same rows");
-    let host = old_rows.host::<Store<NewSettings>>(GroupId(1)).expect("the old rows are read");
+    let host = old_rows.host::<Store<NewSettings>>(ShardId(1)).expect("the old rows are read");
     assert_eq!(host.machine().0, NewSettings { name: old.name, limit: 0 });
 }
 
@@ -77,5 +77,5 @@ fn an_old_release_applies_an_unused_field_and_halts_at_a_used_one() {
     let unknown = HaltReason::Unreadable(DecodeError::UnknownField);
     assert_eq!(apply::<OldSettings>(&used).err(), Some(unknown));
     let new_rows = apply::<NewSettings>(&used).expect("the new release applies its entry");
-    assert!(new_rows.host::<Store<OldSettings>>(GroupId(1)).is_err());
+    assert!(new_rows.host::<Store<OldSettings>>(ShardId(1)).is_err());
 }

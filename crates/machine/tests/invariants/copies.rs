@@ -1,30 +1,30 @@
-//! Tests of backups: two groups exchange records, are copied while they run, and are restored from
+//! Tests of backups: two shards exchange records, are copied while they run, and are restored from
 //! the copies.
 //!
-//! If both groups are copied at the same instant, each record arrives exactly once. Copies from two
+//! If both shards are copied at the same instant, each record arrives exactly once. Copies from two
 //! different instants lose or repeat records, even if the outbox deletes nothing in between. That
-//! is why all groups pause while a backup is taken. The test tries every pair of instants.
+//! is why all shards pause while a backup is taken. The test tries every pair of instants.
 
 use tercet_machine::{
-    Answer, DeliveryReply, GroupId, Layout as _, MemoryStore, OutboxStream, RequestId,
+    Answer, DeliveryReply, Layout as _, MemoryStore, OutboxStream, RequestId, ShardId,
     SystemCommand,
 };
 
 use crate::counter::{CounterCommand, TestHost, command};
 
-const SOURCE: GroupId = GroupId(1);
-const TARGET: GroupId = GroupId(2);
+const SOURCE: ShardId = ShardId(1);
+const TARGET: ShardId = ShardId(2);
 /// The record that the source sends after it was restored.
 const AFTER_RESTORE: u64 = 1_000_000;
 
-/// Two groups, and the last sequence number that the target has reported as applied.
-struct GroupPair {
+/// Two shards, and the last sequence number that the target has reported as applied.
+struct ShardPair {
     source: TestHost,
     target: TestHost,
     applied: u64,
 }
 
-impl GroupPair {
+impl ShardPair {
     fn post(&mut self, record: u64) {
         let post = CounterCommand::Post(TARGET.into(), record);
         self.source.apply(1, RequestId::NONE, &command(post));
@@ -56,17 +56,17 @@ impl GroupPair {
     }
 }
 
-/// Copies of both groups, and the sum of the records that were posted before.
+/// Copies of both shards, and the sum of the records that were posted before.
 struct CopiedPair {
     source: MemoryStore,
     target: MemoryStore,
     posted: u64,
 }
 
-/// Runs a script and copies both groups after each step.
+/// Runs a script and copies both shards after each step.
 /// If `acknowledges` is false, the source never deletes a record.
 fn run_and_copy(acknowledges: bool) -> Vec<CopiedPair> {
-    let mut pair = GroupPair { source: TestHost::new(), target: TestHost::new(), applied: 0 };
+    let mut pair = ShardPair { source: TestHost::new(), target: TestHost::new(), applied: 0 };
     let (mut posted, mut copies) = (0, Vec::new());
     // The letters mean post, deliver and acknowledge.
     for step in "p p d a p d p a d p a p d a".split(' ') {
@@ -97,7 +97,7 @@ fn is_exactly_once(source: &CopiedPair, target: &CopiedPair) -> bool {
         host
     };
     let (source_host, target_host) = (restore(&source.source), restore(&target.target));
-    let mut pair = GroupPair { source: source_host, target: target_host, applied: 0 };
+    let mut pair = ShardPair { source: source_host, target: target_host, applied: 0 };
     pair.post(AFTER_RESTORE);
     for _ in 0..3 {
         pair.deliver();
@@ -107,7 +107,7 @@ fn is_exactly_once(source: &CopiedPair, target: &CopiedPair) -> bool {
 }
 
 #[test]
-fn groups_copied_at_one_instant_neither_lose_nor_repeat_records() {
+fn shards_copied_at_one_instant_neither_lose_nor_repeat_records() {
     for acknowledges in [true, false] {
         for (step, copies) in run_and_copy(acknowledges).iter().enumerate() {
             assert!(is_exactly_once(copies, copies), "step {step}, acknowledges: {acknowledges}");
@@ -116,7 +116,7 @@ fn groups_copied_at_one_instant_neither_lose_nor_repeat_records() {
 }
 
 #[test]
-fn groups_copied_at_two_instants_lose_or_repeat_records() {
+fn shards_copied_at_two_instants_lose_or_repeat_records() {
     for (acknowledges, is_older_target_safe) in [(true, false), (false, true)] {
         let copies = run_and_copy(acknowledges);
         let all_exactly_once = |selects_pair: &dyn Fn(usize, usize) -> bool| {

@@ -1,15 +1,15 @@
-//! A small state machine for tests. It keeps a sum, sends numbers as records to other groups, and
+//! A small state machine for tests. It keeps a sum, sends numbers as records to other shards, and
 //! adds up the records that it receives. It rejects a record with the value 13.
 
 use bytes::Bytes;
 use tercet_machine::{
-    Answer, AppliedBatch, Command, Context, Destination, EntryWriter, FeatureLevel, GroupId, Host,
-    Key, Layout, LoadError, LogIndex, Machine, MemoryStore, Reader, RequestId, RowSource, Rows,
+    Answer, AppliedBatch, Command, Context, Destination, EntryWriter, FeatureLevel, Host, Key,
+    Layout, LoadError, LogIndex, Machine, MemoryStore, Reader, RequestId, RowSource, Rows, ShardId,
     SystemCommand, TimestampMs,
 };
 
-/// The group of the tested host.
-pub(crate) const GROUP: GroupId = GroupId(3);
+/// The shard of the tested host.
+pub(crate) const SHARD: ShardId = ShardId(3);
 /// The row with the sum of all `Add` commands.
 const SUM: &[u8] = &[0x10];
 /// The row with the sum of all received records.
@@ -19,7 +19,7 @@ const RECEIVED: &[u8] = &[0x11];
 pub(crate) enum CounterCommand {
     /// Adds to the sum and returns it.
     Add(u64),
-    /// Sends a record to another group.
+    /// Sends a record to another shard.
     Post(Destination, u64),
     /// A command of feature level 2.
     Level2,
@@ -94,7 +94,7 @@ impl Machine for Counter {
     fn deliver(
         &mut self,
         _: &Context,
-        _: GroupId,
+        _: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
@@ -124,7 +124,7 @@ impl TestHost {
     /// A host of a build with this feature level.
     pub(crate) fn supporting(level: FeatureLevel) -> Self {
         let store = MemoryStore::default();
-        let host = Host::load(GROUP, &store, level).expect("an empty store loads");
+        let host = Host::load(SHARD, &store, level).expect("an empty store loads");
         Self { store, host, index: 0 }
     }
 
@@ -156,7 +156,7 @@ impl TestHost {
 
     /// Loads the host from its rows again, as a restart does.
     pub(crate) fn reload(&mut self) {
-        self.host = self.store.host(GROUP).expect("the rows load");
+        self.host = self.store.host(SHARD).expect("the rows load");
     }
 }
 

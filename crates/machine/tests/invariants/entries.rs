@@ -1,14 +1,14 @@
-//! Log entries: golden bytes, batching, feature levels, and entries that halt the group.
+//! Log entries: golden bytes, batching, feature levels, and entries that halt the shard.
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use tercet_machine::{
-    Answer, Command, DecodeError, Destination, EntryView, EntryWriter, FeatureLevel, GroupId,
-    HaltReason, Host, Layout as _, LoadError, LogIndex, OutboxStream, RequestId, RowSource as _,
+    Answer, Command, DecodeError, Destination, EntryView, EntryWriter, FeatureLevel, HaltReason,
+    Host, Layout as _, LoadError, LogIndex, OutboxStream, RequestId, RowSource as _, ShardId,
     SystemCommand, TimestampMs,
 };
 
-use crate::counter::{Counter, CounterCommand, GROUP, TestHost, command, entry, number, reply};
+use crate::counter::{Counter, CounterCommand, SHARD, TestHost, command, entry, number, reply};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -18,7 +18,7 @@ fn hex(bytes: &[u8]) -> String {
 fn entries_have_golden_bytes() {
     let request = RequestId { session: 7, sequence: 8, owner: 9, digest: 10 };
     let deliver = SystemCommand::Deliver {
-        source: GroupId(4),
+        source: ShardId(4),
         stream: OutboxStream(0x0203),
         incarnation: 1,
         first: 9,
@@ -51,7 +51,7 @@ fn entries_have_golden_bytes() {
         (
             vec![(
                 RequestId::NONE,
-                Command::System(SystemCommand::Acknowledge { target: GroupId(5).into(), upto: 6 }),
+                Command::System(SystemCommand::Acknowledge { target: ShardId(5).into(), upto: 6 }),
             )],
             "0001".to_owned() + no_request_id + "00" + "00000008" + "0906050204050406",
         ),
@@ -68,7 +68,7 @@ fn entries_have_golden_bytes() {
 }
 
 #[test]
-fn group_halts_before_an_entry_that_does_not_decode() {
+fn shard_halts_before_an_entry_that_does_not_decode() {
     let unknown_version = Bytes::from_static(&[2, 0, 0]);
     let unknown_command = Command::Machine(Bytes::from_static(&[9]));
     let unknown = |what, tag| DecodeError::Unknown { what, tag };
@@ -80,7 +80,7 @@ fn group_halts_before_an_entry_that_does_not_decode() {
         let mut host = TestHost::new();
         let add = entry(1, &[(RequestId::NONE, command(CounterCommand::Add(4)))]);
         let result = host.apply_batch(&[add.clone(), unreadable, add]);
-        let halted = result.halted.expect("the group halts");
+        let halted = result.halted.expect("the shard halts");
         assert_eq!((halted.index, halted.reason), (LogIndex(2), HaltReason::Unreadable(error)));
         assert_eq!(result.answers.len(), 1, "only the entry before the halt is applied");
         host.reload();
@@ -98,7 +98,7 @@ fn feature_level_rises_and_is_stored() {
     let halted = result.halted.expect("an older build halts");
     assert_eq!(
         halted.reason,
-        DecodeError::Newer { what: "the group", level: 2, supported: 1 }.into()
+        DecodeError::Newer { what: "the shard", level: 2, supported: 1 }.into()
     );
     assert_eq!(host.host.feature_level(), FeatureLevel::FIRST);
 
@@ -110,7 +110,7 @@ fn feature_level_rises_and_is_stored() {
     let row = host.store.get(&[0x08]).expect("memory does not fail").expect("the level's row");
     assert_eq!(hex(&row), "00000003");
     let load = |supported| {
-        let host = Host::<Counter>::load(GROUP, &host.store, FeatureLevel(supported));
+        let host = Host::<Counter>::load(SHARD, &host.store, FeatureLevel(supported));
         host.map(|host| host.feature_level())
     };
     assert_eq!(load(3), Ok(FeatureLevel(3)), "after a restart");
@@ -121,7 +121,7 @@ fn feature_level_rises_and_is_stored() {
 }
 
 #[test]
-fn command_above_the_feature_level_of_the_build_halts_the_group() {
+fn command_above_the_feature_level_of_the_build_halts_the_shard() {
     for (supported, halts) in [(1, true), (2, false), (3, false)] {
         let mut host = TestHost::supporting(FeatureLevel(supported));
         let commands = [(RequestId::NONE, command(CounterCommand::Level2))];
@@ -169,8 +169,8 @@ fn full_entry_takes_no_further_command_but_an_empty_one_takes_any() {
 }
 
 fn destinations() -> impl Strategy<Value = Destination> {
-    (0_u32..3, 0_u16..2).prop_map(|(group, stream)| Destination {
-        group: GroupId(group),
+    (0_u32..3, 0_u16..2).prop_map(|(shard, stream)| Destination {
+        shard: ShardId(shard),
         stream: OutboxStream(stream),
     })
 }
@@ -186,7 +186,7 @@ fn commands() -> impl Strategy<Value = Command> {
             |(stream, incarnation, first, count)| {
                 let records = (0..count as u64).map(|record| number(record * 4 + 1)).collect();
                 Command::System(SystemCommand::Deliver {
-                    source: GroupId(9),
+                    source: ShardId(9),
                     stream: OutboxStream(stream),
                     incarnation,
                     first,

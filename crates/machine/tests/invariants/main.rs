@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  counter    the state machine of these tests      entries   golden bytes, batching, halting
-//!  sessions   repeated requests                     outbox    records between groups
-//!  rows       changes of a batch                    copies    groups restored from copies
+//!  sessions   repeated requests                     outbox    records between shards
+//!  rows       changes of a batch                    copies    shards restored from copies
 //!  added_fields   formats that grow
 //! ```
 #![expect(

@@ -1,17 +1,17 @@
-//! Tests of the outbox and the inbox. Records between groups arrive once and in order. The incarnation of
+//! Tests of the outbox and the inbox. Records between shards arrive once and in order. The incarnation of
 //! a source rises when it is restored from a backup, and the target then rejects records of older
 //! incarnations.
 
 use bytes::Bytes;
 use tercet_machine::{
-    Answer, DeliveryReply, Destination, GroupId, Layout as _, OutboxStream, RequestId,
+    Answer, DeliveryReply, Destination, Layout as _, OutboxStream, RequestId, ShardId,
     SystemCommand,
 };
 
 use crate::counter::{CounterCommand, TestHost, command, number};
 
-const SOURCE: GroupId = GroupId(1);
-const TARGET: GroupId = GroupId(2);
+const SOURCE: ShardId = ShardId(1);
+const TARGET: ShardId = ShardId(2);
 
 fn post(host: &mut TestHost, target: Destination, record: u64) {
     host.apply(1, RequestId::NONE, &command(CounterCommand::Post(target, record)));
@@ -160,10 +160,10 @@ fn rejected_record_delays_only_its_own_stream() {
 }
 
 #[test]
-fn streams_to_one_group_have_separate_records() {
+fn streams_to_one_shard_have_separate_records() {
     let mut host = TestHost::new();
     let [first, second] =
-        [1, 2].map(|stream| Destination { group: TARGET, stream: OutboxStream(stream) });
+        [1, 2].map(|stream| Destination { shard: TARGET, stream: OutboxStream(stream) });
     for (target, record) in [(first, 4), (second, 5), (first, 6)] {
         post(&mut host, target, record);
     }

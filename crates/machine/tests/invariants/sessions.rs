@@ -287,7 +287,7 @@ fn replies_of_one_caller_do_not_evict_sessions_of_other_callers() {
     let mut host = TestHost::new();
     let session = open(&mut host, 1);
     let first = add(&mut host, session, 1);
-    // Each session has a full window. Together they exceed the limit of the group.
+    // Each session has a full window. Together they exceed the limit of the shard.
     const ENCODED_REPLY_BYTES: usize = 44;
     let bytes = SESSION_WINDOW * (SESSION_REPLY_OVERHEAD_BYTES + ENCODED_REPLY_BYTES);
     let sessions = 10..11 + (MAX_SESSION_REPLY_BYTES / bytes) as u64;

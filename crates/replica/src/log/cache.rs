@@ -1,7 +1,7 @@
-//! A cache of the tail of a group's log, that is, of its newest entries. The apply loop and the
+//! A cache of the tail of a shard's log, that is, of its newest entries. The apply loop and the
 //! replication to followers that keep up read from it, and so need no disk.
 //!
-//! The caches of all groups share one memory budget. When the budget is exceeded, a cache evicts
+//! The caches of all shards share one memory budget. When the budget is exceeded, a cache evicts
 //! its oldest entries, except for those that are not synced yet.
 
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use crate::raft_types::Entry;
 /// The estimated memory of a cached entry besides its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The bytes that the caches of all groups of a process use together.
+/// The bytes that the caches of all shards of a process use together.
 #[derive(Debug, Default)]
 pub(crate) struct TailBudget(AtomicUsize);
 
@@ -59,7 +59,7 @@ impl TailCache {
         self.evict_over_budget();
     }
 
-    /// Drops most entries if none was added since the last call, so that busy groups can use the
+    /// Drops most entries if none was added since the last call, so that busy shards can use the
     /// memory.
     pub(super) fn release_if_idle(&mut self) {
         if !std::mem::take(&mut self.is_used) {
@@ -205,7 +205,7 @@ mod tests {
             assert_eq!(
                 used(&caches) <= slack,
                 call == 2,
-                "a group is idle from the second call on"
+                "a shard is idle from the second call on"
             );
         }
         drop(caches);

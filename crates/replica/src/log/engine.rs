@@ -1,4 +1,4 @@
-//! The interface of a log. One log stores the Raft entries of all groups of a process. It is
+//! The interface of a log. One log stores the Raft entries of all shards of a process. It is
 //! implemented with segment files, and in memory for simulations.
 //!
 //! The log handles each entry as a frame, which is the encoded entry with its checksum (see
@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::cache::TailBudget;
 use super::read_buffer::ReadBuffer;
 use crate::codec::Frame;
 use crate::raft_types::{LogId, Vote};
 
-/// A change to the log of a group.
+/// A change to the log of a shard.
 #[derive(Clone, Debug)]
 pub(crate) enum LogOp {
     /// Adds an entry. Indexes are consecutive.
@@ -33,7 +33,7 @@ pub(crate) enum LogOp {
     Committed(Option<LogId>),
 }
 
-/// A special log id for clearing the log of a group. After all entries are truncated, a purge up to
+/// A special log id for clearing the log of a shard. After all entries are truncated, a purge up to
 /// this id resets the last purged entry to none. A regular purge never uses this id.
 pub(crate) fn reset_id() -> LogId {
     LogId::new(LeaderId { term: 0, node_id: 0 }, 0)
@@ -44,9 +44,9 @@ pub(crate) fn purged_id(upto: LogId) -> Option<LogId> {
     Some(upto).filter(|upto| *upto != reset_id())
 }
 
-/// Changes of one group that share an fsync. After a crash, the log may have only a prefix.
+/// Changes of one shard that share an fsync. After a crash, the log may have only a prefix.
 pub(crate) struct LogJob {
-    pub group: GroupId,
+    pub shard: ShardId,
     pub ops: Vec<LogOp>,
     /// The writer calls this when the changes are on disk, or when the log has failed.
     pub done: Option<Box<dyn FnOnce(io::Result<()>) + Send>>,
@@ -64,9 +64,9 @@ impl LogJob {
     }
 }
 
-/// The metadata of a group's log.
+/// The metadata of a shard's log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GroupLogState {
+pub(crate) struct ShardLogState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
@@ -94,14 +94,14 @@ pub(crate) struct ScrubPosition {
 pub(crate) struct LogScrubStep {
     /// Bytes read.
     pub bytes: u64,
-    /// The group and the index of each damaged entry. The damage is gone when the group's log is
+    /// The shard and the index of each damaged entry. The damage is gone when the shard's log is
     /// purged up to the entry.
-    pub damaged: Vec<(GroupId, u64)>,
+    pub damaged: Vec<(ShardId, u64)>,
     /// Where the next step begins, or `None` if the scrub is complete.
     pub next: Option<ScrubPosition>,
 }
 
-/// The log of many groups, with one writer.
+/// The log of many shards, with one writer.
 ///
 /// Invariant: jobs become durable in the order in which they were submitted. After a failed write
 /// all later jobs fail.
@@ -111,24 +111,24 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
 
     /// The frames of entries `from..to`, at most about `max_bytes` bytes, but at least one. Some
     /// may not be synced yet. Stops before a damaged record, and fails if that is the first one.
-    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
+    fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
     /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does
     /// not have the entry.
     fn read_slice(
         &self,
-        group: GroupId,
+        shard: ShardId,
         location: &BodyLocation,
         buffer: &ReadBuffer,
     ) -> io::Result<Option<Bytes>>;
 
-    /// Reads the metadata with which the replica of a group starts. Fails if the log is damaged;
+    /// Reads the metadata with which the replica of a shard starts. Fails if the log is damaged;
     /// the replica must not start then.
-    fn start(&self, group: GroupId) -> io::Result<GroupLogState>;
+    fn start(&self, shard: ShardId) -> io::Result<ShardLogState>;
 
-    /// The index of the group's oldest entry within the last `bytes` bytes of the shared log, if
+    /// The index of the shard's oldest entry within the last `bytes` bytes of the shared log, if
     /// there is one.
-    fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64>;
+    fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64>;
 
     /// The bytes that the log takes on the volume. A log in memory takes none.
     fn bytes(&self) -> u64 {
@@ -141,7 +141,7 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
         LogScrubStep::default()
     }
 
-    /// The memory that the caches of all groups share.
+    /// The memory that the caches of all shards share.
     fn tail_budget(&self) -> Arc<TailBudget> {
         Arc::default()
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 const BUCKETS: usize = 32;
 /// A trace looks up its fsync soon after the write, so a short history is enough.
@@ -25,8 +25,8 @@ pub struct Fsync {
 #[derive(Debug)]
 struct RecentFsync {
     fsync: Fsync,
-    /// For each group, the index of the last entry that this fsync made durable.
-    last_entries: Vec<(GroupId, u64)>,
+    /// For each shard, the index of the last entry that this fsync made durable.
+    last_entries: Vec<(ShardId, u64)>,
 }
 
 /// The durations of all fsyncs since the process started.
@@ -77,14 +77,14 @@ impl FsyncHistogram {
     pub(crate) fn record_entries(
         &self,
         fsync: Fsync,
-        entries: impl Iterator<Item = (GroupId, u64)>,
+        entries: impl Iterator<Item = (ShardId, u64)>,
     ) {
         let Some(recent) = self.recent.get() else { return };
-        let mut last_entries: Vec<(GroupId, u64)> = Vec::new();
-        for (group, index) in entries {
-            match last_entries.iter_mut().find(|(other, _)| *other == group) {
+        let mut last_entries: Vec<(ShardId, u64)> = Vec::new();
+        for (shard, index) in entries {
+            match last_entries.iter_mut().find(|(other, _)| *other == shard) {
                 Some((_, last)) => *last = index,
-                None => last_entries.push((group, index)),
+                None => last_entries.push((shard, index)),
             }
         }
         let mut recent = recent.lock();
@@ -95,10 +95,10 @@ impl FsyncHistogram {
     }
 
     /// The fsync that made an entry durable on this node, if it is among the last ones.
-    pub(crate) fn find(&self, group: GroupId, index: u64) -> Option<Fsync> {
+    pub(crate) fn find(&self, shard: ShardId, index: u64) -> Option<Fsync> {
         let recent = self.recent.get()?.lock();
         let has_entry = |recent: &RecentFsync| {
-            recent.last_entries.iter().any(|(other, last)| *other == group && *last >= index)
+            recent.last_entries.iter().any(|(other, last)| *other == shard && *last >= index)
         };
         let position = recent.iter().position(has_entry)?;
         // If the list is full and its oldest fsync matches, an even older fsync that is no longer
@@ -162,22 +162,22 @@ mod tests {
             began: start + Duration::from_millis(ms),
             ended: start + Duration::from_millis(ms + 1),
         };
-        histogram.record_entries(at(0), [(GroupId(1), 9)].into_iter());
-        assert_eq!(histogram.find(GroupId(1), 1), None, "not recorded before `enable_history`");
+        histogram.record_entries(at(0), [(ShardId(1), 9)].into_iter());
+        assert_eq!(histogram.find(ShardId(1), 1), None, "not recorded before `enable_history`");
         histogram.enable_history();
-        let entries = [(GroupId(1), 3), (GroupId(1), 4), (GroupId(2), 7)];
+        let entries = [(ShardId(1), 3), (ShardId(1), 4), (ShardId(2), 7)];
         histogram.record_entries(at(10), entries.into_iter());
-        histogram.record_entries(at(20), [(GroupId(1), 5)].into_iter());
-        for (group, index, expected) in [
+        histogram.record_entries(at(20), [(ShardId(1), 5)].into_iter());
+        for (shard, index, expected) in [
             (1, 4, Some(at(10))),
             (1, 5, Some(at(20))),
             (2, 7, Some(at(10))),
             (2, 8, None),
             (3, 1, None),
         ] {
-            assert_eq!(histogram.find(GroupId(group), index), expected, "{group} {index}");
+            assert_eq!(histogram.find(ShardId(shard), index), expected, "{shard} {index}");
         }
         (0..1000).for_each(|ms| histogram.record_entries(at(ms), std::iter::empty()));
-        assert_eq!(histogram.find(GroupId(1), 5), None, "only the last fsyncs are kept");
+        assert_eq!(histogram.find(ShardId(1), 5), None, "only the last fsyncs are kept");
     }
 }

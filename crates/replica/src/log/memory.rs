@@ -1,6 +1,6 @@
 //! A simulated disk and the log on it. Writes take time, and a power failure removes unsynced ones.
 //!
-//! The disk also holds the flushed rows (the state machine's data) of each group, so that a power
+//! The disk also holds the flushed rows (the state machine's data) of each shard, so that a power
 //! failure affects the log and the rows together. Entries are stored as frames, that is, encoded
 //! and with their checksums.
 
@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::sync::{mpsc, watch};
 
-use super::engine::{BodyLocation, GroupLogState, LogEngine, LogJob, LogOp, purged_id};
+use super::engine::{BodyLocation, LogEngine, LogJob, LogOp, ShardLogState, purged_id};
 use super::read_buffer::ReadBuffer;
 use crate::codec;
 use crate::raft_types::{LogId, Vote};
 
-/// The disk's contents for one group.
+/// The disk's contents for one shard.
 #[derive(Clone, Debug, Default)]
-struct GroupImage {
+struct ShardImage {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -34,7 +34,7 @@ struct GroupImage {
     pending_rows: BTreeMap<u64, Bytes>,
 }
 
-impl GroupImage {
+impl ShardImage {
     fn write_pending_rows(&mut self) {
         let last_index = self.frames.last_key_value().map(|(index, _)| *index);
         let last_index = last_index.max(self.purged.map(|id| id.index));
@@ -47,7 +47,7 @@ impl GroupImage {
     }
 }
 
-type DiskImage = BTreeMap<GroupId, GroupImage>;
+type DiskImage = BTreeMap<ShardId, ShardImage>;
 
 /// A simulated disk. It survives the restarts of its node.
 #[derive(Debug, Default)]
@@ -56,12 +56,12 @@ pub(crate) struct MemoryDisk {
     /// An older copy of the disk.
     backup: Mutex<DiskImage>,
     /// The changes that the log's writer has begun to write, in order.
-    unsynced: Mutex<Vec<(GroupId, LogOp)>>,
+    unsynced: Mutex<Vec<(ShardId, LogOp)>>,
     /// The number of power failures so far. A log remembers this number when it is opened, and
     /// cannot write any more once the number has changed.
     power_failures: AtomicU64,
     /// Entries that are damaged when they are read.
-    damaged: Mutex<BTreeSet<(GroupId, u64)>>,
+    damaged: Mutex<BTreeSet<(ShardId, u64)>>,
     is_hanging: watch::Sender<bool>,
 }
 
@@ -90,8 +90,8 @@ impl MemoryDisk {
         let unsynced = std::mem::take(&mut *self.unsynced.lock());
         let written = unsynced.len() * written_percent.min(100) / 100;
         let mut image = self.synced.lock();
-        for (group, op) in &unsynced[..written] {
-            apply_ops(image.entry(*group).or_default(), std::slice::from_ref(op));
+        for (shard, op) in &unsynced[..written] {
+            apply_ops(image.entry(*shard).or_default(), std::slice::from_ref(op));
         }
     }
 
@@ -99,10 +99,10 @@ impl MemoryDisk {
     pub(crate) fn corrupt_entries(&self, nth: u64) {
         let image = self.synced.lock();
         let mut damaged = self.damaged.lock();
-        for (group, group_image) in image.iter() {
-            let committed = group_image.committed.map_or(0, |id| id.index);
-            let indexes = group_image.frames.range(..=committed).map(|(index, _)| *index);
-            damaged.extend(indexes.filter(|index| index % nth == 0).map(|index| (*group, index)));
+        for (shard, shard_image) in image.iter() {
+            let committed = shard_image.committed.map_or(0, |id| id.index);
+            let indexes = shard_image.frames.range(..=committed).map(|(index, _)| *index);
+            damaged.extend(indexes.filter(|index| index % nth == 0).map(|index| (*shard, index)));
         }
     }
 
@@ -114,18 +114,18 @@ impl MemoryDisk {
     /// Begins a write, which a power failure can tear until it is synced.
     fn begin_write(&self, failures_at_open: u64, jobs: &[LogJob]) {
         if self.power_failures.load(Ordering::Relaxed) == failures_at_open {
-            let ops = jobs.iter().flat_map(|job| job.ops.iter().map(|op| (job.group, op.clone())));
+            let ops = jobs.iter().flat_map(|job| job.ops.iter().map(|op| (job.shard, op.clone())));
             *self.unsynced.lock() = ops.collect();
         }
     }
 
-    /// Loses the newest `entries` synced entries of each group, like a disk that ignores fsync.
+    /// Loses the newest `entries` synced entries of each shard, like a disk that ignores fsync.
     /// Flushed rows stay.
     pub(crate) fn lose_synced_entries(&self, entries: usize) {
-        for group in self.synced.lock().values_mut() {
-            group.committed = None;
+        for shard in self.synced.lock().values_mut() {
+            shard.committed = None;
             for _ in 0..entries {
-                group.frames.pop_last();
+                shard.frames.pop_last();
             }
         }
     }
@@ -153,33 +153,33 @@ impl MemoryDisk {
         let mut image = self.synced.lock();
         self.check_power(failures_at_open)?;
         for job in jobs {
-            apply_ops(image.entry(job.group).or_default(), &job.ops);
+            apply_ops(image.entry(job.shard).or_default(), &job.ops);
         }
         self.unsynced.lock().clear();
         Ok(())
     }
 }
 
-/// The file with the rows of a group on a [`MemoryDisk`]. It must be opened again after a power
+/// The file with the rows of a shard on a [`MemoryDisk`]. It must be opened again after a power
 /// failure.
 #[derive(Debug)]
 pub(crate) struct RowsFile {
     disk: Arc<MemoryDisk>,
-    group: GroupId,
+    shard: ShardId,
     /// The disk's number of power failures when the file was opened.
     failures_at_open: u64,
 }
 
 impl RowsFile {
-    pub(crate) fn new(disk: Arc<MemoryDisk>, group: GroupId) -> Self {
+    pub(crate) fn new(disk: Arc<MemoryDisk>, shard: ShardId) -> Self {
         let failures_at_open = disk.power_failures.load(Ordering::Relaxed);
-        Self { disk, group, failures_at_open }
+        Self { disk, shard, failures_at_open }
     }
 
     /// The flushed rows, or `None` if nothing was flushed.
     pub(crate) fn read(&self) -> Option<Bytes> {
         let image = self.disk.synced.lock();
-        image.get(&self.group).map(|group| group.rows.clone()).filter(|rows| !rows.is_empty())
+        image.get(&self.shard).map(|shard| shard.rows.clone()).filter(|rows| !rows.is_empty())
     }
 
     /// Writes the rows durably as soon as the log has synced entry `after`. If `after` is `None`,
@@ -187,7 +187,7 @@ impl RowsFile {
     pub(crate) fn write(&self, rows: Bytes, after: Option<u64>) -> io::Result<()> {
         let mut image = self.disk.synced.lock();
         self.disk.check_power(self.failures_at_open)?;
-        let image = image.entry(self.group).or_default();
+        let image = image.entry(self.shard).or_default();
         match after {
             Some(after) => {
                 image.pending_rows.insert(after, rows);
@@ -215,7 +215,7 @@ impl MemoryLog {
     ) -> Self {
         // A node with a damaged log does not start, which is not what simulations test.
         disk.repair();
-        disk.synced.lock().values_mut().for_each(|group| group.pending_rows.clear());
+        disk.synced.lock().values_mut().for_each(|shard| shard.pending_rows.clear());
         let current = Arc::new(Mutex::new(disk.synced.lock().clone()));
         let (jobs, mut queue) = mpsc::unbounded_channel::<LogJob>();
         let (writer_disk, failures_at_open) =
@@ -242,7 +242,7 @@ impl MemoryLog {
 
 impl LogEngine for MemoryLog {
     fn submit(&self, job: LogJob) {
-        apply_ops(self.current.lock().entry(job.group).or_default(), &job.ops);
+        apply_ops(self.current.lock().entry(job.shard).or_default(), &job.ops);
         if let Err(refused) = self.jobs.send(job)
             && let Some(done) = refused.0.done
         {
@@ -250,16 +250,16 @@ impl LogEngine for MemoryLog {
         }
     }
 
-    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
+    fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
         let (image, damaged) = (self.current.lock(), self.disk.damaged.lock());
         let (mut frames, mut bytes) = (Vec::new(), 0);
-        let entries = image.get(&group).into_iter().flat_map(|group| group.frames.range(from..to));
+        let entries = image.get(&shard).into_iter().flat_map(|shard| shard.frames.range(from..to));
         for (index, frame) in entries {
             bytes += frame.len();
             if bytes > max_bytes && !frames.is_empty() {
                 break;
             }
-            let is_damaged = damaged.contains(&(group, *index));
+            let is_damaged = damaged.contains(&(shard, *index));
             frames.push(if is_damaged { flip_bit(frame) } else { frame.clone() });
         }
         Ok(frames)
@@ -267,12 +267,12 @@ impl LogEngine for MemoryLog {
 
     fn read_slice(
         &self,
-        group: GroupId,
+        shard: ShardId,
         location: &BodyLocation,
         _: &ReadBuffer,
     ) -> io::Result<Option<Bytes>> {
         let image = self.current.lock();
-        let frame = image.get(&group).and_then(|group| group.frames.get(&location.index));
+        let frame = image.get(&shard).and_then(|shard| shard.frames.get(&location.index));
         let Some(frame) = frame else { return Ok(None) };
         let from = codec::FRAME_HEADER_BYTES + location.offset as usize;
         let to = from + location.bytes as usize;
@@ -282,18 +282,18 @@ impl LogEngine for MemoryLog {
         Ok(Some(frame.slice(from..to)))
     }
 
-    fn start(&self, group: GroupId) -> io::Result<GroupLogState> {
+    fn start(&self, shard: ShardId) -> io::Result<ShardLogState> {
         let image = self.disk.synced.lock();
-        let Some(group) = image.get(&group) else { return Ok(GroupLogState::default()) };
-        let GroupImage { vote, committed, purged, .. } = *group;
-        let last = match group.frames.last_key_value() {
+        let Some(shard) = image.get(&shard) else { return Ok(ShardLogState::default()) };
+        let ShardImage { vote, committed, purged, .. } = *shard;
+        let last = match shard.frames.last_key_value() {
             Some((_, frame)) => Some(codec::read_entry(frame).map_err(io::Error::other)?.log_id),
             None => purged,
         };
-        Ok(GroupLogState { vote, committed, purged, last })
+        Ok(ShardLogState { vote, committed, purged, last })
     }
 
-    fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
+    fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
         let image = self.current.lock();
         let mut remaining_bytes = bytes;
         let fits = |(_, frame): &(&u64, &Bytes)| {
@@ -301,7 +301,7 @@ impl LogEngine for MemoryLog {
             remaining_bytes = rest.unwrap_or(0);
             rest.is_some()
         };
-        image.get(&group)?.frames.iter().rev().take_while(fits).last().map(|(index, _)| *index)
+        image.get(&shard)?.frames.iter().rev().take_while(fits).last().map(|(index, _)| *index)
     }
 }
 
@@ -313,7 +313,7 @@ fn flip_bit(frame: &Bytes) -> Bytes {
     bytes.freeze()
 }
 
-fn apply_ops(image: &mut GroupImage, ops: &[LogOp]) {
+fn apply_ops(image: &mut ShardImage, ops: &[LogOp]) {
     for op in ops {
         match op {
             LogOp::Append { index, frame } => {

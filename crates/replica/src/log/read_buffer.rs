@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::limits::{MAX_READ_BUFFER_GAP_BYTES, READ_BUFFER_BYTES};
 
-/// The buffer of one group.
+/// The buffer of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBuffer(Mutex<BufferedBytes>);
 
@@ -118,14 +118,14 @@ mod tests {
 
     use openraft::EntryPayload;
     use openraft::impls::leader_id_adv::LeaderId;
-    use tercet_machine::GroupId;
+    use tercet_machine::ShardId;
 
     use super::*;
     use crate::codec::Frame;
-    use crate::log::{BodyLocation, GroupLog, LogEngine, LogJob, LogOp, SegmentLog};
+    use crate::log::{BodyLocation, LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
     use crate::raft_types::{Entry, LogId, Payload};
 
-    const GROUP: GroupId = GroupId(7);
+    const SHARD: ShardId = ShardId(7);
     const BODY_BYTES: usize = 100;
 
     /// The byte at a position of the simulated disk.
@@ -194,10 +194,10 @@ mod tests {
         }
     }
 
-    /// The log of a group without a cache of its entries.
+    /// The log of a shard without a cache of its entries.
     struct TestLog {
         engine: Arc<SegmentLog>,
-        log: GroupLog,
+        log: ShardLog,
         _dir: tempfile::TempDir,
     }
 
@@ -207,15 +207,15 @@ mod tests {
             let engine = SegmentLog::open_small(&dir.path().join("log"), segment_bytes)
                 .expect("a new log opens");
             let engine = Arc::new(engine);
-            let log = GroupLog::open(GROUP, Arc::clone(&engine) as Arc<dyn LogEngine>)
-                .expect("an empty group opens");
+            let log = ShardLog::open(SHARD, Arc::clone(&engine) as Arc<dyn LogEngine>)
+                .expect("an empty shard opens");
             Self { engine, log, _dir: dir }
         }
 
         fn submit(&self, ops: Vec<LogOp>) {
             let (sender, receiver) = channel();
             let done = move |result: io::Result<()>| sender.send(result).expect("the test waits");
-            self.engine.submit(LogJob { group: GROUP, ops, done: Some(Box::new(done)) });
+            self.engine.submit(LogJob { shard: SHARD, ops, done: Some(Box::new(done)) });
             receiver.recv().expect("the writer answers").expect("written");
         }
 

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 
-use super::group_log::{GroupLog, RemoteLog};
+use super::shard_log::{RemoteLog, ShardLog};
 use crate::limits::MAX_APPEND_BYTES;
 use crate::raft_types::{Config, Entry, Vote};
 
-impl GroupLog {
-    /// Sets where damaged entries are read from. It is set again when this node rejoins the group,
+impl ShardLog {
+    /// Sets where damaged entries are read from. It is set again when this node rejoins the shard,
     /// because the members have changed.
     pub(crate) fn set_remote_log(&self, remote: Arc<dyn RemoteLog>) {
         *self.remote.lock() = Some(remote);
@@ -51,7 +51,7 @@ impl GroupLog {
     }
 }
 
-impl RaftLogReader<Config> for GroupLog {
+impl RaftLogReader<Config> for ShardLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,

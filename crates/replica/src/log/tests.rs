@@ -18,11 +18,11 @@ use openraft::storage::{RaftLogReader as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 use tercet_machine::{
-    Context, GroupId, HaltReason, Halted, Key, LoadError, LogIndex, Machine, RowSource, Rows,
+    Context, HaltReason, Halted, Key, LoadError, LogIndex, Machine, RowSource, Rows, ShardId,
 };
 
-use super::engine::{GroupLogState, LogEngine, LogJob, LogOp};
-use super::{FsyncHistogram, GroupLog, MemoryDisk, MemoryLog, RemoteLog, SegmentLog};
+use super::engine::{LogEngine, LogJob, LogOp, ShardLogState};
+use super::{FsyncHistogram, MemoryDisk, MemoryLog, RemoteLog, SegmentLog, ShardLog};
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::raft_types::{Config, Entry, LogId, Payload};
@@ -31,7 +31,7 @@ use crate::state::{
     AppliedState, Applier, ApplyLoop, MemoryRows, RocksBudget, RocksRows, RowEngine,
 };
 
-const GROUP: GroupId = GroupId(7);
+const SHARD: ShardId = ShardId(7);
 const PAYLOAD: [u8; 300] = [0x5a; 300];
 
 /// A state machine without state.
@@ -69,19 +69,19 @@ fn open(dir: &Path) -> io::Result<SegmentLog> {
     SegmentLog::open(&dir.join("log"), Arc::default())
 }
 
-fn apply_loop(rows: Arc<dyn RowEngine>, log: GroupLog) -> ApplyLoop {
-    let state = AppliedState::<EmptyMachine>::load(GROUP, rows, NodeMetadata::latest())
+fn apply_loop(rows: Arc<dyn RowEngine>, log: ShardLog) -> ApplyLoop {
+    let state = AppliedState::<EmptyMachine>::load(SHARD, rows, NodeMetadata::latest())
         .expect("empty rows load");
     ApplyLoop::new(Arc::new(state), log)
 }
 
 struct OnDisk;
 
-impl StoreBuilder<Config, GroupLog, ApplyLoop, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, GroupLog, ApplyLoop), StorageError<Config>> {
+impl StoreBuilder<Config, ShardLog, ApplyLoop, TempDir> for OnDisk {
+    async fn build(&self) -> Result<(TempDir, ShardLog, ApplyLoop), StorageError<Config>> {
         let dir = temp_dir();
-        let log = GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("a new log opens")));
-        let log = log.expect("an empty group opens");
+        let log = ShardLog::open(SHARD, Arc::new(open(dir.path()).expect("a new log opens")));
+        let log = log.expect("an empty shard opens");
         let rows =
             RocksRows::open(&dir.path().join("rows"), RocksBudget::default(), log.clone(), None);
         Ok((dir, log.clone(), apply_loop(Arc::new(rows.expect("new rows open")), log)))
@@ -90,11 +90,11 @@ impl StoreBuilder<Config, GroupLog, ApplyLoop, TempDir> for OnDisk {
 
 struct InMemory;
 
-impl StoreBuilder<Config, GroupLog, ApplyLoop> for InMemory {
-    async fn build(&self) -> Result<((), GroupLog, ApplyLoop), StorageError<Config>> {
+impl StoreBuilder<Config, ShardLog, ApplyLoop> for InMemory {
+    async fn build(&self) -> Result<((), ShardLog, ApplyLoop), StorageError<Config>> {
         let engine =
             MemoryLog::open(Arc::new(MemoryDisk::default()), || Duration::from_micros(100));
-        let log = GroupLog::open(GROUP, Arc::new(engine)).expect("an empty group opens");
+        let log = ShardLog::open(SHARD, Arc::new(engine)).expect("an empty shard opens");
         Ok(((), log.clone(), apply_loop(Arc::new(MemoryRows::default()), log)))
     }
 }
@@ -112,7 +112,7 @@ async fn memory_log_passes_the_suite_of_openraft() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_while_a_snapshot_is_installed() {
     let dir = temp_dir();
-    let log = GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("a new log opens")));
+    let log = ShardLog::open(SHARD, Arc::new(open(dir.path()).expect("a new log opens")));
     let (position, copy) = MemoryRows::default().checkpoint().expect("a checkpoint");
     let blocks_other_task = || {
         let (sender, receiver) = channel();
@@ -121,17 +121,17 @@ async fn other_tasks_run_while_a_snapshot_is_installed() {
     };
     let rows =
         FailingRows { inner: MemoryRows::default(), is_failing: Box::new(blocks_other_task) };
-    let mut apply_loop = apply_loop(Arc::new(rows), log.expect("an empty group opens"));
+    let mut apply_loop = apply_loop(Arc::new(rows), log.expect("an empty shard opens"));
     let installed =
         tokio::spawn(async move { apply_loop.install_snapshot(&position.meta(), copy).await });
     installed.await.expect("it ends").expect("the other task runs during the installation");
 }
 
 #[tokio::test]
-async fn snapshot_ends_the_halt_of_a_group() {
+async fn snapshot_ends_the_halt_of_a_shard() {
     let (position, rows) = MemoryRows::default().checkpoint().expect("a checkpoint");
     let state = AppliedState::<EmptyMachine>::load(
-        GROUP,
+        SHARD,
         Arc::new(MemoryRows::default()),
         NodeMetadata::latest(),
     );
@@ -139,7 +139,7 @@ async fn snapshot_ends_the_halt_of_a_group() {
     let reason = HaltReason::Panicked("a bug".to_owned());
     *state.halted.lock() = Some(Halted { index: LogIndex(7), reason });
     let engine = MemoryLog::open(Arc::default(), Duration::default);
-    let log = GroupLog::open(GROUP, Arc::new(engine)).expect("an empty group opens");
+    let log = ShardLog::open(SHARD, Arc::new(engine)).expect("an empty shard opens");
     let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log);
     apply_loop.install_snapshot(&position.meta(), rows).await.expect("installed");
     assert_eq!(*state.halted.lock(), None);
@@ -152,7 +152,7 @@ fn host_cannot_be_read_while_rows_are_committed() {
         let is_readable =
             move || state.upgrade().is_none_or(|state| !state.host.is_locked_exclusive());
         let rows = FailingRows { inner: MemoryRows::default(), is_failing: Box::new(is_readable) };
-        AppliedState::load(GROUP, Arc::new(rows), NodeMetadata::latest()).expect("empty rows load")
+        AppliedState::load(SHARD, Arc::new(rows), NodeMetadata::latest()).expect("empty rows load")
     });
     let log_id = |index: u64| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
     let entry = Entry { log_id: log_id(1), payload: openraft::EntryPayload::Blank };
@@ -171,7 +171,7 @@ fn append(index: u64) -> LogOp {
 fn try_submit(log: &SegmentLog, ops: Vec<LogOp>) -> io::Result<()> {
     let (sender, receiver) = channel();
     let done = move |result: io::Result<()>| sender.send(result).expect("the test waits");
-    log.submit(LogJob { group: GROUP, ops, done: Some(Box::new(done)) });
+    log.submit(LogJob { shard: SHARD, ops, done: Some(Box::new(done)) });
     receiver.recv().expect("the writer answers")
 }
 
@@ -189,8 +189,8 @@ fn closed_log(entries: u64) -> TempDir {
     dir
 }
 
-fn reopen(dir: &Path) -> io::Result<GroupLogState> {
-    open(dir)?.start(GROUP)
+fn reopen(dir: &Path) -> io::Result<ShardLogState> {
+    open(dir)?.start(SHARD)
 }
 
 /// The first segment, and the end of its records.
@@ -268,7 +268,7 @@ async fn damaged_entry_is_fetched_from_a_member_only_if_it_is_committed() {
     for damaged in [0, 5, 6, 15] {
         file.write_all_at(&[0], payloads[damaged] as u64 + 7).expect("damaged");
     }
-    let mut log = GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("its footer is intact")))
+    let mut log = ShardLog::open(SHARD, Arc::new(open(dir.path()).expect("its footer is intact")))
         .expect("opened");
     assert!(log.try_get_log_entries(0..15).await.is_err(), "no member is known");
     log.set_remote_log(Arc::new(MemberWithoutEntry));
@@ -293,7 +293,7 @@ async fn reader_gets_no_later_entries_instead_of_purged_ones() {
     let upto = LogId::new(LeaderId { term: 1, node_id: 1 }, 9);
     submit(&open(dir.path()).expect("an intact log opens"), vec![LogOp::Purge { upto }]);
     let mut log =
-        GroupLog::open(GROUP, Arc::new(open(dir.path()).expect("it opens again"))).expect("opened");
+        ShardLog::open(SHARD, Arc::new(open(dir.path()).expect("it opens again"))).expect("opened");
     for (from, expected) in [(5, None), (9, None), (10, Some(10))] {
         let read = log.limited_get_log_entries(from, 15).await.expect("read");
         assert_eq!(read.first().map(|entry| entry.log_id.index), expected, "from {from}");

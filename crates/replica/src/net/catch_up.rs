@@ -3,7 +3,7 @@
 //! Live traffic is what this node sends to the followers that keep up. The catch-up rate is:
 //!
 //! ```text
-//!  if the node has live traffic       CATCH_UP_BYTES_PER_S for all groups together,
+//!  if the node has live traffic       CATCH_UP_BYTES_PER_S for all shards together,
 //!                                     or twice the live traffic if that is more
 //!  if the node is almost idle         unlimited
 //!  if commits wait for the follower   unlimited
@@ -20,7 +20,7 @@ use crate::limits::{
     CATCH_UP_QUIET_BYTES_PER_S, MAX_CATCH_UP_SLEEP,
 };
 
-/// The catch-up budget that all groups of a node share.
+/// The catch-up budget that all shards of a node share.
 #[derive(Debug)]
 pub(crate) struct CatchUpThrottle(Mutex<ThrottleState>);
 
@@ -148,12 +148,12 @@ mod tests {
     const REQUEST_BYTES: u64 = 100 * 1024;
     const LEADER_INDEX: u64 = 100_000_000;
 
-    /// Simulates ten seconds with a lagging follower in each of `groups`, and `live` bytes a second
+    /// Simulates ten seconds with a lagging follower in each of `shards`, and `live` bytes a second
     /// of other traffic. Returns the catch-up bytes of the last nine seconds.
-    fn sent_in_nine_seconds(groups: usize, live: u64) -> u64 {
+    fn sent_in_nine_seconds(shards: usize, live: u64) -> u64 {
         let (begin, catch_up) = (Instant::now(), Arc::new(CatchUpThrottle::default()));
         let mut lagging: Vec<(StreamThrottle, Instant)> =
-            (0..groups).map(|_| (StreamThrottle::new(Arc::clone(&catch_up)), begin)).collect();
+            (0..shards).map(|_| (StreamThrottle::new(Arc::clone(&catch_up)), begin)).collect();
         let mut healthy = StreamThrottle::new(catch_up);
         let mut sent = 0;
         for ms in 0..10_000 {
@@ -182,11 +182,11 @@ mod tests {
 
     #[test]
     fn catch_up_is_limited_but_faster_than_live_traffic() {
-        for groups in [1, 8] {
-            let slow = sent_in_nine_seconds(groups, 1024 * 1024);
+        for shards in [1, 8] {
+            let slow = sent_in_nine_seconds(shards, 1024 * 1024);
             assert!(
                 (8..=10).contains(&(slow / CATCH_UP_BYTES_PER_S)),
-                "{groups} groups: {slow} bytes"
+                "{shards} shards: {slow} bytes"
             );
         }
         let live = 2 * CATCH_UP_BYTES_PER_S;
@@ -230,7 +230,7 @@ mod tests {
             (StreamThrottle::new(Arc::clone(&catch_up)), StreamThrottle::new(catch_up));
         for step in 0..2000 {
             let now = begin + Duration::from_millis(step);
-            // Another group is busy meanwhile.
+            // Another shard is busy meanwhile.
             healthy.due(
                 AppendInfo {
                     bytes: 1 << 20,

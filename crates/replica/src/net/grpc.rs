@@ -22,7 +22,7 @@ use tonic::{ConnectError, Request, Response, Status, Streaming};
 
 use super::append_stream::append;
 use super::peer_identity::PeerIdentity;
-use super::router::{GroupRouter, Sender};
+use super::router::{Sender, ShardRouter};
 use super::transport::{ConnectionClass, ResponseStream, Transport, TransportError};
 use super::vectored::VectoredMessage;
 use super::wire::replication_client::ReplicationClient;
@@ -305,14 +305,14 @@ fn remembered_store(
     to.map(StoreIdentity::from).filter(|_| epoch_guard.is_compatible(peer_epoch))
 }
 
-/// Passes messages to the groups of this process.
+/// Passes messages to the shards of this process.
 pub(crate) struct GrpcHandler {
-    router: Arc<GroupRouter>,
+    router: Arc<ShardRouter>,
     store_ids: Arc<StoreIds>,
 }
 
 impl GrpcHandler {
-    pub(crate) const fn new(router: Arc<GroupRouter>, store_ids: Arc<StoreIds>) -> Self {
+    pub(crate) const fn new(router: Arc<ShardRouter>, store_ids: Arc<StoreIds>) -> Self {
         Self { router, store_ids }
     }
 

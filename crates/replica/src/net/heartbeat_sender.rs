@@ -1,4 +1,4 @@
-//! Sends the heartbeats of one group to one follower.
+//! Sends the heartbeats of one shard to one follower.
 //!
 //! Heartbeats are most of the work of an idle node, and a message on an open stream costs much less
 //! than a call. But only a call exchanges the store ids ([`crate::store_id`]) in both directions.
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryFutureExt as _};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -29,7 +29,7 @@ const STREAM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The sender of heartbeats to one follower.
 pub(super) struct HeartbeatSender {
-    group: GroupId,
+    shard: ShardId,
     address: String,
     transport: Arc<dyn Transport>,
     /// A response that takes longer than this is useless.
@@ -54,12 +54,12 @@ impl HeartbeatStream {
 
 impl HeartbeatSender {
     pub(super) fn new(
-        group: GroupId,
+        shard: ShardId,
         address: String,
         transport: Arc<dyn Transport>,
         time_limit: Duration,
     ) -> Self {
-        Self { group, address, transport, time_limit, idle_stream: Mutex::default() }
+        Self { shard, address, transport, time_limit, idle_stream: Mutex::default() }
     }
 
     /// Sends a heartbeat and returns the follower's response. Fails if none arrives in time.
@@ -67,7 +67,7 @@ impl HeartbeatSender {
         &self,
         heartbeat: AppendEntriesRequest<Config>,
     ) -> Result<AppendResult, TransportError> {
-        let message = Request::Append(heartbeat).encode_vectored(self.group);
+        let message = Request::Append(heartbeat).encode_vectored(self.shard);
         let outcome = timeout(self.time_limit, self.exchange(message)).await;
         let (body, stream) =
             outcome.unwrap_or_else(|_| Err(self.broken_error("no response to a heartbeat")))?;
@@ -209,7 +209,7 @@ mod tests {
         ];
         let follower = Follower::default();
         let sender = HeartbeatSender::new(
-            GroupId(1),
+            ShardId(1),
             "2".to_owned(),
             Arc::new(follower.clone()),
             HEARTBEAT_TIMEOUT,

@@ -1,4 +1,4 @@
-//! The membership and the leader of a group, as a member reports them to any node.
+//! The membership and the leader of a shard, as a member reports them to any node.
 //!
 //! ```text
 //!  membership with its log id | term u64 | leader u64, 0 = unknown | feature level u32
@@ -11,14 +11,14 @@ use tercet_machine::{DecodeError, Layout, Reader, Writer};
 use crate::codec;
 use crate::raft_types::StoredMembership;
 
-/// A member's report about its group.
+/// A member's report about its shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MembershipInfo {
     pub membership: StoredMembership,
     /// The leader's term.
     pub term: u64,
     pub leader: Option<u64>,
-    /// The group's feature level: the format version that all members support.
+    /// The shard's feature level: the format version that all members support.
     pub feature_level: u32,
 }
 

@@ -1,7 +1,7 @@
 //! The messages of the replication protocol and their binary formats.
 //!
 //! ```text
-//!  request:    version u8 = 1 | group u32 | kind u8 | body
+//!  request:    version u8 = 1 | shard u32 | kind u8 | body
 //!  response:   0 | body,   or   1 | error text
 //! ```
 //! Decoding never panics. An invalid request is answered with an error.
@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tercet_machine::{
-    Answer, BodyRef, DecodeError, FeatureLevel, GroupId, Layout, Reader, RequestId, Tagged, Writer,
+    Answer, BodyRef, DecodeError, FeatureLevel, Layout, Reader, RequestId, ShardId, Tagged, Writer,
 };
 
 use super::vectored::{VectoredMessage, VectoredWriter};
@@ -105,7 +105,7 @@ pub(crate) enum Request {
     FetchSnapshot {
         node: u64,
     },
-    /// The sender `node` is the group's preferred leader, and requests a leader transfer to itself.
+    /// The sender `node` is the shard's preferred leader, and requests a leader transfer to itself.
     ClaimLeadership {
         node: u64,
     },
@@ -124,7 +124,7 @@ pub(crate) enum Request {
 /// The response to [`Request::Hello`]: the state of the responding node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Hello {
-    /// The group has a membership, on this node or on others.
+    /// The shard has a membership, on this node or on others.
     pub is_initialized: bool,
     /// The sender of the request is a voter.
     pub is_voter: bool,
@@ -198,16 +198,16 @@ mod log_id_layout {
 }
 
 impl Request {
-    pub(crate) fn encode(&self, group: GroupId) -> Bytes {
-        self.encode_vectored(group).join()
+    pub(crate) fn encode(&self, shard: ShardId) -> Bytes {
+        self.encode_vectored(shard).join()
     }
 
     /// Encodes the request without copying large entries.
-    pub(crate) fn encode_vectored(&self, group: GroupId) -> VectoredMessage {
+    pub(crate) fn encode_vectored(&self, shard: ShardId) -> VectoredMessage {
         let mut writer = VectoredWriter::with_capacity(self.size_hint());
         let out = &mut writer.out;
         out.u8(VERSION);
-        out.u32(group.0);
+        out.u32(shard.0);
         match self {
             Self::Vote(vote) => write_vote_request(out, kind::VOTE, vote),
             Self::PreVote(vote) => write_vote_request(out, kind::PRE_VOTE, vote),
@@ -300,13 +300,13 @@ impl Request {
             }
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<(GroupId, Self), DecodeError> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<(ShardId, Self), DecodeError> {
         let mut input = Reader::new(bytes);
         let version = input.u8()?;
         if version != VERSION {
             return Err(DecodeError::Unknown { what: "protocol version", tag: version });
         }
-        let group = GroupId(input.u32()?);
+        let shard = ShardId(input.u32()?);
         let request = match input.u8()? {
             kind::VOTE => Self::Vote(read_vote_request(&mut input)?),
             kind::PRE_VOTE => Self::PreVote(read_vote_request(&mut input)?),
@@ -355,7 +355,7 @@ impl Request {
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
         input.end()?;
-        Ok((group, request))
+        Ok((shard, request))
     }
 }
 
@@ -514,8 +514,8 @@ mod tests {
     use super::*;
     use crate::raft_types::{Entry, Payload, StoredMembership};
 
-    const GROUP: GroupId = GroupId(7);
-    /// The protocol version and the group.
+    const SHARD: ShardId = ShardId(7);
+    /// The protocol version and the shard.
     const HEADER: &str = "01 00000007";
     const VOTE: &str = "0000000000000005 0000000000000004 01";
     const LOG_ID: &str = "0000000000000001 0000000000000002 0000000000000003";
@@ -540,9 +540,9 @@ mod tests {
     }
 
     fn request_row(request: &Request, golden: &str) -> Row {
-        let encoded = request.encode(GROUP);
-        let (group, decoded) = Request::decode(encoded.clone()).expect(golden);
-        (encoded, decoded.encode(group), format!("{HEADER} {golden}"))
+        let encoded = request.encode(SHARD);
+        let (shard, decoded) = Request::decode(encoded.clone()).expect(golden);
+        (encoded, decoded.encode(shard), format!("{HEADER} {golden}"))
     }
 
     fn layout_row<T: Layout>(value: &T, golden: &str) -> Row {

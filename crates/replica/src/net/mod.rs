@@ -1,10 +1,10 @@
 //! The replication protocol between nodes, over any transport.
 //!
 //! ```text
-//!  openraft ─> Peer ─> Transport (gRPC or simulated) ─> GroupRouter ─> RpcHandler ─> openraft
+//!  openraft ─> Peer ─> Transport (gRPC or simulated) ─> ShardRouter ─> RpcHandler ─> openraft
 //! ```
-//! `Peer` is the client side for one group and one other node. On that node `GroupRouter` checks
-//! the sender and finds the group, and the group's `RpcHandler` handles the request.
+//! `Peer` is the client side for one shard and one other node. On that node `ShardRouter` checks
+//! the sender and finds the shard, and the shard's `RpcHandler` handles the request.
 
 mod append_stream;
 mod catch_up;
@@ -34,7 +34,7 @@ pub(crate) use message::{
 pub(crate) use peer::Peers;
 pub(crate) use peer_identity::PeerIdentity;
 pub use router::ForwardedCallHandler;
-pub(crate) use router::{GroupRouter, GroupRpc};
+pub(crate) use router::{ShardRouter, ShardRpc};
 pub use service::ReplicationService;
 pub(crate) use snapshot::{IncomingSnapshot, OfferDecision, SnapshotRecipient, send_snapshot};
 pub use transport::{ConnectionClass, Transport, TransportError};

@@ -17,7 +17,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use tercet_machine::{DecodeError, GroupId};
+use tercet_machine::{DecodeError, ShardId};
 use tokio::time::{Instant, sleep_until};
 
 use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
@@ -37,9 +37,9 @@ use crate::state::SnapshotData;
 /// after a restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Makes a [`Peer`] for each member of a group.
+/// Makes a [`Peer`] for each member of a shard.
 pub(crate) struct Peers {
-    pub group: GroupId,
+    pub shard: ShardId,
     pub transport: Arc<dyn Transport>,
     /// The last index of this node's log.
     pub last_index: Arc<AtomicU64>,
@@ -54,13 +54,13 @@ impl Peers {
     fn peer(&self, class: ConnectionClass, target: u64, node: &BasicNode) -> Peer {
         self.transport.register_peer(target, &node.addr);
         let heartbeat_sender = HeartbeatSender::new(
-            self.group,
+            self.shard,
             node.addr.clone(),
             Arc::clone(&self.transport),
             self.heartbeat_timeout,
         );
         Peer {
-            group: self.group,
+            shard: self.shard,
             class,
             node: target,
             address: node.addr.clone(),
@@ -90,9 +90,9 @@ impl RaftNetworkFactory<Config> for Peers {
     }
 }
 
-/// One peer, for one group and one connection class.
+/// One peer, for one shard and one connection class.
 pub(crate) struct Peer {
-    group: GroupId,
+    shard: ShardId,
     class: ConnectionClass,
     node: u64,
     address: String,
@@ -115,7 +115,7 @@ impl Peer {
             &*self.transport,
             ConnectionClass::Control,
             &self.address,
-            request.encode(self.group),
+            request.encode(self.shard),
             option.hard_ttl(),
         )
         .await;
@@ -203,8 +203,8 @@ impl RaftNetworkV2<Config> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
-        let (group, last_index, throttle) = (
-            self.group,
+        let (shard, last_index, throttle) = (
+            self.shard,
             Arc::clone(&self.last_index),
             StreamThrottle::new(Arc::clone(&self.catch_up)),
         );
@@ -239,7 +239,7 @@ impl RaftNetworkV2<Config> for Peer {
                 }
             });
             let messages =
-                throttled.map(move |append| Request::Append(append).encode_vectored(group)).boxed();
+                throttled.map(move |append| Request::Append(append).encode_vectored(shard)).boxed();
             let opened = self.transport.stream(self.class, &self.address, messages);
             let responses = opened.await.map_err(|error| rpc_error(&error))?;
             let read = move |response: Result<Bytes, TransportError>| {
@@ -281,7 +281,7 @@ impl RaftNetworkV2<Config> for Peer {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let to = SnapshotRecipient {
-            group: self.group,
+            shard: self.shard,
             transport: &*self.transport,
             address: &self.address,
         };
@@ -370,7 +370,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn append_stream_ends_when_its_entries_are_purged() {
         let peers = Peers {
-            group: GroupId(1),
+            shard: ShardId(1),
             transport: Arc::new(AcceptingFollower),
             last_index: Arc::default(),
             purge_limit: Arc::default(),

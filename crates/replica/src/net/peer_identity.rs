@@ -5,7 +5,7 @@
 //! with the node id in the certificate.
 
 use super::message::Request;
-use crate::group::GroupError;
+use crate::shard::ShardError;
 
 /// The peer of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl PeerIdentity {
     }
 
     /// Fails if the request claims to come from another node.
-    pub(crate) fn authorize(self, request: &Request) -> Result<(), GroupError> {
+    pub(crate) fn authorize(self, request: &Request) -> Result<(), ShardError> {
         let (Self::Node(node), Some(claimed)) = (self, claimed_sender(request)) else {
             return Ok(());
         };
@@ -39,7 +39,7 @@ impl PeerIdentity {
             return Ok(());
         }
         tracing::warn!(node, claimed, "refused a message in the name of another node");
-        Err(GroupError::WrongSender { node, claimed })
+        Err(ShardError::WrongSender { node, claimed })
     }
 }
 
@@ -54,7 +54,7 @@ fn claimed_sender(request: &Request) -> Option<u64> {
         | Request::Health { node, .. }
         | Request::FetchSnapshot { node }
         | Request::ClaimLeadership { node } => Some(*node),
-        // These requests name no sender. Commands come from clients, the group itself checks the
+        // These requests name no sender. Commands come from clients, the shard itself checks the
         // sender of a snapshot transfer, and the remaining requests change nothing.
         Request::Propose { .. }
         | Request::ReadIndex

@@ -1,4 +1,4 @@
-//! The server side: checks the messages of peers, and routes them to their groups.
+//! The server side: checks the messages of peers, and routes them to their shards.
 //!
 //! A message is refused if it names another sender than the peer's certificate, if a data directory
 //! was replaced ([`crate::store_id`]), or if the peer has another cluster epoch
@@ -14,40 +14,40 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::message::{AppendResult, Request, write_append_result, write_response};
 use super::peer_identity::PeerIdentity;
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
-use crate::group::GroupError;
 use crate::raft_types::Config;
+use crate::shard::ShardError;
 
 /// Refusals are delayed by this time. The sender retries at once, and would otherwise spin.
 const REFUSAL_DELAY: Duration = Duration::from_millis(200);
 
-/// The requests that a group serves, without the type of its state machine.
-pub(crate) trait GroupRpc: Send + Sync + 'static {
+/// The requests that a shard serves, without the type of its state machine.
+pub(crate) trait ShardRpc: Send + Sync + 'static {
     /// Handles a single request that `peer` is authorized to send.
     fn handle(
         &self,
         peer: PeerIdentity,
         request: Request,
-    ) -> BoxFuture<'_, Result<Bytes, GroupError>>;
+    ) -> BoxFuture<'_, Result<Bytes, ShardError>>;
 
     /// Handles append requests in order.
     fn append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Config>>,
-    ) -> BoxStream<'static, Result<AppendResult, GroupError>>;
+    ) -> BoxStream<'static, Result<AppendResult, ShardError>>;
 }
 
 /// Runs calls that other nodes forward to this process.
 pub trait ForwardedCallHandler: Send + Sync + 'static {
     /// Runs a call. `payload` and the response are opaque to this crate. The future is dropped if
     /// the caller gives up.
-    fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, GroupError>>;
+    fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, ShardError>>;
 }
 
 /// The sender of a message.
@@ -68,28 +68,28 @@ impl Sender {
     };
 }
 
-/// Routes messages to the groups of this process.
+/// Routes messages to the shards of this process.
 #[derive(Default)]
-pub(crate) struct GroupRouter {
-    groups: RwLock<BTreeMap<GroupId, Arc<dyn GroupRpc>>>,
+pub(crate) struct ShardRouter {
+    shards: RwLock<BTreeMap<ShardId, Arc<dyn ShardRpc>>>,
     forwarded_calls: RwLock<Option<Arc<dyn ForwardedCallHandler>>>,
     closed: watch::Sender<bool>,
     epoch_guard: Arc<EpochGuard>,
 }
 
-impl GroupRouter {
+impl ShardRouter {
     /// A router that checks cluster epochs.
     pub(crate) fn new(epoch_guard: Arc<EpochGuard>) -> Self {
         Self { epoch_guard, ..Self::default() }
     }
 
-    pub(crate) fn add(&self, group: GroupId, handler: Arc<dyn GroupRpc>) {
-        self.groups.write().insert(group, handler);
+    pub(crate) fn add(&self, shard: ShardId, handler: Arc<dyn ShardRpc>) {
+        self.shards.write().insert(shard, handler);
     }
 
-    /// Removes a group, so that requests for it fail.
-    pub(crate) fn remove(&self, group: GroupId) {
-        self.groups.write().remove(&group);
+    /// Removes a shard, so that requests for it fail.
+    pub(crate) fn remove(&self, shard: ShardId) {
+        self.shards.write().remove(&shard);
     }
 
     pub(crate) fn set_forwarded_call_handler(
@@ -99,11 +99,11 @@ impl GroupRouter {
         *self.forwarded_calls.write() = Some(forwarded_calls);
     }
 
-    /// Removes all groups, and ends the requests in progress. Raft may never answer a request that
+    /// Removes all shards, and ends the requests in progress. Raft may never answer a request that
     /// arrived during its shutdown, and the server would wait for it. The handler of forwarded
     /// calls stays, so that it can answer later ones as not applied.
     pub(crate) fn close(&self) {
-        self.groups.write().clear();
+        self.shards.write().clear();
         self.closed.send_replace(true);
     }
 
@@ -130,9 +130,9 @@ impl GroupRouter {
         &self.epoch_guard
     }
 
-    fn find(&self, group: GroupId) -> Result<Arc<dyn GroupRpc>, GroupError> {
-        let handler = self.groups.read().get(&group).map(Arc::clone);
-        handler.ok_or(GroupError::NotOpen(group))
+    fn find(&self, shard: ShardId) -> Result<Arc<dyn ShardRpc>, ShardError> {
+        let handler = self.shards.read().get(&shard).map(Arc::clone);
+        handler.ok_or(ShardError::NotOpen(shard))
     }
 
     /// As [`Self::call_from`], for an anonymous sender.
@@ -143,11 +143,11 @@ impl GroupRouter {
     /// Handles one message. After an error the request may still have had an effect.
     pub(crate) async fn call_from(&self, sender: Sender, message: Bytes) -> Bytes {
         let response = self.while_open(self.handle(sender, message)).await;
-        write_response(response.unwrap_or_else(|| Err(GroupError::Stopping)))
+        write_response(response.unwrap_or_else(|| Err(ShardError::Stopping)))
     }
 
-    async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, GroupError> {
-        let (group, request) = Request::decode(message)?;
+    async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, ShardError> {
+        let (shard, request) = Request::decode(message)?;
         if let Request::ForwardedCall { payload } = request {
             // A blank node does not adopt the epoch of a forwarded call.
             self.epoch_guard.admit(sender.cluster_epoch, false)?;
@@ -155,17 +155,17 @@ impl GroupRouter {
                 .forwarded_calls
                 .read()
                 .clone()
-                .ok_or(GroupError::Protocol("this node accepts no forwarded calls"))?;
+                .ok_or(ShardError::Protocol("this node accepts no forwarded calls"))?;
             return forwarded_calls.run(payload).await;
         }
-        let handler = self.find(group)?;
+        let handler = self.find(shard)?;
         self.authorize(sender, &request).await?;
         handler.handle(sender.peer, request).await
     }
 
     /// Checks the sender's certificate, store id and cluster epoch. For `Hello` only the
     /// certificate is checked.
-    async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), GroupError> {
+    async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), ShardError> {
         sender.peer.authorize(request)?;
         if matches!(request, Request::Hello { .. }) {
             return Ok(());
@@ -176,8 +176,8 @@ impl GroupRouter {
         let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
         let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
         let admitted = match sender.stores_match {
-            true => self.epoch_guard.admit(sender.cluster_epoch, writes).map_err(GroupError::from),
-            false => Err(GroupError::StoreMismatch),
+            true => self.epoch_guard.admit(sender.cluster_epoch, writes).map_err(ShardError::from),
+            false => Err(ShardError::StoreMismatch),
         };
         if admitted.is_err() {
             sleep(REFUSAL_DELAY).await;
@@ -193,7 +193,7 @@ impl GroupRouter {
         self.stream_from(Sender::ANONYMOUS, messages).await
     }
 
-    /// Handles a stream of append messages. All must be for the group of the first.
+    /// Handles a stream of append messages. All must be for the shard of the first.
     pub(crate) async fn stream_from(
         &self,
         sender: Sender,
@@ -203,26 +203,26 @@ impl GroupRouter {
         let mut messages = messages.take_until(self.wait_closed().boxed());
         let Some(first) = messages.next().await else { return futures::stream::empty().boxed() };
         let opened = match Request::decode(first) {
-            Ok((group, request)) => match self.find(group) {
+            Ok((shard, request)) => match self.find(shard) {
                 Ok(handler) => {
-                    self.authorize(sender, &request).await.map(|()| (handler, group, request))
+                    self.authorize(sender, &request).await.map(|()| (handler, shard, request))
                 }
                 Err(error) => Err(error),
             },
             Err(error) => Err(error.into()),
         };
-        let (handler, group, first) = match opened {
-            Ok((handler, group, Request::Append(first))) => (handler, group, first),
+        let (handler, shard, first) = match opened {
+            Ok((handler, shard, Request::Append(first))) => (handler, shard, first),
             Ok(_) => {
-                return error_stream(GroupError::Protocol("a stream carries append requests only"));
+                return error_stream(ShardError::Protocol("a stream carries append requests only"));
             }
             Err(error) => return error_stream(error),
         };
         // A message that does not decode ends the stream: the leader opens a new one.
         let rest = messages.scan((), move |(), message| {
             futures::future::ready(match Request::decode(message) {
-                Ok((message_group, request))
-                    if message_group == group && peer.authorize(&request).is_ok() =>
+                Ok((message_shard, request))
+                    if message_shard == shard && peer.authorize(&request).is_ok() =>
                 {
                     match request {
                         Request::Append(append) => Some(append),
@@ -240,7 +240,7 @@ impl GroupRouter {
     }
 }
 
-fn error_stream(error: GroupError) -> BoxStream<'static, Bytes> {
+fn error_stream(error: ShardError) -> BoxStream<'static, Bytes> {
     async move { write_response(Err(error)) }.into_stream().boxed()
 }
 
@@ -253,39 +253,39 @@ mod tests {
     use super::*;
     use crate::raft_types::Vote;
 
-    const GROUP: GroupId = GroupId(1);
+    const SHARD: ShardId = ShardId(1);
 
-    /// A group that answers nothing.
+    /// A shard that answers nothing.
     struct Silent;
 
-    impl GroupRpc for Silent {
+    impl ShardRpc for Silent {
         fn handle(
             &self,
             _peer: PeerIdentity,
             _request: Request,
-        ) -> BoxFuture<'_, Result<Bytes, GroupError>> {
+        ) -> BoxFuture<'_, Result<Bytes, ShardError>> {
             pending().boxed()
         }
 
         fn append(
             &self,
             _requests: BoxStream<'static, AppendEntriesRequest<Config>>,
-        ) -> BoxStream<'static, Result<AppendResult, GroupError>> {
+        ) -> BoxStream<'static, Result<AppendResult, ShardError>> {
             futures::stream::pending().boxed()
         }
     }
 
-    fn router_with_silent_group() -> GroupRouter {
-        let router = GroupRouter::default();
-        router.add(GROUP, Arc::new(Silent));
+    fn router_with_silent_shard() -> ShardRouter {
+        let router = ShardRouter::default();
+        router.add(SHARD, Arc::new(Silent));
         router
     }
 
     #[tokio::test]
     async fn close_ends_pending_calls() {
-        let router = router_with_silent_group();
-        let mut response = router.call(Request::ReadIndex.encode(GROUP)).boxed();
-        assert!((&mut response).now_or_never().is_none(), "the group is silent");
+        let router = router_with_silent_shard();
+        let mut response = router.call(Request::ReadIndex.encode(SHARD)).boxed();
+        assert!((&mut response).now_or_never().is_none(), "the shard is silent");
         router.close();
         let response = response.now_or_never().expect("the call has ended");
         assert_eq!(read_response(response), Err("the node has stopped".to_owned()));
@@ -293,7 +293,7 @@ mod tests {
 
     #[tokio::test]
     async fn close_ends_pending_streams() {
-        let router = router_with_silent_group();
+        let router = router_with_silent_shard();
         let vote = Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: true };
         let append = AppendEntriesRequest {
             vote,
@@ -301,11 +301,11 @@ mod tests {
             entries: Vec::new(),
             leader_commit: None,
         };
-        let message = Request::Append(append).encode(GROUP);
+        let message = Request::Append(append).encode(SHARD);
         let mut responses = router
             .stream(futures::stream::iter([message]).chain(futures::stream::pending()).boxed())
             .await;
-        assert!(responses.next().now_or_never().is_none(), "the group is silent");
+        assert!(responses.next().now_or_never().is_none(), "the shard is silent");
         router.close();
         assert_eq!(responses.next().now_or_never(), Some(None));
     }

@@ -3,7 +3,7 @@
 //! connect from a loopback address.
 //!
 //! The check is here and not in each server, because a caller of this service can write any command
-//! to any group.
+//! to any shard.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
-use tercet_machine::{GroupId, Layout as _, Writer};
+use tercet_machine::{Layout as _, ShardId, Writer};
 use tokio::time::timeout;
 
 use super::message::{
@@ -18,9 +18,9 @@ use super::message::{
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::blocking::{run_blocking, run_in_place};
-use crate::group::GroupError;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
+use crate::shard::ShardError;
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
 
 /// The shortest timeout of the last step. An installation opens a database and loads a state
@@ -52,13 +52,13 @@ impl OfferDecision {
         current: (PeerIdentity, u64),
         offered: (PeerIdentity, u64),
         leader: Option<u64>,
-    ) -> Result<Self, GroupError> {
+    ) -> Result<Self, ShardError> {
         if current == offered {
             return Ok(Self::Resume);
         }
         let is_from_leader = leader.is_some_and(|leader| current.0 == PeerIdentity::Node(leader));
         if current.0 != offered.0 && is_from_leader {
-            return Err(GroupError::Snapshot("a snapshot transfer from the leader is in progress"));
+            return Err(ShardError::Snapshot("a snapshot transfer from the leader is in progress"));
         }
         Ok(Self::Replace)
     }
@@ -78,17 +78,17 @@ impl IncomingSnapshot {
     }
 
     /// Syncs and returns the snapshot. Fails if it is not complete. This blocks the thread.
-    pub(crate) fn finish(self) -> Result<SnapshotData, GroupError> {
+    pub(crate) fn finish(self) -> Result<SnapshotData, ShardError> {
         match self.files.iter().find(|file| self.writer.received(&file.name) != file.bytes) {
-            Some(file) => Err(GroupError::IncompleteFile(file.name.clone())),
-            None => self.writer.finish().map_err(GroupError::from),
+            Some(file) => Err(ShardError::IncompleteFile(file.name.clone())),
+            None => self.writer.finish().map_err(ShardError::from),
         }
     }
 }
 
 /// The receiver of a snapshot.
 pub(crate) struct SnapshotRecipient<'a> {
-    pub group: GroupId,
+    pub shard: ShardId,
     pub transport: &'a dyn Transport,
     pub address: &'a str,
 }
@@ -103,7 +103,7 @@ impl SnapshotRecipient<'_> {
             self.transport,
             ConnectionClass::Snapshot,
             self.address,
-            request.encode(self.group),
+            request.encode(self.shard),
             time_limit,
         )
         .await;
@@ -116,7 +116,7 @@ impl SnapshotRecipient<'_> {
         let request = self.transport.call(
             ConnectionClass::Snapshot,
             self.address,
-            Request::MembershipInfo.encode(self.group),
+            Request::MembershipInfo.encode(self.shard),
         );
         let timed_out = |_| {
             Err(TransportError::Broken {
@@ -278,7 +278,7 @@ mod tests {
             let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), file.clone())]));
             let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
             let transport = &BreakingTransport { received: Mutex::new(0), capacity };
-            let to = SnapshotRecipient { group: GroupId(1), transport, address: "peer:1" };
+            let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
             let vote = Vote::new_committed(1, 1);
             let sent = send_snapshot(&to, vote, snapshot, Duration::from_secs(30)).await;
             assert_eq!(sent.is_ok(), is_installed, "{sent:?}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_machine::{GroupId, Machine, RequestId};
+use tercet_machine::{Machine, RequestId, ShardId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -17,14 +17,14 @@ use super::outbox_network::OutboxNetwork;
 use crate::clock::WallClock;
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
-use crate::group::{
-    Applied, Group, GroupControl as _, GroupError, GroupSetup, MemberChange, MemberError,
-    OutboxSink, ProposeError, ReadError, View,
-};
 use crate::identity::NodeMetadata;
-use crate::log::{GroupLog, MemoryDisk, MemoryLog, RowsFile};
-use crate::net::GroupRouter;
+use crate::log::{MemoryDisk, MemoryLog, RowsFile, ShardLog};
+use crate::net::ShardRouter;
 use crate::rng;
+use crate::shard::{
+    Applied, MemberChange, MemberError, OutboxSink, ProposeError, RaftGroup, ReadError,
+    ShardControl as _, ShardError, ShardSetup, View,
+};
 use crate::state::MemoryRows;
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
@@ -35,8 +35,8 @@ const START_WALL_MS: i64 = 1_700_000_000_000;
 
 /// Parameters of a simulated cluster.
 pub struct ClusterSpec {
-    /// The cluster's only group.
-    pub group: GroupId,
+    /// The cluster's only shard.
+    pub shard: ShardId,
     /// Seed of all random choices.
     pub seed: u64,
     /// Nodes `1..=members` are the initial members.
@@ -49,7 +49,7 @@ pub struct ClusterSpec {
 
 /// Simulated nodes. The disk and the clock of a node survive its restarts.
 pub struct SimulatedCluster<M: Machine> {
-    group: GroupId,
+    shard: ShardId,
     members: u64,
     outbox_network: Arc<OutboxNetwork>,
     network: Arc<SimulatedNetwork>,
@@ -66,7 +66,7 @@ struct SimulatedNode<M: Machine> {
     panics_on_write: Arc<AtomicBool>,
     failed: watch::Sender<Option<String>>,
     clock_offset_ms: Arc<AtomicI64>,
-    running: Mutex<Option<Group<M>>>,
+    running: Mutex<Option<RaftGroup<M>>>,
 }
 
 /// What fails in a crash.
@@ -77,11 +77,11 @@ enum CrashScope {
 }
 
 impl<M: Machine> SimulatedCluster<M> {
-    /// Starts a cluster of `count` nodes with group 1. Fails if a node does not start.
+    /// Starts a cluster of `count` nodes with shard 1. Fails if a node does not start.
     pub async fn start(seed: u64, count: u64) -> Result<Self, StartError> {
         let outbox_network = Arc::new(OutboxNetwork::new(seed));
         Self::start_with(ClusterSpec {
-            group: GroupId(1),
+            shard: ShardId(1),
             seed,
             members: count,
             spares: 0,
@@ -106,7 +106,7 @@ impl<M: Machine> SimulatedCluster<M> {
             running: Mutex::new(None),
         };
         let cluster = Self {
-            group: spec.group,
+            shard: spec.shard,
             members: spec.members,
             outbox_network: spec.outbox_network,
             network: Arc::new(SimulatedNetwork::new(spec.seed)),
@@ -165,12 +165,12 @@ impl<M: Machine> SimulatedCluster<M> {
 
     async fn crash(&self, node: u64, scope: CrashScope, cut_power: impl FnOnce(&MemoryDisk)) {
         let Some(state) = self.nodes.get(&node) else { return };
-        let Some(group) = state.running.lock().take() else { return };
+        let Some(shard) = state.running.lock().take() else { return };
         cut_power(&state.disk);
         state.disk.set_hanging(false);
-        self.outbox_network.unregister(self.group, node);
+        self.outbox_network.unregister(self.shard, node);
         self.network.disconnect(node, scope == CrashScope::Host);
-        group.shutdown().await;
+        shard.shutdown().await;
     }
 
     /// Makes every fsync of a running node wait until [`Self::repair_disk`], or until the node is
@@ -289,7 +289,7 @@ impl<M: Machine> SimulatedCluster<M> {
             return Ok(());
         };
         state.failed.send_replace(None);
-        let router = Arc::new(GroupRouter::default());
+        let router = Arc::new(ShardRouter::default());
         self.network.connect(node, Arc::clone(&router));
         let network = Arc::clone(&self.network);
         let (started, clock_offset_ms) = (self.started, Arc::clone(&state.clock_offset_ms));
@@ -299,13 +299,13 @@ impl<M: Machine> SimulatedCluster<M> {
         let (is_failing, panics_on_write) =
             (Arc::clone(&state.is_log_failing), Arc::clone(&state.panics_on_write));
         let engine = Arc::new(FailingLog { inner, is_failing, panics_on_write });
-        let log = GroupLog::open(self.group, engine)
-            .map_err(|error| StartError::damaged(self.group, &error))?;
-        let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.group))
-            .map_err(|error| StartError::damaged(self.group, &error))?;
+        let log = ShardLog::open(self.shard, engine)
+            .map_err(|error| StartError::damaged(self.shard, &error))?;
+        let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.shard))
+            .map_err(|error| StartError::damaged(self.shard, &error))?;
         let timers = *state.timers.lock();
-        let setup = GroupSetup {
-            id: self.group,
+        let setup = ShardSetup {
+            id: self.shard,
             node,
             nodes: (1..=self.members).map(|node| (node, node.to_string())).collect(),
             initial_members: (1..=self.members).collect(),
@@ -330,9 +330,9 @@ impl<M: Machine> SimulatedCluster<M> {
             failed: state.failed.clone(),
         };
         match setup.open().await {
-            Ok(group) => {
-                self.outbox_network.register(self.group, node, Arc::new(group.clone()));
-                *state.running.lock() = Some(group);
+            Ok(shard) => {
+                self.outbox_network.register(self.shard, node, Arc::new(shard.clone()));
+                *state.running.lock() = Some(shard);
                 Ok(())
             }
             Err(error) => {
@@ -353,9 +353,9 @@ impl<M: Machine> SimulatedCluster<M> {
             .collect()
     }
 
-    /// The group on a node; `None` if the node is down.
+    /// The shard on a node; `None` if the node is down.
     #[must_use]
-    pub fn group(&self, node: u64) -> Option<Group<M>> {
+    pub fn shard(&self, node: u64) -> Option<RaftGroup<M>> {
         self.nodes.get(&node).and_then(|state| state.running.lock().clone())
     }
 
@@ -366,29 +366,29 @@ impl<M: Machine> SimulatedCluster<M> {
         self.nodes
             .keys()
             .copied()
-            .find(|node| self.group(*node).is_some_and(|group| group.is_leader()))
+            .find(|node| self.shard(*node).is_some_and(|shard| shard.is_leader()))
     }
 
     /// Transfers leadership away from `node`.
-    pub async fn transfer_leader(&self, node: u64) -> Result<(), GroupError> {
-        self.group(node).ok_or(GroupError::Stopping)?.transfer_leader(None).await
+    pub async fn transfer_leader(&self, node: u64) -> Result<(), ShardError> {
+        self.shard(node).ok_or(ShardError::Stopping)?.transfer_leader(None).await
     }
 
     /// Flushes a node's rows and purges all but the newest `retained` log entries. Followers that
     /// need older entries get a snapshot.
-    pub async fn flush(&self, node: u64, retained: u64) -> Result<(), GroupError> {
-        self.group(node).ok_or(GroupError::Stopping)?.flush(retained).await
+    pub async fn flush(&self, node: u64, retained: u64) -> Result<(), ShardError> {
+        self.shard(node).ok_or(ShardError::Stopping)?.flush(retained).await
     }
 
     /// Submits a membership change to the current leader.
     pub async fn change_member(&self, change: MemberChange) -> Result<(), MemberError> {
-        let leader = self.leader().and_then(|leader| self.group(leader));
+        let leader = self.leader().and_then(|leader| self.shard(leader));
         leader.ok_or(MemberError::NotLeader)?.change_member(change).await
     }
 
     /// Keeps a running node from campaigning.
     pub fn drain(&self, node: u64) {
-        self.group(node).inspect(|group| group.drain(true));
+        self.shard(node).inspect(|shard| shard.drain(true));
     }
 
     /// The address of a node, for [`Self::change_member`].
@@ -406,10 +406,10 @@ impl<M: Machine> SimulatedCluster<M> {
         command: &M::Command,
         deadline: Duration,
     ) -> Result<Applied<M::Reply>, ProposeError> {
-        let group = self
-            .group(node)
+        let shard = self
+            .shard(node)
             .ok_or_else(|| ProposeError::NotApplied("the node is down".to_owned()))?;
-        group.propose_via_leader(request, command, deadline).await
+        shard.propose_via_leader(request, command, deadline).await
     }
 
     /// Runs a linearizable read on `node`, which must be the leader.
@@ -418,16 +418,16 @@ impl<M: Machine> SimulatedCluster<M> {
         node: u64,
         read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
-        let group =
-            self.group(node).ok_or_else(|| ReadError::Stopped("the node is down".to_owned()))?;
-        group.read(read).await
+        let shard =
+            self.shard(node).ok_or_else(|| ReadError::Stopped("the node is down".to_owned()))?;
+        shard.read(read).await
     }
 
     /// The applied index and the state hash of every running node.
     #[must_use]
     pub fn state_hashes(&self) -> Vec<(u64, Bytes)> {
-        let groups = self.nodes.keys().filter_map(|node| self.group(*node));
-        groups.filter_map(|group| Group::state_hash(&group).ok()).collect()
+        let shards = self.nodes.keys().filter_map(|node| self.shard(*node));
+        shards.filter_map(|shard| RaftGroup::state_hash(&shard).ok()).collect()
     }
 }
 

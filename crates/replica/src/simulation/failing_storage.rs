@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use tercet_machine::{
-    BodyRef, GroupId, LogIndex, RowSource, RowVisitor, Rows, ScanRange, StoreFailure,
+    BodyRef, LogIndex, RowSource, RowVisitor, Rows, ScanRange, ShardId, StoreFailure,
 };
 
-use crate::log::{BodyLocation, GroupLogState, LogEngine, LogJob, MemoryLog, ReadBuffer};
+use crate::log::{BodyLocation, LogEngine, LogJob, MemoryLog, ReadBuffer, ShardLogState};
 use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter, StoreScrubStep};
 
 /// A log that fails all writes while `is_failing` is set.
@@ -32,25 +32,25 @@ impl LogEngine for FailingLog {
         }
     }
 
-    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
-        self.inner.read(group, from, to, max_bytes)
+    fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
+        self.inner.read(shard, from, to, max_bytes)
     }
 
     fn read_slice(
         &self,
-        group: GroupId,
+        shard: ShardId,
         location: &BodyLocation,
         buffer: &ReadBuffer,
     ) -> io::Result<Option<Bytes>> {
-        self.inner.read_slice(group, location, buffer)
+        self.inner.read_slice(shard, location, buffer)
     }
 
-    fn start(&self, group: GroupId) -> io::Result<GroupLogState> {
-        self.inner.start(group)
+    fn start(&self, shard: ShardId) -> io::Result<ShardLogState> {
+        self.inner.start(shard)
     }
 
-    fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
-        self.inner.first_within(group, bytes)
+    fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
+        self.inner.first_within(shard, bytes)
     }
 }
 

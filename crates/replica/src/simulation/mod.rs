@@ -1,7 +1,7 @@
 //! Deterministic simulation: whole clusters in one thread, with seeded time, network and disks.
 //!
 //! ```text
-//!  SimulatedCluster ─┬─ node 1: Group<M>, a log and a row store in memory, a wall clock
+//!  SimulatedCluster ─┬─ node 1: RaftGroup<M>, a log and a row store in memory, a wall clock
 //!                    ├─ node 2 …
 //!                    ├─ SimulatedNetwork: delay, loss, one-way partitions
 //!                    └─ OutboxNetwork: outbox records to and from other clusters

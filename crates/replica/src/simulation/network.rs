@@ -16,7 +16,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::sync::watch;
 
 use crate::net::{
-    ConnectionClass, GroupRouter, ResponseStream, Transport, TransportError, VectoredMessage,
+    ConnectionClass, ResponseStream, ShardRouter, Transport, TransportError, VectoredMessage,
 };
 
 /// Time until the sender of a lost message considers its connection broken.
@@ -34,7 +34,7 @@ pub struct SimulatedNetwork {
 
 struct NetworkState {
     rng: StdRng,
-    nodes: BTreeMap<u64, Arc<GroupRouter>>,
+    nodes: BTreeMap<u64, Arc<ShardRouter>>,
     /// Hosts that are down. Their connections time out instead of being closed.
     down_hosts: BTreeSet<u64>,
     /// Links, as sender and receiver, on which all messages are lost.
@@ -153,7 +153,7 @@ impl SimulatedNetwork {
         self.state.lock().slow_disks.get(&node).copied().unwrap_or_default()
     }
 
-    pub(super) fn connect(&self, node: u64, router: Arc<GroupRouter>) {
+    pub(super) fn connect(&self, node: u64, router: Arc<ShardRouter>) {
         self.update(|state| {
             state.down_hosts.remove(&node);
             state.nodes.insert(node, router);
@@ -173,7 +173,7 @@ impl SimulatedNetwork {
         }
     }
 
-    fn router(&self, node: u64) -> Option<Arc<GroupRouter>> {
+    fn router(&self, node: u64) -> Option<Arc<ShardRouter>> {
         self.state.lock().nodes.get(&node).map(Arc::clone)
     }
 
@@ -222,7 +222,7 @@ pub(super) struct SimulatedTransport {
 }
 
 impl SimulatedTransport {
-    fn target(&self, address: &str) -> Result<(u64, Arc<GroupRouter>), TransportError> {
+    fn target(&self, address: &str) -> Result<(u64, Arc<ShardRouter>), TransportError> {
         let node = address.parse().ok();
         let target = node.and_then(|node| Some((node, self.network.router(node)?)));
         let unreachable = || TransportError::Unreachable {

@@ -1,7 +1,7 @@
 //! Carries outbox records between simulated clusters, and loses some records and replies. An outbox
-//! record is a message from one Raft group to another, and each simulated cluster has one group.
+//! record is a message from one Raft group to another, and each simulated cluster has one shard.
 //!
-//! A record goes to a random member of its target group. That member forwards it to its leader over
+//! A record goes to a random member of its target shard. That member forwards it to its leader over
 //! its own cluster's network.
 
 use std::collections::BTreeMap;
@@ -11,16 +11,16 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tercet_machine::{DeliveryReply, GroupId, SystemCommand};
+use tercet_machine::{DeliveryReply, ShardId, SystemCommand};
 
-use crate::group::{GroupError, OutboxSink};
+use crate::shard::{OutboxSink, ShardError};
 
-/// Connects the running members of several groups.
+/// Connects the running members of several shards.
 pub struct OutboxNetwork(Mutex<OutboxRoutes>);
 
 struct OutboxRoutes {
     rng: StdRng,
-    members: BTreeMap<(GroupId, u64), Arc<dyn OutboxSink>>,
+    members: BTreeMap<(ShardId, u64), Arc<dyn OutboxSink>>,
     loss_per_mille: u32,
 }
 
@@ -47,15 +47,15 @@ impl OutboxNetwork {
         self.0.lock().loss_per_mille = loss_per_mille;
     }
 
-    pub(super) fn register(&self, group: GroupId, node: u64, member: Arc<dyn OutboxSink>) {
-        self.0.lock().members.insert((group, node), member);
+    pub(super) fn register(&self, shard: ShardId, node: u64, member: Arc<dyn OutboxSink>) {
+        self.0.lock().members.insert((shard, node), member);
     }
 
-    pub(super) fn unregister(&self, group: GroupId, node: u64) {
-        self.0.lock().members.remove(&(group, node));
+    pub(super) fn unregister(&self, shard: ShardId, node: u64) {
+        self.0.lock().members.remove(&(shard, node));
     }
 
-    fn plan_delivery(&self, target: GroupId) -> Option<DeliveryPlan> {
+    fn plan_delivery(&self, target: ShardId) -> Option<DeliveryPlan> {
         let mut routes = self.0.lock();
         let OutboxRoutes { rng, members, loss_per_mille } = &mut *routes;
         let candidates: Vec<_> =
@@ -69,18 +69,18 @@ impl OutboxNetwork {
 impl OutboxSink for OutboxNetwork {
     fn deliver(
         &self,
-        target: GroupId,
+        target: ShardId,
         deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, GroupError>> {
+    ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
         Box::pin(async move {
             let Some(plan) = self.plan_delivery(target) else {
-                return Err(GroupError::NoLeader);
+                return Err(ShardError::NoLeader);
             };
             if plan.is_lost {
-                return Err(GroupError::Protocol("the records were lost"));
+                return Err(ShardError::Protocol("the records were lost"));
             }
             let reply = plan.member.deliver(target, deliver).await;
-            if plan.is_reply_lost { Err(GroupError::Protocol("the reply was lost")) } else { reply }
+            if plan.is_reply_lost { Err(ShardError::Protocol("the reply was lost")) } else { reply }
         })
     }
 }

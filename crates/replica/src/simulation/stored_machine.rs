@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_machine::{
-    Answer, BodyRef, Command, EntryWriter, FeatureLevel, GroupId, Host, Layout as _, LogIndex,
-    Machine, RequestId, RowSource, RowVisitor, ScanRange, StoreFailure, TimestampMs,
+    Answer, BodyRef, Command, EntryWriter, FeatureLevel, Host, Layout as _, LogIndex, Machine,
+    RequestId, RowSource, RowVisitor, ScanRange, ShardId, StoreFailure, TimestampMs,
 };
 
-use crate::log::{GroupLog, SegmentLog};
+use crate::log::{SegmentLog, ShardLog};
 use crate::state::{Position, RocksBudget, RocksRows, RowEngine as _};
 
 /// A state machine with its rows in memtables and RocksDB. Use it from one thread only, because
@@ -25,13 +25,13 @@ pub struct StoredMachine<M> {
 
 impl<M: Machine> StoredMachine<M> {
     /// Creates an empty state machine in `dir`.
-    pub fn create(dir: &Path, group: GroupId) -> io::Result<Self> {
+    pub fn create(dir: &Path, shard: ShardId) -> io::Result<Self> {
         // The log stays empty. Message bodies are therefore stored with the rows.
         let log =
             SegmentLog::open_on(crate::Volume::unlimited(), &dir.join("log"), Arc::default())?;
-        let log = GroupLog::open(group, Arc::new(log))?;
+        let log = ShardLog::open(shard, Arc::new(log))?;
         let store = RocksRows::open(&dir.join("rows"), RocksBudget::default(), log, M::DENSE_KEYS)?;
-        let host = Host::load(group, &store, FeatureLevel::LATEST).map_err(io::Error::other)?;
+        let host = Host::load(shard, &store, FeatureLevel::LATEST).map_err(io::Error::other)?;
         Ok(Self { host, rows: CountedRows { store, lookups: Cell::new(0) }, last_index: 0 })
     }
 

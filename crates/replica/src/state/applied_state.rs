@@ -1,4 +1,4 @@
-//! The applied state of a group: its state machine and its rows (key-value pairs). The apply loop
+//! The applied state of a shard: its state machine and its rows (key-value pairs). The apply loop
 //! changes it, and all readers use it. The state machine runs inside a [`Host`], which adds client
 //! sessions and the outbox.
 //!
@@ -20,8 +20,8 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tercet_machine::{
-    AppliedBatch, FeatureLevel, GroupId, HaltReason, Halted, Host, LoadError, LogIndex, Machine,
-    Rows, TimestampMs,
+    AppliedBatch, FeatureLevel, HaltReason, Halted, Host, LoadError, LogIndex, Machine, Rows,
+    ShardId, TimestampMs,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -36,11 +36,11 @@ use crate::limits::{
     KEPT_SEGMENTS, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, MAX_APPLY_LOCK_WAIT,
     MAX_LOG_RETENTION_FACTOR,
 };
-use crate::log::GroupLog;
+use crate::log::ShardLog;
 use crate::raft_types::{Answers, Entry, SnapshotMeta, StoredMembership};
 use crate::volume::LogSizes;
 
-/// The state machine of a group with its rows.
+/// The state machine of a shard with its rows.
 ///
 /// Invariant: while `host` is locked for reading, host and rows have applied the same entries.
 pub(crate) struct AppliedState<M: Machine> {
@@ -58,15 +58,15 @@ impl<M: Machine> Deref for AppliedState<M> {
 
 /// The part of the state that does not depend on the state machine.
 pub(crate) struct ApplyProgress {
-    pub group: GroupId,
+    pub shard: ShardId,
     pub rows: Arc<dyn RowEngine>,
     pub position: Mutex<Position>,
-    /// The entry that could not be applied and has halted the group.
+    /// The entry that could not be applied and has halted the shard.
     pub halted: Mutex<Option<Halted>>,
-    /// Notified when the group halts.
+    /// Notified when the shard halts.
     pub on_halt: Notify,
     pub metadata: NodeMetadata,
-    /// The group's feature level.
+    /// The shard's feature level.
     pub feature_level: AtomicU32,
     /// Log bytes that were applied since the last flush of rows.
     pub unflushed_bytes: AtomicU64,
@@ -83,7 +83,7 @@ pub(crate) struct ApplyProgress {
     /// Notified when the outbox has records.
     pub outbox_ready: Notify,
     pub change_listener: OnceLock<Arc<dyn ChangeListener>>,
-    /// Whether the node has left the group, so that nothing more is applied. It is set only while
+    /// Whether the node has left the shard, so that nothing more is applied. It is set only while
     /// the host is locked.
     is_stopped: AtomicBool,
 }
@@ -102,17 +102,17 @@ impl ApplyProgress {
         }
     }
 
-    /// The entry at which the group is halted.
+    /// The entry at which the shard is halted.
     pub(crate) fn halted_at(&self) -> Option<LogIndex> {
         self.halted.lock().as_ref().map(|halted| halted.index)
     }
 
     fn halt(&self, halted: Halted) {
         tracing::error!(
-            group = self.group.0,
+            shard = self.shard.0,
             index = halted.index.0,
             reason = %halted.reason,
-            "the group is halted: a committed entry cannot be applied"
+            "the shard is halted: a committed entry cannot be applied"
         );
         *self.halted.lock() = Some(halted);
         self.on_halt.notify_one();
@@ -121,7 +121,7 @@ impl ApplyProgress {
 
     fn check_running(&self) -> io::Result<()> {
         if self.is_stopped.load(Ordering::Relaxed) {
-            Err(io::Error::other("this node has left the group"))
+            Err(io::Error::other("this node has left the shard"))
         } else {
             Ok(())
         }
@@ -131,15 +131,15 @@ impl ApplyProgress {
 impl<M: Machine> AppliedState<M> {
     /// Loads the state machine from its rows.
     pub(crate) fn load(
-        group: GroupId,
+        shard: ShardId,
         rows: Arc<dyn RowEngine>,
         metadata: NodeMetadata,
     ) -> Result<Self, LoadError> {
         let position = rows.position()?;
-        let host = Host::load(group, &*rows, metadata.feature_level)?;
+        let host = Host::load(shard, &*rows, metadata.feature_level)?;
         let applied_index = position.applied.as_ref().map_or(0, |id| id.index);
         let progress = ApplyProgress {
-            group,
+            shard,
             feature_level: AtomicU32::new(host.feature_level().0),
             metadata,
             rows,
@@ -200,7 +200,7 @@ impl<M: Machine> AppliedState<M> {
     }
 
     fn reload(&self, host: &mut Host<M>) -> io::Result<()> {
-        *host = Host::load(self.group, &*self.rows, self.metadata.feature_level)
+        *host = Host::load(self.shard, &*self.rows, self.metadata.feature_level)
             .map_err(io::Error::other)?;
         Ok(())
     }
@@ -224,13 +224,13 @@ impl<M: Machine> AppliedState<M> {
     }
 }
 
-/// What the apply loop needs of a group.
+/// What the apply loop needs of a shard.
 pub(crate) trait Applier: Deref<Target = ApplyProgress> + Send + Sync + 'static {
     /// Applies a batch and commits it. Returns the answers for each entry. If there are fewer
-    /// answers than entries, the group is halted at the next entry.
+    /// answers than entries, the shard is halted at the next entry.
     fn apply(&self, entries: Vec<Entry>) -> io::Result<Vec<Answers>>;
 
-    /// Replaces the state by a snapshot. A halted group stays halted.
+    /// Replaces the state by a snapshot. A halted shard stays halted.
     fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()>;
 }
 
@@ -324,7 +324,7 @@ fn commands_of(entry: &Entry) -> Option<(LogIndex, Bytes)> {
 }
 
 impl ApplyProgress {
-    /// The group's feature level.
+    /// The shard's feature level.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.feature_level.load(Ordering::Relaxed))
     }
@@ -339,32 +339,32 @@ impl ApplyProgress {
     }
 
     /// The sizes that the log should have, or `None` if the live bodies are not counted yet.
-    fn log_sizes(&self, log: &GroupLog) -> Option<LogSizes> {
+    fn log_sizes(&self, log: &ShardLog) -> Option<LogSizes> {
         let live_bytes = self.rows.live_log_bytes()?;
         Some(self.metadata.volume.space().log_sizes(log.shared_bytes(), live_bytes))
     }
 
     /// The last entry that need not be kept; 0 if there is none.
-    pub(crate) fn retention_index(&self, log: &GroupLog) -> u64 {
+    pub(crate) fn retention_index(&self, log: &ShardLog) -> u64 {
         let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.kept);
         log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT).unwrap_or(0)
     }
 
     /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
-    pub(crate) fn purge_limit_index(&self, log: &GroupLog) -> u64 {
+    pub(crate) fn purge_limit_index(&self, log: &ShardLog) -> u64 {
         let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.limit);
         log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
     }
 
     /// Whether the log is kept for a backup or a snapshot that reads it. On a nearly full volume
     /// the space is needed more.
-    pub(crate) fn is_log_held(&self, log: &GroupLog) -> bool {
+    pub(crate) fn is_log_held(&self, log: &ShardLog) -> bool {
         log.has_purge_hold() && !self.metadata.volume.space().is_nearly_full()
     }
 
     /// The entry up to which bodies should be relocated now, so that old entries can be purged.
     /// Returns `None` unless the log is too long.
-    pub(crate) fn relocation_index(&self, log: &GroupLog) -> Option<u64> {
+    pub(crate) fn relocation_index(&self, log: &ShardLog) -> Option<u64> {
         let sizes = self.log_sizes(log).filter(|_| !self.is_log_held(log))?;
         let relocated = self.relocated_index.load(Ordering::Relaxed);
         let max_entries = LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK;
@@ -377,7 +377,7 @@ impl ApplyProgress {
 
     /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
     /// damaged, and also if the live bodies are not counted yet or are too many to copy at once.
-    pub(crate) fn damaged_purge_index(&self, log: &GroupLog) -> Option<u64> {
+    pub(crate) fn damaged_purge_index(&self, log: &ShardLog) -> Option<u64> {
         let damaged = log.damaged()?;
         let space = self.metadata.volume.space();
         let max_bytes = space.copy_room().min(KEPT_SEGMENTS * space.segment_bytes());

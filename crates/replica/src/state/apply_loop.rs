@@ -3,7 +3,7 @@
 //! ```text
 //!  committed entries ─> up to 256 at a time ─> Applier::apply ─> state machine ─> rows ─> answers
 //! ```
-//! The group halts at the first entry that it cannot apply. Raft does not notice: it counts all
+//! The shard halts at the first entry that it cannot apply. Raft does not notice: it counts all
 //! entries that it has passed to this loop as applied. The halt ends when a snapshot from another
 //! member replaces the rows of this replica. This loop then reads the entries after the halt from
 //! the log by itself.
@@ -25,30 +25,30 @@ use super::snapshot::SnapshotData;
 use crate::blocking::{run_blocking, run_in_place};
 use crate::codec::payload_bytes;
 use crate::limits::MAX_APPLY_INLINE_BYTES;
-use crate::log::GroupLog;
+use crate::log::ShardLog;
 use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
 
 /// The most entries that are applied as one batch.
 const MAX_BATCH_ENTRIES: usize = 256;
 
-/// The newest snapshot of a group.
+/// The newest snapshot of a shard.
 type CurrentSnapshot = Arc<Mutex<Option<Snapshot<SnapshotData>>>>;
 
-/// Applies the entries of a group. This is openraft's state machine.
+/// Applies the entries of a shard. This is openraft's state machine.
 pub(crate) struct ApplyLoop {
     state: Arc<dyn Applier>,
-    log: GroupLog,
+    log: ShardLog,
     current: CurrentSnapshot,
     /// The first entry that Raft has not passed to this loop yet.
     next_index: u64,
 }
 
 impl ApplyLoop {
-    pub(crate) fn new(state: Arc<dyn Applier>, log: GroupLog) -> Self {
+    pub(crate) fn new(state: Arc<dyn Applier>, log: ShardLog) -> Self {
         Self { state, log, current: Arc::default(), next_index: 0 }
     }
 
-    /// Applies all entries of the log, for a recovery. Returns the entry at which the group halts,
+    /// Applies all entries of the log, for a recovery. Returns the entry at which the shard halts,
     /// if it does.
     pub(crate) async fn replay(&mut self) -> io::Result<Option<Halted>> {
         self.next_index = self.log.state().last.map_or(0, |last| last.index + 1);
@@ -56,7 +56,7 @@ impl ApplyLoop {
         Ok(self.state.halted.lock().clone())
     }
 
-    /// Replaces the rows of a halted group by those of a member that has applied the entry.
+    /// Replaces the rows of a halted shard by those of a member that has applied the entry.
     pub(crate) async fn rebuild(&mut self, snapshot: Snapshot<SnapshotData>) -> io::Result<()> {
         let (halted_at, snapshot_index) =
             (self.state.halted_at(), snapshot.meta.last_log_id.map(|id| id.index));
@@ -69,7 +69,7 @@ impl ApplyLoop {
     }
 
     /// Reads the unapplied entries that Raft has passed from the log, and applies them. If all can
-    /// be applied, the group is not halted any more.
+    /// be applied, the shard is not halted any more.
     async fn catch_up(&mut self) -> io::Result<()> {
         loop {
             let applied = self.state.position.lock().applied;
@@ -85,11 +85,11 @@ impl ApplyLoop {
                 return Err(missing_entry(from));
             }
             if run_in_place(|| self.state.apply(entries))?.len() < count {
-                // The group has halted again, at a later entry.
+                // The shard has halted again, at a later entry.
                 break;
             }
         }
-        // Wakes tasks that wait until the group continues.
+        // Wakes tasks that wait until the shard continues.
         self.state.applied_index.send_modify(|_| {});
         Ok(())
     }
@@ -175,7 +175,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
         // An installation opens a database and loads the state machine, and a node that was down
-        // gets snapshots of many groups at once. So it must not block the runtime's worker threads.
+        // gets snapshots of many shards at once. So it must not block the runtime's worker threads.
         run_in_place(|| self.state.install(meta, &snapshot))?;
         // Raft installs only snapshots that include all entries that it has passed.
         *self.state.halted.lock() = None;
@@ -203,7 +203,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
 /// that are far behind can get the copy.
 pub(crate) struct RowSnapshotBuilder {
     state: Arc<dyn Applier>,
-    log: GroupLog,
+    log: ShardLog,
     current: CurrentSnapshot,
 }
 

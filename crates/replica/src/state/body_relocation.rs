@@ -23,11 +23,11 @@ use super::tables::{BODIES, failed, family, no_wal};
 use crate::limits::{
     COUNT_BATCH_BODIES, MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES,
 };
-use crate::log::GroupLog;
+use crate::log::ShardLog;
 
 /// Reads a body from the log. Returns `None` if the log does not have the entry any more.
 pub(super) fn read_log_body(
-    log: &GroupLog,
+    log: &ShardLog,
     body: BodyRef,
     entry: &BodyIndexEntry,
 ) -> Result<Option<Bytes>, StoreFailure> {
@@ -50,7 +50,7 @@ pub(super) fn missing(body: BodyRef) -> StoreFailure {
 /// which stay in the log.
 pub(super) fn relocate(
     db: &DB,
-    log: &GroupLog,
+    log: &ShardLog,
     upto: u64,
     write_lock: &Mutex<WriteState>,
     quarantine: &Quarantine,

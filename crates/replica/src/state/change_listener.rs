@@ -5,7 +5,7 @@
 ///
 /// The listener is called just before the change is committed, while the state machine is locked. A
 /// read that the notification triggers waits for that lock, and so sees the change. The calls block
-/// the group, so they must be very short and must not wait.
+/// the shard, so they must be very short and must not wait.
 pub trait ChangeListener: Send + Sync + 'static {
     /// The row under `key` is written or deleted.
     fn on_row_change(&self, key: &[u8]);

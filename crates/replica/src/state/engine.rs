@@ -1,4 +1,4 @@
-//! The interface of a row store, which holds the state of a group: its rows (key-value pairs) and
+//! The interface of a row store, which holds the state of a shard: its rows (key-value pairs) and
 //! its message bodies. It is implemented over RocksDB, and in memory for simulations.
 //!
 //! Most bodies are not copied into the store, but stay in the Raft log entries that brought them.
@@ -52,7 +52,7 @@ pub(crate) struct StoreScrubStep {
     pub next: Option<u64>,
 }
 
-/// The rows and message bodies of a group, and their position in the log.
+/// The rows and message bodies of a shard, and their position in the log.
 ///
 /// Invariant: commits are atomic. After a crash the store opens at the state of an earlier commit.
 pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
@@ -88,11 +88,11 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure>;
 
     /// The live bytes of the log: the size of all bodies in it that are still needed, over all
-    /// groups of the process. Returns `None` until all groups have counted them after the process
+    /// shards of the process. Returns `None` until all shards have counted them after the process
     /// started.
     fn live_log_bytes(&self) -> Option<u64>;
 
-    /// Counts this group's bodies in the log, unless that is done or under way. This is slow,
+    /// Counts this shard's bodies in the log, unless that is done or under way. This is slow,
     /// because it pauses to leave time for other work.
     fn count_live_log_bytes(&self) -> Result<(), StoreFailure>;
 

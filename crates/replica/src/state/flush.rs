@@ -1,5 +1,5 @@
 //! Writes frozen memtables to RocksDB, one after the other, on a thread of their own. A memtable
-//! collects the newest changes of a group. When it is full, it is frozen, and a new one takes the
+//! collects the newest changes of a shard. When it is full, it is frozen, and a new one takes the
 //! later changes (see `memtable`).
 //!
 //! ```text
@@ -22,7 +22,7 @@ use super::body_index;
 use super::memtable::{BodyState, Memtable, Memtables};
 use super::packed_rows::{PackedRows, StoredChange};
 use super::tables::{BODIES, POSITION, ROWS, failed, family, no_wal};
-use crate::log::GroupLog;
+use crate::log::ShardLog;
 
 /// The state behind the store's write lock. The lock is held for each read-modify-write of RocksDB
 /// records.
@@ -33,7 +33,7 @@ pub(super) struct WriteState {
     pub has_bodies: bool,
 }
 
-/// The database of a group, and the changes that it does not have yet.
+/// The database of a shard, and the changes that it does not have yet.
 pub(super) struct RowStore {
     pub db: RwLock<Arc<DB>>,
     pub write_lock: Mutex<WriteState>,
@@ -138,16 +138,16 @@ impl LastFlush {
     }
 }
 
-/// Flushes the memtables of one group.
+/// Flushes the memtables of one shard.
 pub(super) struct Flusher {
     store: Arc<RowStore>,
-    log: GroupLog,
+    log: ShardLog,
     last: Mutex<LastFlush>,
 }
 
 impl Flusher {
     /// `log` is the Raft log with the entries that cause the changes.
-    pub(super) const fn new(store: Arc<RowStore>, log: GroupLog) -> Self {
+    pub(super) const fn new(store: Arc<RowStore>, log: ShardLog) -> Self {
         Self { store, log, last: Mutex::new(LastFlush::Done) }
     }
 

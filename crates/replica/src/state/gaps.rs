@@ -32,7 +32,7 @@ struct Gap {
     tombstones: u64,
 }
 
-/// The gaps of one group, by their first key. They do not overlap.
+/// The gaps of one shard, by their first key. They do not overlap.
 #[derive(Default)]
 pub(super) struct Gaps {
     by_start: BTreeMap<SortKey, Gap>,

@@ -1,4 +1,4 @@
-//! Counts the live bytes of the Raft log, for each group and in total. These are the bytes of the
+//! Counts the live bytes of the Raft log, for each shard and in total. These are the bytes of the
 //! message bodies in the log that are still needed.
 //!
 //! While at least half of the log is live, old segments are kept, and no body is copied out of
@@ -46,56 +46,56 @@ impl BodyTotals {
     }
 }
 
-/// The live bytes of all groups of a process.
+/// The live bytes of all shards of a process.
 #[derive(Clone, Default)]
 pub(super) struct LiveBytes(Arc<Mutex<Total>>);
 
 #[derive(Default)]
 struct Total {
     bytes: u64,
-    /// Groups that have not counted their bodies since the start.
-    uncounted_groups: usize,
+    /// Shards that have not counted their bodies since the start.
+    uncounted_shards: usize,
 }
 
 impl LiveBytes {
-    /// The total, or `None` if some groups are not counted yet.
+    /// The total, or `None` if some shards are not counted yet.
     pub(super) fn bytes(&self) -> Option<u64> {
         let total = self.0.lock();
-        (total.uncounted_groups == 0).then_some(total.bytes)
+        (total.uncounted_shards == 0).then_some(total.bytes)
     }
 }
 
-/// The live bytes of one group, which are removed from the total when this is dropped.
-pub(super) struct GroupLiveBytes {
+/// The live bytes of one shard, which are removed from the total when this is dropped.
+pub(super) struct ShardLiveBytes {
     total: LiveBytes,
-    group_totals: Mutex<GroupTotals>,
+    shard_totals: Mutex<ShardTotals>,
 }
 
 #[derive(Default)]
-struct GroupTotals {
+struct ShardTotals {
     bodies: BodyTotals,
     is_counted: bool,
     is_being_counted: bool,
 }
 
-impl GroupLiveBytes {
-    /// `is_empty` means that the group has no body in the log. Otherwise the total is unknown until
-    /// the group's bodies are counted.
+impl ShardLiveBytes {
+    /// `is_empty` means that the shard has no body in the log. Otherwise the total is unknown until
+    /// the shard's bodies are counted.
     pub(super) fn new(total: LiveBytes, is_empty: bool) -> Self {
-        total.0.lock().uncounted_groups += usize::from(!is_empty);
-        let group_totals = GroupTotals { is_counted: is_empty, ..GroupTotals::default() };
-        Self { total, group_totals: Mutex::new(group_totals) }
+        total.0.lock().uncounted_shards += usize::from(!is_empty);
+        let shard_totals = ShardTotals { is_counted: is_empty, ..ShardTotals::default() };
+        Self { total, shard_totals: Mutex::new(shard_totals) }
     }
 
-    /// Changes the group's numbers and the total. Groups that are not counted are not in the total.
-    fn update(&self, change: impl FnOnce(&mut GroupTotals)) {
-        let mut group_totals = self.group_totals.lock();
-        let (before, was_counted) = (group_totals.bodies.bytes, group_totals.is_counted);
-        change(&mut group_totals);
+    /// Changes the shard's numbers and the total. Shards that are not counted are not in the total.
+    fn update(&self, change: impl FnOnce(&mut ShardTotals)) {
+        let mut shard_totals = self.shard_totals.lock();
+        let (before, was_counted) = (shard_totals.bodies.bytes, shard_totals.is_counted);
+        change(&mut shard_totals);
         let mut total = self.total.0.lock();
         total.bytes -= if was_counted { before } else { 0 };
-        total.bytes += if group_totals.is_counted { group_totals.bodies.bytes } else { 0 };
-        total.uncounted_groups -= usize::from(group_totals.is_counted && !was_counted);
+        total.bytes += if shard_totals.is_counted { shard_totals.bodies.bytes } else { 0 };
+        total.uncounted_shards -= usize::from(shard_totals.is_counted && !was_counted);
     }
 
     /// Records a commit that added bodies to the log, and deleted `dropped` bodies.
@@ -103,18 +103,18 @@ impl GroupLiveBytes {
         if added == BodyTotals::default() && dropped == 0 {
             return;
         }
-        self.update(|group_totals| {
-            let BodyTotals { count, bytes } = group_totals.bodies;
+        self.update(|shard_totals| {
+            let BodyTotals { count, bytes } = shard_totals.bodies;
             let bodies = BodyTotals { count: count + added.count, bytes: bytes + added.bytes };
-            group_totals.bodies = bodies.without(dropped);
+            shard_totals.bodies = bodies.without(dropped);
         });
     }
 
     /// Returns true if the caller should count the bodies, because no count has succeeded or is
     /// running. The count is then marked as running.
     pub(super) fn start_count(&self) -> bool {
-        let mut group_totals = self.group_totals.lock();
-        !group_totals.is_counted && !std::mem::replace(&mut group_totals.is_being_counted, true)
+        let mut shard_totals = self.shard_totals.lock();
+        !shard_totals.is_counted && !std::mem::replace(&mut shard_totals.is_being_counted, true)
     }
 
     /// Replaces the numbers by the result of `count`, plus the changes of commits meanwhile.
@@ -122,34 +122,34 @@ impl GroupLiveBytes {
         &self,
         count: impl FnOnce() -> Result<BodyTotals, E>,
     ) -> Result<(), E> {
-        let before = self.group_totals.lock().bodies;
+        let before = self.shard_totals.lock().bodies;
         let counted = count();
-        self.update(|group_totals| {
-            group_totals.is_being_counted = false;
+        self.update(|shard_totals| {
+            shard_totals.is_being_counted = false;
             if let Ok(counted) = &counted {
-                group_totals.bodies = counted.plus_change(before, group_totals.bodies);
-                group_totals.is_counted = true;
+                shard_totals.bodies = counted.plus_change(before, shard_totals.bodies);
+                shard_totals.is_counted = true;
             }
         });
         counted.map(|_| ())
     }
 
-    /// The group has no body in the log any more.
+    /// The shard has no body in the log any more.
     pub(super) fn clear(&self) {
-        self.update(|group_totals| {
-            *group_totals = GroupTotals { is_counted: true, ..GroupTotals::default() };
+        self.update(|shard_totals| {
+            *shard_totals = ShardTotals { is_counted: true, ..ShardTotals::default() };
         });
     }
 }
 
-impl Drop for GroupLiveBytes {
+impl Drop for ShardLiveBytes {
     fn drop(&mut self) {
-        let group_totals = self.group_totals.get_mut();
+        let shard_totals = self.shard_totals.get_mut();
         let mut total = self.total.0.lock();
-        if group_totals.is_counted {
-            total.bytes -= group_totals.bodies.bytes;
+        if shard_totals.is_counted {
+            total.bytes -= shard_totals.bodies.bytes;
         } else {
-            total.uncounted_groups -= 1;
+            total.uncounted_shards -= 1;
         }
     }
 }
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn total_is_known_when_every_group_is_counted() {
+    fn total_is_known_when_every_shard_is_counted() {
         let total = LiveBytes::default();
         let (new, old) =
-            (GroupLiveBytes::new(total.clone(), true), GroupLiveBytes::new(total.clone(), false));
+            (ShardLiveBytes::new(total.clone(), true), ShardLiveBytes::new(total.clone(), false));
         new.commit(bodies(10, 1000), 0);
         old.commit(bodies(1, 7), 0);
-        assert_eq!(total.bytes(), None, "one group is not counted");
+        assert_eq!(total.bytes(), None, "one shard is not counted");
         assert!(old.start_count() && !old.start_count(), "only one thread counts");
         assert_eq!(old.recount(|| Err("the disk")), Err("the disk"));
         assert!(old.start_count(), "a failed count can be repeated");
@@ -185,19 +185,19 @@ mod tests {
         new.commit(bodies(10, 1000), 0);
         drop(old);
         assert_eq!(total.bytes(), Some(1000));
-        drop(GroupLiveBytes::new(total.clone(), false));
-        assert_eq!(total.bytes(), Some(1000), "a dropped uncounted group has no effect");
+        drop(ShardLiveBytes::new(total.clone(), false));
+        assert_eq!(total.bytes(), Some(1000), "a dropped uncounted shard has no effect");
     }
 
     #[test]
     fn dropped_body_counts_with_the_average_size() {
         let total = LiveBytes::default();
-        let group = GroupLiveBytes::new(total.clone(), true);
-        group.commit(bodies(10, 1000), 4);
+        let shard = ShardLiveBytes::new(total.clone(), true);
+        shard.commit(bodies(10, 1000), 4);
         assert_eq!(total.bytes(), Some(600));
-        group.commit(BodyTotals::default(), 100);
+        shard.commit(BodyTotals::default(), 100);
         assert_eq!(total.bytes(), Some(0));
-        group.commit(bodies(2, 50), 1);
+        shard.commit(bodies(2, 50), 1);
         assert_eq!(total.bytes(), Some(25));
     }
 }

@@ -1,4 +1,4 @@
-//! Memtables: the newest changes of a group, before they are written to RocksDB.
+//! Memtables: the newest changes of a shard, before they are written to RocksDB.
 //!
 //! ```text
 //!  commit ──> active ──full──> frozen ──one write batch──> RocksDB        (see `flush`)
@@ -234,7 +234,7 @@ pub(super) fn visit_merged(
 #[derive(Clone, Debug)]
 pub(super) struct MemtableBudget {
     used: Arc<AtomicUsize>,
-    /// A group's memtable is flushed at this size.
+    /// A shard's memtable is flushed at this size.
     memtable_bytes: usize,
 }
 
@@ -264,7 +264,7 @@ impl Tables {
     }
 }
 
-/// The active and the frozen memtable of a group.
+/// The active and the frozen memtable of a shard.
 ///
 /// Invariant: changes stay visible here until RocksDB has them. Readers look here first.
 pub(super) struct Memtables {
@@ -333,7 +333,7 @@ impl Memtables {
         let MemtableBudget { used, memtable_bytes } = &self.budget;
         used.fetch_add(active.bytes, Ordering::Relaxed);
         let used = used.fetch_sub(bytes_before, Ordering::Relaxed) - bytes_before;
-        // All groups together may use as much as two full memtables.
+        // All shards together may use as much as two full memtables.
         let is_over_budget = used > 2 * memtable_bytes;
         active.bytes > *memtable_bytes || (active.bytes > MIN_MEMTABLE_BYTES && is_over_budget)
     }

@@ -1,4 +1,4 @@
-//! The state of a group: its rows (key-value pairs), and the loop that applies committed log
+//! The state of a shard: its rows (key-value pairs), and the loop that applies committed log
 //! entries to them.
 //!
 //! ```text

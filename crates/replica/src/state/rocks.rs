@@ -1,4 +1,4 @@
-//! The store for the rows and message bodies of one group, over RocksDB.
+//! The store for the rows and message bodies of one shard, over RocksDB.
 //!
 //! ```text
 //!  dir/CURRENT         name of the database directory, replaced by rename
@@ -35,7 +35,7 @@ use super::body_relocation::{count_log_bodies, read_log_body, relocate, store_bo
 use super::compaction::compact_dead;
 use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
-use super::live_bytes::{BodyTotals, GroupLiveBytes};
+use super::live_bytes::{BodyTotals, ShardLiveBytes};
 use super::memtable::{BodyState, Memtables};
 use super::offline_reader::read_position_offline;
 use super::packed_rows::PackedRows;
@@ -47,11 +47,11 @@ use super::snapshot_bodies::{LogBodies, snapshot_writer};
 use super::tables::{BODIES, BODY_INDEX, POSITION, ROWS, RocksBudget, failed, family, open_db};
 use crate::data_dir::{damaged_file, read_file, replace_file};
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_SMALL_BODY_BYTES};
-use crate::log::GroupLog;
+use crate::log::ShardLog;
 
 pub(super) const CURRENT: &str = "CURRENT";
 
-/// The rows of one group.
+/// The rows of one shard.
 pub(crate) struct RocksRows {
     dir: PathBuf,
     budget: RocksBudget,
@@ -59,8 +59,8 @@ pub(crate) struct RocksRows {
     pub(super) flusher: Flusher,
     /// The number in the name of the next directory.
     next_number: AtomicU64,
-    pub(super) log: GroupLog,
-    live_bytes: GroupLiveBytes,
+    pub(super) log: ShardLog,
+    live_bytes: ShardLiveBytes,
     pub(super) quarantine: Arc<Quarantine>,
     /// The first error that cannot be repaired from other replicas.
     damage: Mutex<Option<String>>,
@@ -73,7 +73,7 @@ impl RocksRows {
     pub(crate) fn open(
         dir: &Path,
         budget: RocksBudget,
-        log: GroupLog,
+        log: ShardLog,
         dense: Option<DenseKeyRange>,
     ) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
@@ -92,7 +92,7 @@ impl RocksRows {
         }
         let highest_number = delete_remains(dir, current)?;
         let is_empty = |name| is_empty(&db, name).map_err(io::Error::other);
-        let live_bytes = GroupLiveBytes::new(budget.live_bytes.clone(), is_empty(BODY_INDEX)?);
+        let live_bytes = ShardLiveBytes::new(budget.live_bytes.clone(), is_empty(BODY_INDEX)?);
         let write_state = WriteState { has_bodies: !is_empty(BODIES)? };
         let store = Arc::new(RowStore {
             db: RwLock::new(Arc::new(db)),
@@ -362,7 +362,7 @@ impl RowEngine for RocksRows {
         if !self.live_bytes.start_count() {
             return Ok(());
         }
-        // The shared log is not purged until every group is counted, so a failed count is treated
+        // The shared log is not purged until every shard is counted, so a failed count is treated
         // as 0 live bytes.
         self.recount_bodies(count_log_bodies).inspect_err(|_| self.live_bytes.clear())
     }

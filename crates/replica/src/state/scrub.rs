@@ -17,12 +17,12 @@ use super::body_relocation::read_log_body;
 use super::engine::StoreScrubStep;
 use super::quarantine::Quarantine;
 use super::tables::{BODIES, failed, family};
-use crate::log::GroupLog;
+use crate::log::ShardLog;
 
 /// Checks the bodies in these entries of the log.
 pub(super) fn scrub_log_entries(
     db: &DB,
-    log: &GroupLog,
+    log: &ShardLog,
     entries: &BTreeSet<u64>,
     quarantine: &Quarantine,
 ) -> Result<(), StoreFailure> {

@@ -28,12 +28,12 @@ use super::snapshot::{BodiesReader, BodiesSink, BodiesSource, SnapshotWriter};
 use super::tables::{
     BODIES, BODY_INDEX, RocksBudget, failed, family, flush_families, no_wal, open_db,
 };
-use crate::log::{GroupLog, PurgeHold};
+use crate::log::{PurgeHold, ShardLog};
 
 /// The bodies that a checkpoint has in the log.
 pub(super) struct LogBodies {
     checkpoint_dir: PathBuf,
-    log: GroupLog,
+    log: ShardLog,
     /// Has the bodies that were relocated or repaired after the checkpoint.
     store: Weak<RowStore>,
     quarantine: Arc<Quarantine>,
@@ -45,7 +45,7 @@ pub(super) struct LogBodies {
 impl LogBodies {
     pub(super) fn new(
         checkpoint_dir: PathBuf,
-        log: GroupLog,
+        log: ShardLog,
         store: &Arc<RowStore>,
         quarantine: Arc<Quarantine>,
     ) -> Self {

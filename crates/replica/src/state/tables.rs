@@ -1,4 +1,4 @@
-//! The RocksDB database of a group: column families, options, and the memory that all groups share.
+//! The RocksDB database of a shard: column families, options, and the memory that all shards share.
 //!
 //! ```text
 //!  rows          rows with a record each
@@ -59,11 +59,11 @@ pub(crate) struct RocksBudget {
     buffers: WriteBufferManager,
     pub(super) live_bytes: LiveBytes,
     pub(super) memtables: MemtableBudget,
-    /// Held by the group that compacts to free space, because each uses the same free space.
+    /// Held by the shard that compacts to free space, because each uses the same free space.
     pub(super) compaction_turn: Arc<Mutex<()>>,
 }
 
-/// Memory for the rows of all groups of a process: RocksDB's write buffers, and its block cache
+/// Memory for the rows of all shards of a process: RocksDB's write buffers, and its block cache
 /// with the indexes and filters. The cache gets what the buffers do not use. It is parsed from a
 /// number of MiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl RowStoreMemory {
         self.bytes / 5 * 3
     }
 
-    /// The size at which a group's memtable is flushed. This memtable is a buffer in front of
+    /// The size at which a shard's memtable is flushed. This memtable is a buffer in front of
     /// RocksDB, not one of RocksDB's write buffers.
     fn memtable_bytes(self) -> usize {
         MAX_MEMTABLE_BYTES.min(self.bytes / 10)

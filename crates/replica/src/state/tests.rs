@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
 use tempfile::TempDir;
 use tercet_machine::{
-    BodyRef, DenseKeyRange, GroupId, Key, LogIndex, RowSource, Rows, StoreFailure,
+    BodyRef, DenseKeyRange, Key, LogIndex, RowSource, Rows, ShardId, StoreFailure,
 };
 
 use super::bodies::BODIES_FILE;
@@ -24,10 +24,10 @@ use super::{
 };
 use crate::codec;
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_QUARANTINED_BODIES};
-use crate::log::{GroupLog, LogEngine, LogJob, LogOp, SegmentLog};
+use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
 use crate::raft_types::{Entry, LogId, Payload};
 
-const GROUP: GroupId = GroupId(7);
+const SHARD: ShardId = ShardId(7);
 const BODY_BYTES: usize = 900;
 /// Rows with longer keys are not packed.
 pub(super) const DENSE: DenseKeyRange =
@@ -63,7 +63,7 @@ pub(super) fn open_rows_of(
     dense: Option<DenseKeyRange>,
 ) -> RocksRows {
     let log =
-        GroupLog::open(GROUP, Arc::clone(engine) as Arc<dyn LogEngine>).expect("the log is intact");
+        ShardLog::open(SHARD, Arc::clone(engine) as Arc<dyn LogEngine>).expect("the log is intact");
     RocksRows::open(dir, RocksBudget::default(), log, dense).expect("the rows open")
 }
 
@@ -80,7 +80,7 @@ impl TestStore {
     fn submit(&self, op: LogOp) {
         let (sender, receiver) = channel();
         let done = move |result: std::io::Result<()>| sender.send(result).expect("the test waits");
-        self.engine.submit(LogJob { group: GROUP, ops: vec![op], done: Some(Box::new(done)) });
+        self.engine.submit(LogJob { shard: SHARD, ops: vec![op], done: Some(Box::new(done)) });
         receiver.recv().expect("the writer answers").expect("written");
     }
 
@@ -527,7 +527,7 @@ fn lost_rows_are_applied_again_from_the_log() {
     let from = rows.position().expect("read").applied.expect("something was applied").index + 1;
     assert_eq!(from, 11);
     for (number, frame) in
-        (from..).zip(store.engine.read(GROUP, from, 21, usize::MAX).expect("the log is intact"))
+        (from..).zip(store.engine.read(SHARD, from, 21, usize::MAX).expect("the log is intact"))
     {
         let entry = codec::read_entry(&frame).expect("intact");
         let openraft::EntryPayload::Normal(payload) = entry.payload else {

@@ -1,4 +1,4 @@
-//! Reads of the state machine and its rows that never wait for the disk under the group's lock.
+//! Reads of the state machine and its rows that never wait for the disk under the shard's lock.
 //!
 //! ```text
 //!  lock ─> read from memory ─> unlock ── nothing was missed ──> result
@@ -45,7 +45,7 @@ impl<M: Machine> AppliedState<M> {
                 break;
             }
         }
-        tracing::warn!(group = self.group.0, "a read uses the disk under the group's lock");
+        tracing::warn!(shard = self.shard.0, "a read uses the disk under the shard's lock");
         run_in_place(|| read(&self.read_host(), &*self.rows))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::limits::ENTRY_SOFT_LIMIT_BYTES;
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_replica::AdmissionController;
 use tercet_replica::limits::BACKGROUND_LINGER;
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
@@ -27,16 +27,16 @@ const BACKGROUND: u64 = 1;
 async fn proposer_survives_a_leader_change_while_a_background_command_lingers() {
     let cluster = SimulatedCluster::<Register>::start(1, 2).await.expect("the cluster starts");
     let leader = cluster.leader().expect("a leader is elected");
-    let group = cluster.group(leader).expect("the node is running");
-    group.set_admission_controller(Arc::new(AdmitAll));
+    let shard = cluster.shard(leader).expect("the node is running");
+    shard.set_admission_controller(Arc::new(AdmitAll));
     // Leadership moves while the command lingers.
     let command = write(1, 1);
-    let background = group.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
+    let background = shard.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
     let (_, transferred) = tokio::join!(background, cluster.transfer_leader(leader));
     transferred.expect("leadership is transferred");
     sleep(BACKGROUND_LINGER * 2).await;
     let started = Instant::now();
-    while let Err(error) = group.propose(RequestId::NONE, &write(1, 2)).await {
+    while let Err(error) = shard.propose(RequestId::NONE, &write(1, 2)).await {
         assert!(started.elapsed() < DEADLINE, "the proposer is stuck: {error:?}");
         // Transfer leadership back.
         if let Some(other) = cluster.leader().filter(|other| *other != leader) {
@@ -52,12 +52,12 @@ async fn proposer_survives_a_leader_change_while_a_background_command_lingers() 
 #[tokio::test(start_paused = true)]
 async fn commands_enter_the_log_in_the_order_of_their_arrival() {
     let cluster = SimulatedCluster::<Register>::start(1, 1).await.expect("the node starts");
-    let group = cluster.group(1).expect("the node is running");
-    group.propose(RequestId::NONE, &write(0, 0)).await.expect("the node is the leader");
+    let shard = cluster.shard(1).expect("the node is running");
+    shard.propose(RequestId::NONE, &write(0, 0)).await.expect("the node is the leader");
     // Two large commands do not fit into one entry, but a later small one would.
     let commands = [ENTRY_SOFT_LIMIT_BYTES / 2, ENTRY_SOFT_LIMIT_BYTES / 2, 1, 1]
         .map(|bytes| Command::Write { client: 1, number: 1, body: Bytes::from(vec![0; bytes]) });
-    let proposals = commands.iter().map(|command| group.propose(RequestId::NONE, command));
+    let proposals = commands.iter().map(|command| shard.propose(RequestId::NONE, command));
     let results = join_all(proposals).await.into_iter();
     let totals: Vec<u64> =
         results.map(|result| result.expect("the proposal is applied").reply.total).collect();
@@ -70,12 +70,12 @@ async fn commands_enter_the_log_in_the_order_of_their_arrival() {
 async fn concurrent_commands_share_an_entry() {
     const CLIENTS: u32 = 32;
     let cluster = SimulatedCluster::<Register>::start(1, 1).await.expect("the node starts");
-    let group = cluster.group(1).expect("the node is running");
-    group.propose(RequestId::NONE, &write(0, 0)).await.expect("the node is the leader");
+    let shard = cluster.shard(1).expect("the node is running");
+    shard.propose(RequestId::NONE, &write(0, 0)).await.expect("the node is the leader");
     let proposed = tokio::spawn(async move {
         let clients = (1..=CLIENTS).map(|client| {
-            let group = group.clone();
-            tokio::spawn(async move { group.propose(RequestId::NONE, &write(client, 1)).await })
+            let shard = shard.clone();
+            tokio::spawn(async move { shard.propose(RequestId::NONE, &write(client, 1)).await })
         });
         join_all(clients.collect::<Vec<_>>()).await
     });
@@ -93,9 +93,9 @@ async fn concurrent_commands_share_an_entry() {
 async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
     const RECORDS: u64 = 20;
     let outbox_network = Arc::new(OutboxNetwork::new(1));
-    let start = async |group: u32| {
+    let start = async |shard: u32| {
         let spec = ClusterSpec {
-            group: GroupId(group),
+            shard: ShardId(shard),
             seed: 1,
             members: 3,
             spares: 0,
@@ -104,13 +104,13 @@ async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
         SimulatedCluster::<Register>::start_with(spec).await.expect("the cluster starts")
     };
     let (source, target) = (start(1).await, start(2).await);
-    let group =
-        source.leader().and_then(|leader| source.group(leader)).expect("a leader is elected");
+    let shard =
+        source.leader().and_then(|leader| source.shard(leader)).expect("a leader is elected");
     let mut entries = Vec::new();
     for number in 1..=RECORDS {
-        let post = Command::Post { target: GroupId(2), number };
+        let post = Command::Post { target: ShardId(2), number };
         entries.push(
-            group.propose(RequestId::NONE, &post).await.expect("the record is posted").commit.index,
+            shard.propose(RequestId::NONE, &post).await.expect("the record is posted").commit.index,
         );
         // Longer than the delivery of a record, shorter than the linger of its acknowledgement.
         sleep(BACKGROUND_LINGER * 4 / 5).await;
@@ -121,7 +121,7 @@ async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
         "{RECORDS} records: {entries:?}"
     );
     let posted = Instant::now();
-    while !group.outbox_status().is_empty() {
+    while !shard.outbox_status().is_empty() {
         assert!(posted.elapsed() < Duration::from_secs(1), "the last record is never acknowledged");
         sleep(Duration::from_millis(1)).await;
     }
@@ -154,22 +154,22 @@ impl AdmissionController for AdmitAll {
 #[tokio::test(start_paused = true)]
 async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own() {
     let cluster = SimulatedCluster::<Register>::start(1, 3).await.expect("the cluster starts");
-    let groups: Vec<_> =
-        cluster.running().into_iter().filter_map(|node| cluster.group(node)).collect();
-    for group in &groups {
-        group.set_admission_controller(Arc::new(AdmitAll));
+    let shards: Vec<_> =
+        cluster.running().into_iter().filter_map(|node| cluster.shard(node)).collect();
+    for shard in &shards {
+        shard.set_admission_controller(Arc::new(AdmitAll));
     }
     let command = write(1, 1);
     // Every node must have found the leader, or a retry would delay its background command.
-    for group in &groups {
-        group
+    for shard in &shards {
+        shard
             .propose_via_leader(RequestId::NONE, &command, DEADLINE)
             .await
             .expect("the proposal is applied");
     }
-    for (group, other) in groups.iter().zip(groups.iter().cycle().skip(1)) {
+    for (shard, other) in shards.iter().zip(shards.iter().cycle().skip(1)) {
         let background =
-            group.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
+            shard.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
         let urgent = async {
             sleep(BACKGROUND_LINGER / 2).await;
             other.propose_via_leader(RequestId::NONE, &command, DEADLINE).await
@@ -181,7 +181,7 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
         );
         assert_eq!(background.index, urgent.index, "both commands share an entry");
         let started = Instant::now();
-        group
+        shard
             .propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE)
             .await
             .expect("the proposal is applied");

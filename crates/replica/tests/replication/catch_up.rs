@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{BodyRef, GroupId, RequestId, StoreFailure};
+use tercet_machine::{BodyRef, RequestId, ShardId, StoreFailure};
 use tercet_replica::simulation::SimulatedCluster;
 use tercet_replica::{Role, StartError, Volume};
 use tokio::time::{Instant, sleep};
@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep};
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::{Command, Register};
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 
 async fn write_many(cluster: &LoopbackCluster, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        cluster.propose(GROUP, &write(5, number)).await.expect("the proposal is applied");
+        cluster.propose(SHARD, &write(5, number)).await.expect("the proposal is applied");
     }
 }
 
@@ -26,12 +26,12 @@ async fn write_many(cluster: &LoopbackCluster, numbers: std::ops::Range<u64>) {
 async fn restarted_follower_catches_up_from_the_log() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..20).await;
-    let lagging = cluster.follower(GROUP).await;
+    let lagging = cluster.follower(SHARD).await;
     cluster.stop(lagging).await;
     write_many(&cluster, 20..60).await;
     cluster.restart(lagging).await.expect("the node restarts");
-    cluster.converge(GROUP).await;
-    assert_eq!(cluster.group(lagging, GROUP).status().purged, 0, "no snapshot was needed");
+    cluster.converge(SHARD).await;
+    assert_eq!(cluster.shard(lagging, SHARD).status().purged, 0, "no snapshot was needed");
     cluster.stop_all().await;
 }
 
@@ -39,42 +39,42 @@ async fn restarted_follower_catches_up_from_the_log() {
 async fn follower_behind_the_purged_log_gets_a_snapshot() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..20).await;
-    let lagging = cluster.follower(GROUP).await;
+    let lagging = cluster.follower(SHARD).await;
     cluster.stop(lagging).await;
     write_many(&cluster, 20..60).await;
     for node in cluster.nodes.values() {
-        node.replica.flush(GROUP, 5).await.expect("rows are flushed");
-        wait_for("the log is purged", || (node.groups[&GROUP].status().purged > 40).then_some(()))
+        node.replica.flush(SHARD, 5).await.expect("rows are flushed");
+        wait_for("the log is purged", || (node.shards[&SHARD].status().purged > 40).then_some(()))
             .await;
     }
     cluster.restart(lagging).await.expect("the node restarts");
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     wait_for("a snapshot is installed", || {
-        (cluster.group(lagging, GROUP).status().purged > 40).then_some(())
+        (cluster.shard(lagging, SHARD).status().purged > 40).then_some(())
     })
     .await;
     write_many(&cluster, 60..70).await;
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     // The installed snapshot survives a restart.
     cluster.stop(lagging).await;
     cluster.restart(lagging).await.expect("the node starts on the installed rows");
     write_many(&cluster, 70..75).await;
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     cluster.stop_all().await;
 }
 
 async fn write_bodies(cluster: &LoopbackCluster, numbers: std::ops::RangeInclusive<u64>) {
     for number in numbers {
         let command = Command::Write { client: 5, number, body: body(number) };
-        let applied = cluster.propose(GROUP, &command).await.expect("the proposal is applied");
+        let applied = cluster.propose(SHARD, &command).await.expect("the proposal is applied");
         assert_eq!(applied.reply.total, number);
     }
 }
 
 fn check_bodies(cluster: &LoopbackCluster, node: u64, numbers: std::ops::RangeInclusive<u64>) {
-    let group = cluster.group(node, GROUP);
+    let shard = cluster.shard(node, SHARD);
     for number in numbers {
-        let stored = group
+        let stored = shard
             .read_stale(|view| view.rows.body(BodyRef(number)))
             .expect("the replica is readable");
         assert_eq!(stored, Ok(Some(body(number))), "body {number} on node {node}");
@@ -86,15 +86,15 @@ async fn follower_without_room_deletes_the_partial_snapshot_and_takes_a_later_on
     const GIB: u64 = 1 << 30;
     let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
-    let lagging = cluster.follower(GROUP).await;
+    let lagging = cluster.follower(SHARD).await;
     cluster.stop(lagging).await;
     write_bodies(&cluster, 21..=60).await;
     for node in cluster.nodes.values() {
-        node.replica.flush(GROUP, 10).await.expect("rows are flushed");
-        wait_for("the log is purged", || (node.groups[&GROUP].status().purged > 40).then_some(()))
+        node.replica.flush(SHARD, 10).await.expect("rows are flushed");
+        wait_for("the log is purged", || (node.shards[&SHARD].status().purged > 40).then_some(()))
             .await;
     }
-    let rows_dir = cluster.data_dir(lagging).join("group-1");
+    let rows_dir = cluster.data_dir(lagging).join("shard-1");
     let is_receiving = move || {
         let mut items = std::fs::read_dir(&rows_dir).expect("the rows").flatten();
         items.any(|item| item.file_name().to_string_lossy().starts_with("incoming"))
@@ -117,9 +117,9 @@ async fn follower_without_room_deletes_the_partial_snapshot_and_takes_a_later_on
     let is_refusing = || full_readings.load(Ordering::Relaxed) > 10 && !is_receiving();
     wait_for("the transfer has failed", || is_refusing().then_some(())).await;
     write_bodies(&cluster, 61..=70).await;
-    assert_eq!(cluster.group(lagging, GROUP).status().purged, 0, "nothing is installed");
+    assert_eq!(cluster.shard(lagging, SHARD).status().purged, 0, "nothing is installed");
     is_enlarged.store(true, Ordering::Relaxed);
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     check_bodies(&cluster, lagging, 1..=70);
     cluster.stop_all().await;
 }
@@ -128,22 +128,22 @@ async fn follower_without_room_deletes_the_partial_snapshot_and_takes_a_later_on
 async fn bodies_survive_purges_snapshots_and_restarts() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
-    let lagging = cluster.follower(GROUP).await;
+    let lagging = cluster.follower(SHARD).await;
     cluster.stop(lagging).await;
     write_bodies(&cluster, 21..=60).await;
     for (node, running) in &cluster.nodes {
-        running.replica.flush(GROUP, 10).await.expect("rows are flushed");
+        running.replica.flush(SHARD, 10).await.expect("rows are flushed");
         wait_for("the log is purged", || {
-            (running.groups[&GROUP].status().purged > 40).then_some(())
+            (running.shards[&SHARD].status().purged > 40).then_some(())
         })
         .await;
         check_bodies(&cluster, *node, 1..=60);
     }
     write_bodies(&cluster, 61..=70).await;
     cluster.restart(lagging).await.expect("the node restarts");
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     wait_for("a snapshot is installed", || {
-        (cluster.group(lagging, GROUP).status().purged > 40).then_some(())
+        (cluster.shard(lagging, SHARD).status().purged > 40).then_some(())
     })
     .await;
     check_bodies(&cluster, lagging, 1..=70);
@@ -154,7 +154,7 @@ async fn bodies_survive_purges_snapshots_and_restarts() {
         cluster.restart(node).await.expect("the node restarts");
     }
     write_bodies(&cluster, 71..=75).await;
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     for node in 1..=3 {
         check_bodies(&cluster, node, 1..=75);
     }
@@ -181,7 +181,7 @@ async fn corrupt_body(cluster: &mut LoopbackCluster, node: u64, number: u64) {
 
 fn read_body_3(cluster: &LoopbackCluster, node: u64) -> Result<Option<Bytes>, StoreFailure> {
     cluster
-        .group(node, GROUP)
+        .shard(node, SHARD)
         .read_stale(|view| view.rows.body(BodyRef(3)))
         .expect("the replica is readable")
 }
@@ -190,8 +190,8 @@ fn read_body_3(cluster: &LoopbackCluster, node: u64) -> Result<Option<Bytes>, St
 async fn damaged_body_is_quarantined_until_a_peer_repairs_it() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
-    let node = cluster.follower(GROUP).await;
-    cluster.nodes[&node].replica.flush(GROUP, 1000).await.expect("rows are flushed");
+    let node = cluster.follower(SHARD).await;
+    cluster.nodes[&node].replica.flush(SHARD, 1000).await.expect("rows are flushed");
     corrupt_body(&mut cluster, node, 3).await;
     let others: Vec<u64> = cluster.nodes.keys().copied().filter(|other| *other != node).collect();
     for other in &others {
@@ -203,19 +203,19 @@ async fn damaged_body_is_quarantined_until_a_peer_repairs_it() {
         read.as_ref().is_err_and(|failure| failure.0.contains("checksum")),
         "a damaged body is never returned: {read:?}"
     );
-    let status = cluster.group(node, GROUP).status();
+    let status = cluster.shard(node, SHARD).status();
     let repairing = status.repairing.expect("the status reports the damage");
     assert!(
         repairing.contains("1 bodies are damaged") && repairing.contains("checksum"),
         "{repairing}"
     );
-    assert_eq!(status.halted, None, "the group serves meanwhile");
+    assert_eq!(status.halted, None, "the shard serves meanwhile");
     for other in &others {
         cluster.restart(*other).await.expect("the node restarts");
     }
     wait_for("a peer repairs the body", || read_body_3(&cluster, node).is_ok().then_some(())).await;
     check_bodies(&cluster, node, 1..=20);
-    assert_eq!(cluster.group(node, GROUP).status().repairing, None);
+    assert_eq!(cluster.shard(node, SHARD).status().repairing, None);
     cluster.stop_all().await;
 }
 
@@ -224,20 +224,20 @@ async fn body_damaged_on_all_nodes_stops_a_replica() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
     for node in 1..=3 {
-        cluster.nodes[&node].replica.flush(GROUP, 1000).await.expect("rows are flushed");
+        cluster.nodes[&node].replica.flush(SHARD, 1000).await.expect("rows are flushed");
         corrupt_body(&mut cluster, node, 3).await;
     }
-    let node = cluster.follower(GROUP).await;
-    let group = cluster.group(node, GROUP);
+    let node = cluster.follower(SHARD).await;
+    let shard = cluster.shard(node, SHARD);
     let read = read_body_3(&cluster, node);
     assert!(read.as_ref().is_err_and(|failure| failure.0.contains("checksum")), "{read:?}");
-    let repairing = wait_for("the status reports the damage", || group.status().repairing).await;
+    let repairing = wait_for("the status reports the damage", || shard.status().repairing).await;
     assert!(repairing.contains("checksum"), "{repairing}");
     // Only one replica is sure to stop. The other two then get no answer from it, and keep waiting
     // because it might have the body.
-    let groups: Vec<_> = (1..=3).map(|node| cluster.group(node, GROUP)).collect();
+    let shards: Vec<_> = (1..=3).map(|node| cluster.shard(node, SHARD)).collect();
     let stopped =
-        || groups.iter().map(|group| group.status()).find(|status| status.role == Role::Stopped);
+        || shards.iter().map(|shard| shard.status()).find(|status| status.role == Role::Stopped);
     let stopped = wait_for("a replica stops", stopped).await;
     assert!(
         stopped.halted.as_ref().is_some_and(|halted| halted.contains("checksum")),
@@ -251,7 +251,7 @@ async fn purged_logs_and_flushed_rows_survive_a_restart_of_all() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..40).await;
     for node in cluster.nodes.values() {
-        node.replica.flush(GROUP, 0).await.expect("rows are flushed");
+        node.replica.flush(SHARD, 0).await.expect("rows are flushed");
     }
     write_many(&cluster, 40..50).await;
     for node in 1..=3 {
@@ -261,10 +261,10 @@ async fn purged_logs_and_flushed_rows_survive_a_restart_of_all() {
         cluster.restart(node).await.expect("the node restarts");
     }
     write_many(&cluster, 50..60).await;
-    let leader = cluster.leader(GROUP).await;
-    let total = cluster.group(leader, GROUP).read(|view| view.machine.total()).await;
+    let leader = cluster.leader(SHARD).await;
+    let total = cluster.shard(leader, SHARD).read(|view| view.machine.total()).await;
     assert_eq!(total, Ok(60));
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     cluster.stop_all().await;
 }
 
@@ -272,11 +272,11 @@ async fn purged_logs_and_flushed_rows_survive_a_restart_of_all() {
 async fn node_without_its_data_cannot_rejoin_under_its_id() {
     let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..10).await;
-    let lost = cluster.follower(GROUP).await;
+    let lost = cluster.follower(SHARD).await;
     cluster.stop(lost).await;
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the data directory is removed");
     match cluster.restart(lost).await {
-        Err(StartError::LostEntries { group, last: 0, .. }) => assert_eq!(group, GROUP),
+        Err(StartError::LostEntries { shard, last: 0, .. }) => assert_eq!(shard, SHARD),
         Err(other) => panic!("refused for another reason: {other}"),
         Ok(()) => {
             panic!("an empty node started under the id of a member with acknowledged entries")
@@ -288,7 +288,7 @@ async fn node_without_its_data_cannot_rejoin_under_its_id() {
 
 /// The last index that `node` has acknowledged to the current leader.
 fn matched_index(cluster: &SimulatedCluster<Register>, node: u64) -> Option<u64> {
-    let members = cluster.group(cluster.leader()?)?.status().members;
+    let members = cluster.shard(cluster.leader()?)?.status().members;
     members.into_iter().find(|(member, _, _)| *member == node)?.2
 }
 
@@ -307,7 +307,7 @@ async fn acknowledged_snapshot_survives_an_immediate_crash() {
             .expect("the proposal is applied");
     }
     cluster.flush(leader, 0).await.expect("the rows are flushed");
-    let purged = || cluster.group(leader).map_or(0, |group| group.status().purged);
+    let purged = || cluster.shard(leader).map_or(0, |shard| shard.status().purged);
     let deadline = Instant::now() + DEADLINE;
     while purged() < 20 {
         assert!(Instant::now() < deadline, "the log is not purged");

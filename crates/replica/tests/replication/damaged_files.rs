@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, write};
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 const NODE: u64 = 3;
 const WRITES: u64 = 20;
 
@@ -58,11 +58,11 @@ async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
     // After the first round the rows are the only copy of its writes on this node.
     for round in 0..2 {
         for number in 0..WRITES / 2 {
-            cluster.propose(GROUP, &write(round, number)).await.expect("the write is applied");
+            cluster.propose(SHARD, &write(round, number)).await.expect("the write is applied");
         }
-        cluster.converge(GROUP).await;
+        cluster.converge(SHARD).await;
         if round == 0 {
-            cluster.nodes[&NODE].replica.flush(GROUP, 0).await.expect("the log is purged");
+            cluster.nodes[&NODE].replica.flush(SHARD, 0).await.expect("the log is purged");
         }
     }
     // Without peers, only the node itself can find the damage.
@@ -72,10 +72,10 @@ async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
     let dir = cluster.data_dir(NODE);
     let tables = find_files(&dir, ".sst");
     assert!(!tables.is_empty());
-    let manifest = find_files(&dir.join("group-1/rows-0"), "MANIFEST").remove(0);
+    let manifest = find_files(&dir.join("shard-1/rows-0"), "MANIFEST").remove(0);
     let table: [(PathBuf, &[Damage]); 6] = [
-        (dir.join("group-1/CURRENT"), &[FlippedBit, Emptied, Halved, Deleted]),
-        (dir.join("group-1/rows-0/CURRENT"), &[FlippedBit, Emptied, Deleted]),
+        (dir.join("shard-1/CURRENT"), &[FlippedBit, Emptied, Halved, Deleted]),
+        (dir.join("shard-1/rows-0/CURRENT"), &[FlippedBit, Emptied, Deleted]),
         (manifest, &[Emptied, Halved, Deleted]),
         (dir.join("log.synced"), &[FlippedBit, Emptied, Halved, Deleted]),
         (dir.join("IDENTITY"), &[FlippedBit, Emptied, Halved, Deleted]),
@@ -95,7 +95,7 @@ async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
     for node in [NODE, 1, 2] {
         cluster.restart_when_free(node).await;
     }
-    let total = cluster.group(NODE, GROUP).read_via_leader(DEADLINE, |view| view.machine.total());
+    let total = cluster.shard(NODE, SHARD).read_via_leader(DEADLINE, |view| view.machine.total());
     assert_eq!(total.await, Ok(WRITES));
     cluster.stop_all().await;
 }

@@ -49,7 +49,7 @@ async fn failed_fsync_or_commit_stops_only_that_node() {
         let result = cluster.propose(leader, RequestId::NONE, &write(1, 2), CALL_TIMEOUT).await;
         assert_eq!(result.is_ok(), !is_leader, "{what}: {result:?}");
         let reason = wait_for_failure(&cluster, victim).await;
-        assert!(reason.contains(expected) && reason.starts_with("group 1"), "{what}: {reason}");
+        assert!(reason.contains(expected) && reason.starts_with("shard 1"), "{what}: {reason}");
         // A real process exits after such a failure.
         cluster.kill(victim).await;
         let other = (1..=3).find(|node| *node != victim).expect("two are left");
@@ -129,7 +129,7 @@ async fn replica_stops_if_the_leader_lacks_its_committed_entries() {
 
         cluster.restart(intact).await.expect("the node restarts");
         tokio::time::sleep(CALL_TIMEOUT).await;
-        let status = cluster.group(intact).expect("the process runs").status();
+        let status = cluster.shard(intact).expect("the process runs").status();
         let reason = status.halted.unwrap_or_default();
         assert!(reason.contains("acknowledged writes are missing"), "{reason}");
         assert_eq!(status.role, tercet_replica::Role::Stopped);

@@ -1,17 +1,17 @@
-//! Exports for backups, and state hashes. A write pause holds a group at one log index, so that all
+//! Exports for backups, and state hashes. A write pause holds a shard at one log index, so that all
 //! replicas can be exported or compared at that index.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_replica::{ExportPart, ExportStream};
 
 use crate::loopback::{DEADLINE, LoopbackCluster};
 use crate::register::Command;
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 fn write_with_body(number: u64) -> Command {
@@ -38,39 +38,39 @@ fn total_bytes(parts: &[ExportPart]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paused_group_is_exported_at_its_index_and_resumes() {
+async fn paused_shard_is_exported_at_its_index_and_resumes() {
     let cluster = LoopbackCluster::start(1).await;
     for number in 0..50 {
-        cluster.propose(GROUP, &write_with_body(number)).await.expect("the write succeeds");
+        cluster.propose(SHARD, &write_with_body(number)).await.expect("the write succeeds");
     }
-    let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
+    let (leader, follower) = (cluster.leader(SHARD).await, cluster.follower(SHARD).await);
     let (leader, follower) = (&cluster.nodes[&leader].replica, &cluster.nodes[&follower].replica);
     assert!(
-        follower.pause_writes(GROUP, MAX_PAUSE).await.is_err(),
+        follower.pause_writes(SHARD, MAX_PAUSE).await.is_err(),
         "only the leader can pause writes"
     );
 
-    let index = leader.pause_writes(GROUP, MAX_PAUSE).await.expect("writes are paused");
-    let (group, command) = (cluster.group(leader.node(), GROUP).clone(), write_with_body(50));
+    let index = leader.pause_writes(SHARD, MAX_PAUSE).await.expect("writes are paused");
+    let (shard, command) = (cluster.shard(leader.node(), SHARD).clone(), write_with_body(50));
     let delayed_write =
         tokio::spawn(
-            async move { group.propose_via_leader(RequestId::NONE, &command, DEADLINE).await },
+            async move { shard.propose_via_leader(RequestId::NONE, &command, DEADLINE).await },
         );
     assert!(
         collect_parts(
-            follower.export(GROUP, Some(index + 1), Vec::new()).expect("the node has the group")
+            follower.export(SHARD, Some(index + 1), Vec::new()).expect("the node has the shard")
         )
         .await
         .is_err(),
-        "the group has not reached that index"
+        "the shard has not reached that index"
     );
     let mut export =
-        follower.export(GROUP, Some(index), Vec::new()).expect("the node has the group");
+        follower.export(SHARD, Some(index), Vec::new()).expect("the node has the shard");
     let first = export.recv().await.expect("a first part").expect("the replica is at the index");
     assert_eq!(first, ExportPart { index, ..ExportPart::default() });
     assert!(!delayed_write.is_finished(), "a proposal waits during the pause");
     assert_eq!(
-        leader.resume_writes(GROUP).await.ok(),
+        leader.resume_writes(SHARD).await.ok(),
         Some(index),
         "no entry was added during the pause"
     );
@@ -85,20 +85,20 @@ async fn paused_group_is_exported_at_its_index_and_resumes() {
 
     // If the pause expires, the caller can detect it by the index.
     let index =
-        leader.pause_writes(GROUP, Duration::from_millis(300)).await.expect("writes are paused");
-    cluster.propose(GROUP, &write_with_body(51)).await.expect("the pause expires");
-    assert!(leader.resume_writes(GROUP).await.expect("the node is the leader") > index);
+        leader.pause_writes(SHARD, Duration::from_millis(300)).await.expect("writes are paused");
+    cluster.propose(SHARD, &write_with_body(51)).await.expect("the pause expires");
+    assert!(leader.resume_writes(SHARD).await.expect("the node is the leader") > index);
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_under_load_report_equal_hashes_at_one_index() {
     let cluster = LoopbackCluster::start(1).await;
-    let leader = cluster.leader(GROUP).await;
-    let group = cluster.group(leader, GROUP).clone();
+    let leader = cluster.leader(SHARD).await;
+    let shard = cluster.shard(leader, SHARD).clone();
     let writer = tokio::spawn(async move {
         for number in 0.. {
-            if group
+            if shard
                 .propose_via_leader(RequestId::NONE, &write_with_body(number), DEADLINE)
                 .await
                 .is_err()
@@ -109,17 +109,17 @@ async fn replicas_under_load_report_equal_hashes_at_one_index() {
     });
     let leader = &cluster.nodes[&leader].replica;
     for _ in 0..3 {
-        let index = leader.pause_writes(GROUP, MAX_PAUSE).await.expect("writes are paused");
+        let index = leader.pause_writes(SHARD, MAX_PAUSE).await.expect("writes are paused");
         let mut streams = Vec::new();
         for node in cluster.nodes.values() {
             let mut export =
-                node.replica.export_hash(GROUP, Some(index)).expect("the node has the group");
+                node.replica.export_hash(SHARD, Some(index)).expect("the node has the shard");
             let first = export.recv().await.expect("the export has a first part");
             assert_eq!(first.ok(), Some(ExportPart { index, ..ExportPart::default() }));
             streams.push(export);
         }
         assert_eq!(
-            leader.resume_writes(GROUP).await.ok(),
+            leader.resume_writes(SHARD).await.ok(),
             Some(index),
             "no entry was added during the pause"
         );
@@ -148,22 +148,22 @@ async fn incremental_export_omits_known_chunks() {
     let large_write =
         |number| Command::Write { client: 1, number, body: Bytes::from(vec![7; 256 * 1024]) };
     for number in 0..96 {
-        cluster.propose(GROUP, &large_write(number)).await.expect("the write succeeds");
+        cluster.propose(SHARD, &large_write(number)).await.expect("the write succeeds");
     }
-    let node = cluster.follower(GROUP).await;
+    let node = cluster.follower(SHARD).await;
     let export = |known| {
         collect_parts(
             cluster.nodes[&node]
                 .replica
-                .export(GROUP, None, known)
-                .expect("the node has the group"),
+                .export(SHARD, None, known)
+                .expect("the node has the shard"),
         )
     };
     let full = export(Vec::new()).await.expect("the export completes");
     let known: BTreeSet<Bytes> =
         full.iter().filter_map(|part| Some(part.chunk.as_ref()?.1.clone())).collect();
     for number in 96..100 {
-        cluster.propose(GROUP, &large_write(number)).await.expect("the write succeeds");
+        cluster.propose(SHARD, &large_write(number)).await.expect("the write succeeds");
     }
     let incremental = export(known.iter().cloned().collect()).await.expect("the export completes");
     let (full, incremental) = (total_bytes(&full), total_bytes(&incremental));

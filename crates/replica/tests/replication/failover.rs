@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_replica::ProposeError;
 use tercet_replica::simulation::SimulatedCluster;
 use tokio::time::{Instant, sleep};
@@ -14,16 +14,16 @@ use tokio::time::{Instant, sleep};
 use crate::loopback::{DEADLINE, LoopbackCluster, write};
 use crate::register::Register;
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 const TRIALS: usize = 5;
 
 /// Proposes through `node` until it succeeds, and returns the elapsed time.
 async fn time_to_serve(cluster: &LoopbackCluster, node: u64, number: u64) -> Duration {
     let started = Instant::now();
-    let group = cluster.group(node, GROUP);
+    let shard = cluster.shard(node, SHARD);
     loop {
         let remaining = DEADLINE.saturating_sub(started.elapsed());
-        match group
+        match shard
             .propose_via_leader(
                 RequestId::NONE,
                 &write(1, number),
@@ -50,12 +50,12 @@ async fn real_killed_leader_is_replaced_without_a_timeout() {
     let mut cluster = LoopbackCluster::start(1).await;
     let mut gaps = Vec::new();
     for trial in 0..TRIALS {
-        let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
-        cluster.propose(GROUP, &write(0, trial as u64)).await.expect("the proposal is applied");
+        let (leader, follower) = (cluster.leader(SHARD).await, cluster.follower(SHARD).await);
+        cluster.propose(SHARD, &write(0, trial as u64)).await.expect("the proposal is applied");
         cluster.kill(leader);
         gaps.push(time_to_serve(&cluster, follower, trial as u64).await);
         cluster.restart_when_free(leader).await;
-        cluster.converge(GROUP).await;
+        cluster.converge(SHARD).await;
     }
     let median = report_median("from the kill of the leader to the next applied proposal", gaps);
     assert!(median < Duration::from_millis(400), "failover waited for a timeout");
@@ -67,12 +67,12 @@ async fn real_paused_leader_is_replaced_after_the_election_timeout() {
     let cluster = LoopbackCluster::start(1).await;
     let mut gaps = Vec::new();
     for trial in 0..TRIALS {
-        let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
-        cluster.propose(GROUP, &write(0, trial as u64)).await.expect("the proposal is applied");
+        let (leader, follower) = (cluster.leader(SHARD).await, cluster.follower(SHARD).await);
+        cluster.propose(SHARD, &write(0, trial as u64)).await.expect("the proposal is applied");
         let paused = cluster.pause(leader);
         gaps.push(time_to_serve(&cluster, follower, trial as u64).await);
         drop(paused);
-        cluster.converge(GROUP).await;
+        cluster.converge(SHARD).await;
     }
     let median = report_median("from the pause of the leader to the next applied proposal", gaps);
     assert!(median < Duration::from_millis(1300), "failover took too long");
@@ -137,7 +137,7 @@ async fn partitioned_leader_steps_down_and_is_replaced() {
         .expect("the proposal is applied");
     assert!(started.elapsed() < Duration::from_secs(1), "took {:?}", started.elapsed());
     let refused = cluster
-        .group(leader)
+        .shard(leader)
         .expect("the node is running")
         .propose(RequestId::NONE, &write(1, 3))
         .await;
@@ -178,8 +178,8 @@ async fn delayed_acks_do_not_allow_a_stale_read_on_the_old_leader() {
     // holds back the leader's messages too, so that the followers elect a new leader.
     others.iter().for_each(|other| cluster.network().clog(*other, old_leader));
     for number in 1..=2 {
-        let group = cluster.group(old_leader).expect("the node is running");
-        tokio::spawn(async move { group.propose(RequestId::NONE, &write(1, number)).await });
+        let shard = cluster.shard(old_leader).expect("the node is running");
+        tokio::spawn(async move { shard.propose(RequestId::NONE, &write(1, number)).await });
         sleep(Duration::from_millis(30)).await;
     }
     others.iter().for_each(|other| cluster.network().clog(old_leader, *other));
@@ -217,7 +217,7 @@ async fn delayed_acks_do_not_allow_a_stale_read_on_the_old_leader() {
 #[tokio::test(start_paused = true)]
 async fn follower_partitioned_from_the_leader_causes_no_election() {
     let (cluster, leader, follower) = start_simulated().await;
-    let term = cluster.group(leader).expect("the node is running").status().term;
+    let term = cluster.shard(leader).expect("the node is running").status().term;
     // The follower gets no heartbeats. The third node still does, and rejects its pre-vote.
     cluster.network().block(leader, follower);
     cluster.network().block(follower, leader);
@@ -228,7 +228,7 @@ async fn follower_partitioned_from_the_leader_causes_no_election() {
             .expect("the proposal is applied");
         sleep(Duration::from_millis(50)).await;
     }
-    let status = cluster.group(leader).expect("the node is running").status();
+    let status = cluster.shard(leader).expect("the node is running").status();
     assert_eq!((cluster.leader(), status.term), (Some(leader), term), "no election");
     stop_all(cluster).await;
 }
@@ -236,15 +236,15 @@ async fn follower_partitioned_from_the_leader_causes_no_election() {
 #[tokio::test(start_paused = true)]
 async fn slow_disks_cause_no_election_and_no_rejection() {
     let (cluster, leader, _) = start_simulated().await;
-    let term = cluster.group(leader).expect("the node is running").status().term;
+    let term = cluster.shard(leader).expect("the node is running").status().term;
     cluster.network().set_fsync_latency(300_000..300_001);
     let deadline = Instant::now() + Duration::from_secs(30);
     let write_until_deadline = async |client: u32| {
         let mut number = 0;
         while Instant::now() < deadline {
             number += 1;
-            let group = cluster.group(leader).expect("the node is running");
-            group
+            let shard = cluster.shard(leader).expect("the node is running");
+            shard
                 .propose(RequestId::NONE, &write(client, number))
                 .await
                 .expect("the leader applies it despite slow disks");
@@ -253,7 +253,7 @@ async fn slow_disks_cause_no_election_and_no_rejection() {
     };
     let written: u64 =
         futures::future::join_all((1..=20).map(write_until_deadline)).await.into_iter().sum();
-    let status = cluster.group(leader).expect("the node is running").status();
+    let status = cluster.shard(leader).expect("the node is running").status();
     assert_eq!((cluster.leader(), status.term), (Some(leader), term), "no election");
     assert!(written > 20 * 30, "too few writes: {written}");
     cluster.network().set_fsync_latency(100..3_000);
@@ -279,7 +279,7 @@ async fn forwarded_command_is_not_sent_again_if_its_reply_is_lost() {
     let (result, ()) =
         tokio::join!(cluster.propose(follower, RequestId::NONE, &command, CALL_TIMEOUT), heal);
     assert!(matches!(result, Err(ProposeError::Unknown(_))), "{result:?}");
-    let group = cluster.group(leader).expect("the node is running");
-    assert_eq!(group.read_stale(|view| view.machine.total()), Ok(before + 1));
+    let shard = cluster.shard(leader).expect("the node is running");
+    assert_eq!(shard.read_stale(|view| view.machine.total()), Ok(before + 1));
     stop_all(cluster).await;
 }

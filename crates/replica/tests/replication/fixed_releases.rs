@@ -1,10 +1,10 @@
-//! A halted group continues with a release that can apply the entry, and loses nothing. The tests
+//! A halted shard continues with a release that can apply the entry, and loses nothing. The tests
 //! run in simulated time, so that a node fails at an exact moment.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::{sleep, timeout};
 
@@ -20,7 +20,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(12);
 /// Starts three members and a spare node. Returns the cluster and its leader.
 async fn start() -> (Cluster, u64) {
     let outbox_network = Arc::new(OutboxNetwork::new(1));
-    let spec = ClusterSpec { group: GroupId(1), seed: 1, members: 3, spares: 1, outbox_network };
+    let spec = ClusterSpec { shard: ShardId(1), seed: 1, members: 3, spares: 1, outbox_network };
     let cluster = Cluster::start_with(spec).await.expect("the cluster starts");
     let leader = settle(&cluster).await;
     (cluster, leader)
@@ -33,9 +33,9 @@ async fn settle(cluster: &Cluster) -> u64 {
 }
 
 /// Proposes on the leader. If the command is acknowledged, returns the number of commands that the
-/// group has applied.
+/// shard has applied.
 async fn propose(cluster: &Cluster, command: &Command) -> Option<u64> {
-    let leader = cluster.group(cluster.leader()?)?;
+    let leader = cluster.shard(cluster.leader()?)?;
     Some(leader.propose(RequestId::NONE, command).await.ok()?.reply.total)
 }
 
@@ -65,7 +65,7 @@ async fn acknowledged_entry_that_panics_after_a_restart_is_kept() {
     settle(&cluster).await;
     restart(&cluster, &[1, 2, 3]).await;
     settle(&cluster).await;
-    assert_eq!(propose(&cluster, &write(1, 1)).await, None, "the group is halted");
+    assert_eq!(propose(&cluster, &write(1, 1)).await, None, "the shard is halted");
 
     APPLIES_LEFT.set(3);
     restart(&cluster, &[1, 2, 3]).await;

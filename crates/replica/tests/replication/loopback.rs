@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use tempfile::TempDir;
-use tercet_machine::{FeatureLevel, GroupId, RequestId};
+use tercet_machine::{FeatureLevel, RequestId, ShardId};
 use tercet_replica::{
-    Applied, Group, ProposeError, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError,
-    Volume, system_wall_clock,
+    Applied, ProposeError, RaftGroup, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
+    StartError, Volume, system_wall_clock,
 };
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -31,7 +31,7 @@ const NODE_THREADS: usize = 2;
 
 pub(crate) struct RunningNode {
     pub replica: RaftNode,
-    pub groups: BTreeMap<GroupId, Group<Register>>,
+    pub shards: BTreeMap<ShardId, RaftGroup<Register>>,
     stop: oneshot::Sender<()>,
     server: JoinHandle<()>,
     runtime: NodeRuntime,
@@ -79,7 +79,7 @@ pub(crate) struct LoopbackCluster {
     pub scrub: ScrubSchedule,
     /// Simulated volumes, which nodes use from their next start on.
     pub volumes: BTreeMap<u64, Volume>,
-    pub groups: Vec<GroupId>,
+    pub shards: Vec<ShardId>,
     pub nodes: BTreeMap<u64, RunningNode>,
 }
 
@@ -120,14 +120,14 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// A node, its groups, the sender that stops its server, and the server's task.
+/// A node, its shards, the sender that stops its server, and the server's task.
 type OpenedNode =
-    (RaftNode, BTreeMap<GroupId, Group<Register>>, oneshot::Sender<()>, JoinHandle<()>);
+    (RaftNode, BTreeMap<ShardId, RaftGroup<Register>>, oneshot::Sender<()>, JoinHandle<()>);
 
 async fn open(
     volume: Volume,
     config: RaftNodeConfig,
-    ids: Vec<GroupId>,
+    ids: Vec<ShardId>,
     listener: std::net::TcpListener,
 ) -> Result<OpenedNode, StartError> {
     let replica = RaftNode::open_on(volume, config)?;
@@ -145,10 +145,10 @@ async fn open(
     let server = server.serve_with_incoming_shutdown(incoming, shutdown);
     let server =
         tokio::spawn(async move { server.await.expect("the server stops without an error") });
-    let mut groups = BTreeMap::new();
+    let mut shards = BTreeMap::new();
     for id in ids {
-        match replica.add_group::<Register>(id).await {
-            Ok(group) => groups.insert(id, group),
+        match replica.add_shard::<Register>(id).await {
+            Ok(shard) => shards.insert(id, shard),
             Err(error) => {
                 replica.stop().await;
                 return Err(error);
@@ -156,17 +156,17 @@ async fn open(
         };
     }
     replica.start_serving();
-    Ok((replica, groups, stop, server))
+    Ok((replica, shards, stop, server))
 }
 
 impl LoopbackCluster {
-    /// Starts three nodes with `groups` groups.
-    pub(crate) async fn start(groups: u32) -> Self {
-        Self::start_at_level(groups, FeatureLevel::LATEST).await
+    /// Starts three nodes with `shards` shards.
+    pub(crate) async fn start(shards: u32) -> Self {
+        Self::start_at_level(shards, FeatureLevel::LATEST).await
     }
 
     /// Like [`Self::start`], with a release that supports feature levels up to `level`.
-    pub(crate) async fn start_at_level(groups: u32, level: FeatureLevel) -> Self {
+    pub(crate) async fn start_at_level(shards: u32, level: FeatureLevel) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Fails if another test in this process has already set the subscriber.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
@@ -179,7 +179,7 @@ impl LoopbackCluster {
         let address =
             |listener: &TcpListener| listener.local_addr().expect("a bound address").to_string();
         let members = listeners.iter().map(|(node, listener)| (*node, address(listener))).collect();
-        let groups = (1..=groups).map(GroupId).collect();
+        let shards = (1..=shards).map(ShardId).collect();
         let supported_levels = (1..=3).map(|node| (node, level)).collect();
         let mut cluster = Self {
             directory,
@@ -187,7 +187,7 @@ impl LoopbackCluster {
             members,
             scrub: ScrubSchedule::default(),
             volumes: BTreeMap::new(),
-            groups,
+            shards,
             nodes: BTreeMap::new(),
         };
         let starts = listeners
@@ -222,15 +222,15 @@ impl LoopbackCluster {
         };
         let volume = self.volumes.get(&node).cloned();
         let volume = volume.unwrap_or_else(|| Volume::of(&config.data_dir));
-        let ids = self.groups.clone();
+        let ids = self.shards.clone();
         let runtime = NodeRuntime::start(node);
         // The listener must be registered with the node's runtime, not with the test's.
         let listener = listener.into_std().expect("the listener can be deregistered");
         async move {
             let start = runtime.handle().spawn(open(volume, config, ids, listener));
-            let (replica, groups, stop, server) =
+            let (replica, shards, stop, server) =
                 start.await.expect("a node's start does not panic")?;
-            Ok(RunningNode { replica, groups, stop, server, runtime })
+            Ok(RunningNode { replica, shards, stop, server, runtime })
         }
     }
 
@@ -257,10 +257,10 @@ impl LoopbackCluster {
 
     /// Stops a node like SIGTERM, and waits until its data directory is unlocked.
     pub(crate) async fn stop(&mut self, node: u64) {
-        let RunningNode { replica, groups, stop, server, runtime } =
+        let RunningNode { replica, shards, stop, server, runtime } =
             self.nodes.remove(&node).expect("the node is running");
         replica.stop().await;
-        drop((stop, groups, replica));
+        drop((stop, shards, replica));
         tokio::time::timeout(DEADLINE, server)
             .await
             .expect("the server stops in time")
@@ -346,26 +346,26 @@ impl LoopbackCluster {
         (0..NODE_THREADS).map(|worker| metrics.worker_park_count(worker)).sum()
     }
 
-    pub(crate) fn group(&self, node: u64, id: GroupId) -> &Group<Register> {
-        &self.nodes[&node].groups[&id]
+    pub(crate) fn shard(&self, node: u64, id: ShardId) -> &RaftGroup<Register> {
+        &self.nodes[&node].shards[&id]
     }
 
     /// Waits until all running nodes agree on the leader of `id`, and returns it.
-    pub(crate) async fn leader(&self, id: GroupId) -> u64 {
+    pub(crate) async fn leader(&self, id: ShardId) -> u64 {
         wait_for("all nodes agree on the leader", || {
             let leaders: Vec<_> = self
                 .nodes
                 .values()
-                .map(|node| node.groups[&id].leader().map(|leader| leader.node))
+                .map(|node| node.shards[&id].leader().map(|leader| leader.node))
                 .collect();
             let leader = leaders[0]?;
             let is_agreed = leaders.iter().all(|other| *other == Some(leader));
-            (is_agreed && self.nodes.get(&leader)?.groups[&id].is_leader()).then_some(leader)
+            (is_agreed && self.nodes.get(&leader)?.shards[&id].is_leader()).then_some(leader)
         })
         .await
     }
 
-    pub(crate) async fn follower(&self, id: GroupId) -> u64 {
+    pub(crate) async fn follower(&self, id: ShardId) -> u64 {
         let leader = self.leader(id).await;
         *self.nodes.keys().find(|node| **node != leader).expect("a follower runs")
     }
@@ -373,15 +373,15 @@ impl LoopbackCluster {
     /// Proposes through the first running node.
     pub(crate) async fn propose(
         &self,
-        id: GroupId,
+        id: ShardId,
         command: &Command,
     ) -> Result<Applied<RegisterReply>, ProposeError> {
         let node = self.nodes.values().next().expect("a node is running");
-        node.groups[&id].propose_via_leader(RequestId::NONE, command, DEADLINE).await
+        node.shards[&id].propose_via_leader(RequestId::NONE, command, DEADLINE).await
     }
 
     /// Waits until all running nodes have the same applied index and state hash.
-    pub(crate) async fn converge(&self, id: GroupId) {
+    pub(crate) async fn converge(&self, id: ShardId) {
         wait_for("all replicas have the same rows", || {
             let hashes: Vec<_> =
                 self.nodes.values().map(|node| node.replica.state_hash(id).ok()).collect();

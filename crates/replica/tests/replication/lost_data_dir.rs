@@ -7,14 +7,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_replica::StartError;
 use tokio::time::timeout;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::recovery::recover;
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 const LOST: u64 = 1;
 const UP_TO_DATE: u64 = 2;
 const LAGGING: u64 = 3;
@@ -87,12 +87,12 @@ async fn make_stale_copy(cluster: &mut LoopbackCluster) -> PathBuf {
 /// Restarts node 1 with an empty or a stale data directory, concurrently with `others`.
 async fn check_rejected_after_data_loss(replacement: ReplacementDir, others: &[u64]) {
     let mut cluster = LoopbackCluster::start(1).await;
-    cluster.leader(GROUP).await;
+    cluster.leader(SHARD).await;
     let (directory, stale) = (cluster.data_dir(LOST), make_stale_copy(&mut cluster).await);
 
     cluster.stop(LAGGING).await;
     for number in 0..WRITES {
-        cluster.propose(GROUP, &write(5, number)).await.expect("two nodes are a majority");
+        cluster.propose(SHARD, &write(5, number)).await.expect("two nodes are a majority");
     }
     cluster.stop(LOST).await;
     cluster.stop(UP_TO_DATE).await;
@@ -110,8 +110,8 @@ async fn check_rejected_after_data_loss(replacement: ReplacementDir, others: &[u
     if !others.contains(&UP_TO_DATE) {
         cluster.restart(UP_TO_DATE).await.expect("the node restarts");
     }
-    let leader = cluster.leader(GROUP).await;
-    let total = cluster.group(leader, GROUP).read(|view| view.machine.total()).await;
+    let leader = cluster.leader(SHARD).await;
+    let total = cluster.shard(leader, SHARD).read(|view| view.machine.total()).await;
     assert_eq!(total, Ok(WRITES), "all acknowledged writes exist");
     cluster.stop_all().await;
 }
@@ -131,15 +131,15 @@ async fn stale_data_dir_is_rejected_when_all_nodes_start_together() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovered_stale_data_dir_starts_beside_its_former_peers() {
     let mut cluster = LoopbackCluster::start(1).await;
-    cluster.propose(GROUP, &write(5, 0)).await.expect("the proposal is applied");
-    cluster.converge(GROUP).await;
+    cluster.propose(SHARD, &write(5, 0)).await.expect("the proposal is applied");
+    cluster.converge(SHARD).await;
     let (directory, stale) = (cluster.data_dir(LOST), make_stale_copy(&mut cluster).await);
     cluster.stop(LOST).await;
     fs::remove_dir_all(&directory).expect("the data directory is removed");
     fs::rename(&stale, &directory).expect("the older copy is moved into place");
     recover(&directory).await;
     cluster.restart(LOST).await.expect("its former peers cannot reject a recovered node");
-    wait_for("the node is the leader", || cluster.group(LOST, GROUP).is_leader().then_some(()))
+    wait_for("the node is the leader", || cluster.shard(LOST, SHARD).is_leader().then_some(()))
         .await;
     cluster.stop_all().await;
 }

@@ -10,7 +10,7 @@ mod disk_faults;
 mod export;
 mod failover;
 mod fixed_releases;
-mod halted_groups;
+mod halted_shards;
 mod idle;
 mod loopback;
 mod lost_data_dir;

@@ -1,17 +1,17 @@
-//! Delivery of outbox records, the messages that one group sends to another.
+//! Delivery of outbox records, the messages that one shard sends to another.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::sleep;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for};
 use crate::register::{APPLIES_LEFT, Command, Register, decode_number, delivery_count_key};
 
-const SOURCE: GroupId = GroupId(1);
-const TARGET: GroupId = GroupId(2);
+const SOURCE: ShardId = ShardId(1);
+const TARGET: ShardId = ShardId(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_delivered_exactly_once_across_leader_changes() {
@@ -33,18 +33,18 @@ async fn records_are_delivered_exactly_once_across_leader_changes() {
         }
         let node = cluster.nodes.values().next().expect("a node is running");
         let post = Command::Post { target: TARGET, number };
-        node.groups[&SOURCE]
+        node.shards[&SOURCE]
             .propose_via_leader(RequestId::NONE, &post, DEADLINE)
             .await
             .expect("the record is posted");
     }
     let leader = cluster.leader(SOURCE).await;
     wait_for("the outbox is empty", || {
-        cluster.group(leader, SOURCE).outbox_status().is_empty().then_some(())
+        cluster.shard(leader, SOURCE).outbox_status().is_empty().then_some(())
     })
     .await;
     let leader = cluster.leader(TARGET).await;
-    let counts = cluster.group(leader, TARGET).read(|view| {
+    let counts = cluster.shard(leader, TARGET).read(|view| {
         let count = |number| {
             view.rows
                 .get(&delivery_count_key(SOURCE, number))
@@ -61,12 +61,12 @@ async fn records_are_delivered_exactly_once_across_leader_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn target_without_a_leader_does_not_delay_other_targets() {
-    const LEADERLESS: GroupId = GroupId(3);
+    const LEADERLESS: ShardId = ShardId(3);
     let outbox_network = Arc::new(OutboxNetwork::new(7));
     let mut clusters = Vec::new();
-    for group in [SOURCE, TARGET, LEADERLESS] {
+    for shard in [SOURCE, TARGET, LEADERLESS] {
         let outbox_network = Arc::clone(&outbox_network);
-        let spec = ClusterSpec { group, seed: 7, members: 3, spares: 0, outbox_network };
+        let spec = ClusterSpec { shard, seed: 7, members: 3, spares: 0, outbox_network };
         let cluster = SimulatedCluster::<Register>::start_with(spec).await;
         clusters.push(cluster.expect("the cluster starts"));
     }
@@ -80,8 +80,8 @@ async fn target_without_a_leader_does_not_delay_other_targets() {
         source.propose(1, RequestId::NONE, &post, DEADLINE).await.expect("the record is posted");
         sleep(Duration::from_secs(1)).await;
     }
-    let streams = source.group(1).expect("the node is running").outbox_status();
-    let waiting: Vec<GroupId> = streams.iter().map(|status| status.target.group).collect();
+    let streams = source.shard(1).expect("the node is running").outbox_status();
+    let waiting: Vec<ShardId> = streams.iter().map(|status| status.target.shard).collect();
     assert_eq!(waiting, [LEADERLESS]);
     for cluster in &clusters {
         for node in cluster.running() {
@@ -93,13 +93,13 @@ async fn target_without_a_leader_does_not_delay_other_targets() {
 #[tokio::test(start_paused = true)]
 async fn halted_leader_delivers_no_records() {
     let outbox_network = Arc::new(OutboxNetwork::new(7));
-    let start = async |group| {
+    let start = async |shard| {
         let outbox_network = Arc::clone(&outbox_network);
-        let spec = ClusterSpec { group, seed: 7, members: 3, spares: 0, outbox_network };
+        let spec = ClusterSpec { shard, seed: 7, members: 3, spares: 0, outbox_network };
         SimulatedCluster::<Register>::start_with(spec).await.expect("the cluster starts")
     };
     let source = start(SOURCE).await;
-    let leader = source.leader().and_then(|node| source.group(node)).expect("a leader");
+    let leader = source.leader().and_then(|node| source.shard(node)).expect("a leader");
     let post = Command::Post { target: TARGET, number: 1 };
     leader.propose(RequestId::NONE, &post).await.expect("the record is posted");
     APPLIES_LEFT.set(0);

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tercet_machine::{BodyRef, FeatureLevel, GroupId, RequestId};
+use tercet_machine::{BodyRef, FeatureLevel, RequestId, ShardId};
 use tercet_replica::{
-    Group, Inspection, MemberChange, MemberError, ProposeError, Recovery, StartError,
+    Inspection, MemberChange, MemberError, ProposeError, RaftGroup, Recovery, StartError,
 };
 
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
@@ -18,8 +18,8 @@ use crate::register::{
     Command, FENCE_COUNT_KEY, Register, decode_number, delivery_count_key, write_count_key,
 };
 
-const WRITABLE: GroupId = GroupId(1);
-const READ_ONLY: GroupId = GroupId(2);
+const WRITABLE: ShardId = ShardId(1);
+const READ_ONLY: ShardId = ShardId(2);
 const SURVIVOR: u64 = 3;
 const WRITES: u64 = 40;
 
@@ -60,32 +60,36 @@ async fn cluster_after_majority_loss() -> LoopbackCluster {
     cluster
 }
 
-/// Makes the node the only member of its groups. The group `READ_ONLY` becomes read-only.
+/// Makes the node the only member of its shards. The shard `READ_ONLY` becomes read-only.
 pub(crate) async fn recover(directory: &Path) {
     let mut recovery =
         Recovery::begin(directory, FeatureLevel::LATEST).expect("the recovery begins");
-    for id in recovery.groups() {
-        recovery.recover::<Register>(id, id == READ_ONLY).await.expect("the group is recovered");
+    for id in recovery.shards() {
+        recovery.recover::<Register>(id, id == READ_ONLY).await.expect("the shard is recovered");
     }
     assert_eq!(recovery.end().expect("the recovery completes").damaged, 0, "no body is damaged");
 }
 
-async fn propose(group: &Group<Register>, command: &Command) -> Result<(), ProposeError> {
-    group.propose_via_leader(RequestId::NONE, command, DEADLINE).await.map(|_| ())
+async fn propose(shard: &RaftGroup<Register>, command: &Command) -> Result<(), ProposeError> {
+    shard.propose_via_leader(RequestId::NONE, command, DEADLINE).await.map(|_| ())
 }
 
 /// How often the write `number` of `client` was applied on this replica.
-fn apply_count(group: &Group<Register>, client: u32, number: u64) -> u64 {
-    let count = group.read_stale(|view| {
+fn apply_count(shard: &RaftGroup<Register>, client: u32, number: u64) -> u64 {
+    let count = shard.read_stale(|view| {
         view.rows.get(&write_count_key(client, number)).map(|row| decode_number(row.as_ref()))
     });
     count.expect("the replica is readable").expect("the row is readable")
 }
 
-async fn change_members(group: &Group<Register>, cluster: &LoopbackCluster, change: MemberChange) {
+async fn change_members(
+    shard: &RaftGroup<Register>,
+    cluster: &LoopbackCluster,
+    change: MemberChange,
+) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while let Err(error) =
-        cluster.nodes[&SURVIVOR].replica.change_member(group.id(), change.clone()).await
+        cluster.nodes[&SURVIVOR].replica.change_member(shard.id(), change.clone()).await
     {
         assert!(tokio::time::Instant::now() < deadline, "{change:?}: {error}");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -104,7 +108,7 @@ async fn inspection_changes_nothing_and_rejects_a_data_dir_in_use() {
     assert!(before == read_files(&directory), "the inspection changed a file");
     assert_eq!(inspection, again);
     assert_eq!((inspection.node, inspection.refusal()), (SURVIVOR, None));
-    let writable = &inspection.groups[0];
+    let writable = &inspection.shards[0];
     assert!(
         writable.last.1 >= WRITES
             && writable.committed >= writable.applied
@@ -131,14 +135,14 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
     recover(&cluster.data_dir(SURVIVOR)).await;
     cluster.restart(SURVIVOR).await.expect("the recovered node starts");
     let (writable, read_only) =
-        (cluster.group(SURVIVOR, WRITABLE).clone(), cluster.group(SURVIVOR, READ_ONLY).clone());
+        (cluster.shard(SURVIVOR, WRITABLE).clone(), cluster.shard(SURVIVOR, READ_ONLY).clone());
     wait_for("the node is the leader", || {
         (writable.is_leader() && read_only.is_leader()).then_some(())
     })
     .await;
     assert_eq!(writable.status().members.len(), 1);
-    for group in [&writable, &read_only] {
-        let fence_count = group.read_stale(|view| {
+    for shard in [&writable, &read_only] {
+        let fence_count = shard.read_stale(|view| {
             view.rows.get(&FENCE_COUNT_KEY).map(|row| decode_number(row.as_ref()))
         });
         assert_eq!(fence_count, Ok(Ok(1)), "the id sequences are advanced once");
@@ -150,14 +154,14 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
             .expect("the replica is readable");
         assert_eq!(stored, Ok(Some(body(number))), "body {number}");
     }
-    propose(&writable, &write(1, WRITES + 1)).await.expect("the group accepts writes");
+    propose(&writable, &write(1, WRITES + 1)).await.expect("the shard accepts writes");
     propose(&writable, &Command::Post { target: READ_ONLY, number: 7 })
         .await
         .expect("the record is posted");
 
-    // A read-only group accepts no command, no outbox record and no new member.
+    // A read-only shard accepts no command, no outbox record and no new member.
     assert!(read_only.status().is_read_only && !writable.status().is_read_only);
-    let refused = propose(&read_only, &write(2, 2)).await.expect_err("the group is read-only");
+    let refused = propose(&read_only, &write(2, 2)).await.expect_err("the shard is read-only");
     assert!(
         matches!(&refused, ProposeError::NotApplied(reason) if reason.contains("read-only")),
         "{refused}"
@@ -166,7 +170,7 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
     cluster.stop(SURVIVOR).await;
     cluster.restart(SURVIVOR).await.expect("the node restarts");
     let (writable, read_only) =
-        (cluster.group(SURVIVOR, WRITABLE).clone(), cluster.group(SURVIVOR, READ_ONLY).clone());
+        (cluster.shard(SURVIVOR, WRITABLE).clone(), cluster.shard(SURVIVOR, READ_ONLY).clone());
     wait_for("the node is the leader", || {
         (writable.is_leader() && read_only.is_leader()).then_some(())
     })
@@ -179,7 +183,7 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
     assert_eq!(refused, Err(MemberError::ReadOnly));
     assert_eq!(apply_count(&read_only, 2, 2), 0);
     cluster.nodes[&SURVIVOR].replica.clear_read_only(READ_ONLY).expect("read-only mode ends");
-    propose(&read_only, &write(2, 2)).await.expect("the group accepts writes again");
+    propose(&read_only, &write(2, 2)).await.expect("the shard accepts writes again");
     let delivery_count = || {
         read_only.read_stale(|view| {
             view.rows.get(&delivery_count_key(WRITABLE, 7)).map(|row| decode_number(row.as_ref()))
@@ -187,11 +191,11 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
     };
     wait_for("the record is delivered", || (delivery_count() == Ok(Ok(1))).then_some(())).await;
 
-    for group in [&writable, &read_only] {
-        change_members(group, &cluster, add.clone()).await;
-        change_members(group, &cluster, MemberChange::Promote { node: 4 }).await;
-        cluster.converge(group.id()).await;
-        assert_eq!(group.status().voters, [SURVIVOR, 4]);
+    for shard in [&writable, &read_only] {
+        change_members(shard, &cluster, add.clone()).await;
+        change_members(shard, &cluster, MemberChange::Promote { node: 4 }).await;
+        cluster.converge(shard.id()).await;
+        assert_eq!(shard.status().voters, [SURVIVOR, 4]);
     }
     assert_eq!(
         cluster.nodes[&4].replica.cluster_epoch(),
@@ -202,7 +206,7 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
     cluster.restart(4).await.expect("the new member restarts");
     cluster.stop(SURVIVOR).await;
     cluster.restart(SURVIVOR).await.expect("the recovered node restarts");
-    assert!(!cluster.group(SURVIVOR, READ_ONLY).status().is_read_only, "the group stays writable");
+    assert!(!cluster.shard(SURVIVOR, READ_ONLY).status().is_read_only, "the shard stays writable");
     for id in [WRITABLE, READ_ONLY] {
         cluster.leader(id).await;
         cluster.converge(id).await;
@@ -215,11 +219,11 @@ async fn returning_lost_members_are_rejected_and_change_nothing() {
     let mut cluster = cluster_after_majority_loss().await;
     recover(&cluster.data_dir(SURVIVOR)).await;
     cluster.restart(SURVIVOR).await.expect("the recovered node starts");
-    let writable = cluster.group(SURVIVOR, WRITABLE).clone();
+    let writable = cluster.shard(SURVIVOR, WRITABLE).clone();
     wait_for("the node is the leader", || writable.is_leader().then_some(())).await;
     let refused = cluster.restart(1).await.expect_err("the node belongs to the old epoch");
     assert!(matches!(refused, StartError::Superseded { .. }), "{refused}");
-    propose(&writable, &write(3, 1)).await.expect("the group accepts writes");
+    propose(&writable, &write(3, 1)).await.expect("the shard accepts writes");
     drop(writable);
     cluster.stop(SURVIVOR).await;
 
@@ -227,16 +231,16 @@ async fn returning_lost_members_are_rejected_and_change_nothing() {
     for node in [1, 2] {
         cluster.restart(node).await.expect("no running node rejects the old epoch");
     }
-    let old_group = cluster.group(1, WRITABLE).clone();
+    let old_shard = cluster.shard(1, WRITABLE).clone();
     for number in 1..=WRITES {
-        propose(&old_group, &write(4, number)).await.expect("two of three are a majority");
+        propose(&old_shard, &write(4, number)).await.expect("two of three are a majority");
     }
     cluster.restart(SURVIVOR).await.expect("the recovered node ignores the old epoch");
-    let writable = cluster.group(SURVIVOR, WRITABLE).clone();
+    let writable = cluster.shard(SURVIVOR, WRITABLE).clone();
     // Both sides run at the same time, and the old leader sends its entries to the recovered node.
     for number in 1..=WRITES {
-        propose(&writable, &write(3, number)).await.expect("the group accepts writes");
-        propose(&old_group, &write(4, WRITES + number))
+        propose(&writable, &write(3, number)).await.expect("the shard accepts writes");
+        propose(&old_shard, &write(4, WRITES + number))
             .await
             .expect("the old majority accepts writes");
     }
@@ -248,13 +252,13 @@ async fn returning_lost_members_are_rejected_and_change_nothing() {
         ),
         (1, 0, 0)
     );
-    assert_eq!((apply_count(&old_group, 3, 1), apply_count(&old_group, 3, WRITES)), (0, 0));
+    assert_eq!((apply_count(&old_shard, 3, 1), apply_count(&old_shard, 3, WRITES)), (0, 0));
     assert!(
         writable.is_leader() && writable.status().members.len() == 1,
         "{:?}",
         writable.status()
     );
-    drop((writable, old_group));
+    drop((writable, old_shard));
     cluster.stop_all().await;
 }
 
@@ -267,7 +271,7 @@ async fn interrupted_recovery_blocks_the_start_until_it_is_repeated() {
     recovery
         .recover::<Register>(WRITABLE, false)
         .await
-        .expect("one of the two groups is recovered");
+        .expect("one of the two shards is recovered");
     drop(recovery);
     let refused = cluster.restart(SURVIVOR).await.expect_err("the recovery is incomplete");
     assert!(matches!(refused, StartError::RecoveryInterrupted), "{refused}");
@@ -278,7 +282,7 @@ async fn interrupted_recovery_blocks_the_start_until_it_is_repeated() {
     );
     recover(&directory).await;
     cluster.restart(SURVIVOR).await.expect("the recovered node starts");
-    let writable = cluster.group(SURVIVOR, WRITABLE).clone();
+    let writable = cluster.shard(SURVIVOR, WRITABLE).clone();
     wait_for("the node is the leader", || writable.is_leader().then_some(())).await;
     assert_eq!((apply_count(&writable, 1, 1), apply_count(&writable, 1, WRITES)), (1, 1));
     drop(writable);

@@ -13,8 +13,8 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use tercet_machine::{
-    BodyRef, Context, DecodeError, FeatureLevel, GroupId, Key, Layout, LoadError, Machine, Reader,
-    RowSource, Rows, TimestampMs, Writer,
+    BodyRef, Context, DecodeError, FeatureLevel, Key, Layout, LoadError, Machine, Reader,
+    RowSource, Rows, ShardId, TimestampMs, Writer,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub(crate) enum Command {
     /// Sets the client's register to `number`. A body that is not empty is stored, with the total
     /// number of applied commands as its id.
     Write { client: u32, number: u64, body: Bytes },
-    /// Sends `number` to another group through the outbox.
-    Post { target: GroupId, number: u64 },
+    /// Sends `number` to another shard through the outbox.
+    Post { target: ShardId, number: u64 },
     /// Requires feature level 2.
     Newer,
     /// Encoded like `Newer`, but claims to need only level 1. So it passes the feature level check,
@@ -74,7 +74,7 @@ pub(crate) fn write_count_key(client: u32, number: u64) -> Key {
 }
 
 /// The row that counts how often a record was delivered.
-pub(crate) fn delivery_count_key(source: GroupId, number: u64) -> Key {
+pub(crate) fn delivery_count_key(source: ShardId, number: u64) -> Key {
     key(0x13, source.0, number)
 }
 
@@ -97,10 +97,10 @@ pub(crate) fn decode_number(row: Option<&Bytes>) -> u64 {
     row.map_or(0, |value| Reader::new(value.clone()).u64().expect("a row holds a number"))
 }
 
-fn key(kind: u8, client_or_group: u32, number: u64) -> Key {
+fn key(kind: u8, client_or_shard: u32, number: u64) -> Key {
     let mut out = Writer::with_capacity(13);
     out.u8(kind);
-    out.u32(client_or_group);
+    out.u32(client_or_shard);
     out.u64(number);
     out.finish()
 }
@@ -164,17 +164,17 @@ impl Machine for Register {
     }
 
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
-        // The source group is not passed to this method, so it declares the keys for all groups
+        // The source shard is not passed to this method, so it declares the keys for all shards
         // that these tests use.
         keys.extend(
-            (0..8).map(|source| delivery_count_key(GroupId(source), decode_number(Some(record)))),
+            (0..8).map(|source| delivery_count_key(ShardId(source), decode_number(Some(record)))),
         );
     }
 
     fn deliver(
         &mut self,
         _: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
@@ -217,7 +217,7 @@ impl Layout for Command {
             1 => {
                 Ok(Self::Write { client: input.u32()?, number: input.u64()?, body: input.bytes()? })
             }
-            2 => Ok(Self::Post { target: GroupId(input.u32()?), number: input.u64()? }),
+            2 => Ok(Self::Post { target: ShardId(input.u32()?), number: input.u64()? }),
             3 => Ok(Self::Panics { nodes: input.u32()? }),
             4 => Ok(Self::PanicsAfterLimit),
             9 => Ok(Self::Newer),

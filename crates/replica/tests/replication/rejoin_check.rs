@@ -31,7 +31,7 @@ async fn start_with_writes() -> (Cluster, u64, u64) {
     let follower = leader % 3 + 1;
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
-        let status = cluster.group(leader).expect("the node is running").status();
+        let status = cluster.shard(leader).expect("the node is running").status();
         if status.members.contains(&(follower, Cluster::address(follower), Some(status.last))) {
             return (cluster, leader, follower);
         }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_replica::MemberChange;
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::{Instant, sleep};
@@ -74,7 +74,7 @@ async fn measure_outage(
     is_leader_lost: bool,
 ) -> Option<Duration> {
     let outbox_network = Arc::new(OutboxNetwork::new(seed));
-    let spec = ClusterSpec { group: GroupId(1), seed, members: 3, spares: 1, outbox_network };
+    let spec = ClusterSpec { shard: ShardId(1), seed, members: 3, spares: 1, outbox_network };
     let cluster = Cluster::start_with(spec).await.expect("the cluster starts");
     write_until_applied(&cluster, 0).await;
     let leader = cluster.leader().expect("a leader is elected");

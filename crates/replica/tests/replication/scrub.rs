@@ -5,33 +5,33 @@ use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{BodyRef, GroupId, StoreFailure};
+use tercet_machine::{BodyRef, ShardId, StoreFailure};
 use tercet_replica::ScrubSchedule;
 
 use crate::loopback::{LoopbackCluster, body, wait_for, write};
 use crate::register::Command;
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 
 /// Three nodes that scrub continuously. Bodies `1..=20` are in closed segments and in no cache.
 async fn start_scrubbing_cluster() -> LoopbackCluster {
     let mut cluster = LoopbackCluster::start(1).await;
     for number in 1..=20 {
         let command = Command::Write { client: 5, number, body: body(number) };
-        cluster.propose(GROUP, &command).await.expect("the proposal is applied");
+        cluster.propose(SHARD, &command).await.expect("the proposal is applied");
     }
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     cluster.scrub = ScrubSchedule {
         initial_delay: Duration::ZERO,
         every: Duration::from_millis(50),
         bytes_per_s: 1 << 30,
     };
     for node in 1..=3 {
-        cluster.nodes[&node].replica.flush(GROUP, 1000).await.expect("rows are flushed");
+        cluster.nodes[&node].replica.flush(SHARD, 1000).await.expect("rows are flushed");
         cluster.stop(node).await;
         cluster.restart(node).await.expect("the node restarts");
     }
-    cluster.leader(GROUP).await;
+    cluster.leader(SHARD).await;
     cluster
 }
 
@@ -66,7 +66,7 @@ fn read_body(
     number: u64,
 ) -> Result<Option<Bytes>, StoreFailure> {
     cluster
-        .group(node, GROUP)
+        .shard(node, SHARD)
         .read_stale(|view| view.rows.body(BodyRef(number)))
         .expect("the replica is readable")
 }
@@ -74,7 +74,7 @@ fn read_body(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scrub_finds_and_repairs_an_unread_body() {
     let mut cluster = start_scrubbing_cluster().await;
-    let node = cluster.follower(GROUP).await;
+    let node = cluster.follower(SHARD).await;
     wait_for_full_pass(&cluster, node).await;
     let stats = cluster.nodes[&node].replica.scrub_stats();
     assert!(stats.damaged == 0 && stats.bytes > 20 * 1000, "{stats:?}");
@@ -82,10 +82,10 @@ async fn scrub_finds_and_repairs_an_unread_body() {
     let replica = &cluster.nodes[&node].replica;
     wait_for("the scrub finds the damage", || (replica.scrub_stats().damaged > 0).then_some(()))
         .await;
-    let is_purged = || cluster.group(node, GROUP).status().purged >= 3;
+    let is_purged = || cluster.shard(node, SHARD).status().purged >= 3;
     wait_for("the damaged entry is purged", || is_purged().then_some(())).await;
     wait_for("nothing is damaged", || {
-        cluster.group(node, GROUP).status().repairing.is_none().then_some(())
+        cluster.shard(node, SHARD).status().repairing.is_none().then_some(())
     })
     .await;
     wait_for_full_pass(&cluster, node).await;
@@ -109,18 +109,18 @@ async fn scrub_finds_and_repairs_an_unread_body() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_a_damaged_entry_sends_a_snapshot() {
     let mut cluster = start_scrubbing_cluster().await;
-    let lagging = cluster.follower(GROUP).await;
+    let lagging = cluster.follower(SHARD).await;
     cluster.stop(lagging).await;
     for number in 100..120 {
-        cluster.propose(GROUP, &write(5, number)).await.expect("the proposal is applied");
+        cluster.propose(SHARD, &write(5, number)).await.expect("the proposal is applied");
     }
-    let leader = cluster.leader(GROUP).await;
+    let leader = cluster.leader(SHARD).await;
     flip_bit(&cluster, leader, &body(20));
-    let status = || cluster.group(leader, GROUP).status();
+    let status = || cluster.shard(leader, SHARD).status();
     wait_for("the damaged entry is purged", || (status().purged >= 20).then_some(())).await;
     wait_for("nothing is damaged", || status().repairing.is_none().then_some(())).await;
     cluster.restart(lagging).await.expect("the node restarts");
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     for node in 1..=3 {
         assert_eq!(read_body(&cluster, node, 20), Ok(Some(body(20))), "on node {node}");
     }
@@ -130,24 +130,24 @@ async fn leader_with_a_damaged_entry_sends_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_entry_that_a_follower_needs_is_fetched_from_the_third_member() {
     let mut cluster = LoopbackCluster::start(1).await;
-    let lagging = cluster.follower(GROUP).await;
+    let lagging = cluster.follower(SHARD).await;
     cluster.stop(lagging).await;
     for number in 1..=20 {
         let command = Command::Write { client: 5, number, body: body(number) };
-        cluster.propose(GROUP, &command).await.expect("the proposal is applied");
+        cluster.propose(SHARD, &command).await.expect("the proposal is applied");
     }
     // The restart empties the caches.
     for node in (1..=3).filter(|node| *node != lagging) {
         cluster.stop(node).await;
         cluster.restart(node).await.expect("the node restarts");
     }
-    let leader = cluster.leader(GROUP).await;
+    let leader = cluster.leader(SHARD).await;
     flip_bit(&cluster, leader, &body(3));
     flip_bit(&cluster, leader, &body(4));
     cluster.restart(lagging).await.expect("the node restarts");
-    cluster.converge(GROUP).await;
-    assert_eq!(cluster.leader(GROUP).await, leader, "the damage does not stop the leader");
-    let is_purged = || cluster.group(leader, GROUP).status().purged >= 4;
+    cluster.converge(SHARD).await;
+    assert_eq!(cluster.leader(SHARD).await, leader, "the damage does not stop the leader");
+    let is_purged = || cluster.shard(leader, SHARD).status().purged >= 4;
     wait_for("the damaged entry is purged", || is_purged().then_some(())).await;
     for node in 1..=3 {
         let repaired = || read_body(&cluster, node, 3).ok().flatten();
@@ -159,7 +159,7 @@ async fn damaged_entry_that_a_follower_needs_is_fetched_from_the_third_member() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_scrub_does_not_delay_a_stop() {
     let mut cluster = start_scrubbing_cluster().await;
-    let node = cluster.follower(GROUP).await;
+    let node = cluster.follower(SHARD).await;
     cluster.stop(node).await;
     // At this rate the scrub sleeps for hours after its first step.
     cluster.scrub =

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tercet_machine::RequestId;
 use tercet_replica::simulation::SimulatedCluster;
-use tercet_replica::{Group, RaftTimers};
+use tercet_replica::{RaftGroup, RaftTimers};
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::write;
@@ -32,8 +32,8 @@ async fn start(seed: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-fn group(cluster: &Cluster, node: u64) -> Group<Register> {
-    cluster.group(node).expect("the node runs")
+fn shard(cluster: &Cluster, node: u64) -> RaftGroup<Register> {
+    cluster.shard(node).expect("the node runs")
 }
 
 async fn commits(cluster: &Cluster, through: u64) -> bool {
@@ -41,7 +41,7 @@ async fn commits(cluster: &Cluster, through: u64) -> bool {
 }
 
 fn not_ready(cluster: &Cluster) -> Vec<u64> {
-    let is_not_ready = |node: &u64| group(cluster, *node).status().not_ready_reason().is_some();
+    let is_not_ready = |node: &u64| shard(cluster, *node).status().not_ready_reason().is_some();
     cluster.running().into_iter().filter(is_not_ready).collect()
 }
 
@@ -74,7 +74,7 @@ async fn sick_leader_hands_over_and_does_not_lead_again_until_it_recovers() {
             let leader = cluster.leader().expect("a leader is elected");
             assert_ne!(leader, sick, "{what} {seed}");
             assert_eq!(not_ready(&cluster), [sick], "{what} {seed}");
-            assert!(group(&cluster, leader).check_disk_space().is_ok(), "{what} {seed}");
+            assert!(shard(&cluster, leader).check_disk_space().is_ok(), "{what} {seed}");
             assert!(commits(&cluster, sick).await, "{what} {seed}: a call through the sick node");
 
             for _ in 0..4 {
@@ -100,7 +100,7 @@ async fn leader_stays_and_all_nodes_are_ready_if_all_disks_have_the_same_fault()
     for (what, inject_fault) in FAULTS {
         for seed in 0..3 {
             let (cluster, leader) = start(seed).await;
-            let term = group(&cluster, leader).status().term;
+            let term = shard(&cluster, leader).status().term;
             (1..=3).for_each(|node| inject_fault(&cluster, node));
             for _ in 0..60 {
                 let pause = Duration::from_millis(250);
@@ -110,7 +110,7 @@ async fn leader_stays_and_all_nodes_are_ready_if_all_disks_have_the_same_fault()
                 sleep(pause).await;
                 assert_eq!(not_ready(&cluster), [0; 0], "{what} {seed}");
             }
-            let status = group(&cluster, leader).status();
+            let status = shard(&cluster, leader).status();
             assert_eq!(status.health.lacks_space, what == "nearly full", "{what} {seed}");
             assert_eq!((status.leader, status.term), (Some(leader), term), "{what} {seed}");
             if what == "nearly full" {
@@ -128,7 +128,7 @@ async fn new_data_needs_a_majority_with_room() {
     let has_room = async || {
         sleep(HANDOVER_TIME).await;
         assert!(commits(&cluster, leader).await, "other commands go on");
-        group(&cluster, leader).check_disk_space().is_ok()
+        shard(&cluster, leader).check_disk_space().is_ok()
     };
     cluster.fill_disk(first);
     assert!(has_room().await, "one follower is full");
@@ -199,7 +199,7 @@ async fn isolated_node_is_not_ready_but_the_last_survivor_is() {
     cluster.kill(1).await;
     cluster.kill(2).await;
     sleep(HANDOVER_TIME).await;
-    assert!(group(&cluster, 3).status().health.is_cut_off);
+    assert!(shard(&cluster, 3).status().health.is_cut_off);
     assert_eq!(not_ready(&cluster), [0; 0]);
     stop(&cluster).await;
 }
@@ -213,9 +213,9 @@ async fn scaled_timers_elect_a_leader_on_slow_disks_and_may_differ_between_nodes
         cluster.restart(node).await.expect("the node starts");
         sleep(2 * HANDOVER_TIME).await;
         let leader = cluster.leader().expect("a leader is elected");
-        let term = group(&cluster, leader).status().term;
+        let term = shard(&cluster, leader).status().term;
         sleep(2 * HANDOVER_TIME).await;
-        assert_eq!((group(&cluster, node).status().term, not_ready(&cluster)), (term, vec![]));
+        assert_eq!((shard(&cluster, node).status().term, not_ready(&cluster)), (term, vec![]));
     }
     (1..=3).for_each(|node| cluster.network().slow_disk(node, Duration::from_millis(500)));
     let leader = cluster.leader().expect("a leader is elected");

@@ -101,12 +101,12 @@ impl RegisterClient {
     /// Makes one attempt. After an unknown outcome the next attempt has the same request id.
     async fn try_write(&mut self, run: &RegisterRun) {
         if self.session == 0 {
-            let Some(group) = run.cluster.leader().and_then(|leader| run.cluster.group(leader))
+            let Some(shard) = run.cluster.leader().and_then(|leader| run.cluster.shard(leader))
             else {
                 return;
             };
             if let Ok(Ok(session)) =
-                tokio::time::timeout(CALL_TIMEOUT, group.open_session(self.id.into())).await
+                tokio::time::timeout(CALL_TIMEOUT, shard.open_session(self.id.into())).await
             {
                 self.session = session;
             }
@@ -261,14 +261,14 @@ impl RegisterRun {
     /// Compares the rows with the history. Returns the number of acknowledged writes.
     fn check_history(&self, clients: &[RegisterClient]) -> Result<usize, String> {
         let mut history = std::mem::take(&mut *self.history.lock());
-        let group = self
+        let shard = self
             .cluster
             .running()
             .first()
-            .and_then(|node| self.cluster.group(*node))
+            .and_then(|node| self.cluster.shard(*node))
             .ok_or("no node is running")?;
         let apply_count = |client, number| {
-            let row = group
+            let row = shard
                 .read_stale(|view| view.rows.get(&write_count_key(client, number)).ok().flatten());
             decode_number(row.ok().flatten().as_ref())
         };

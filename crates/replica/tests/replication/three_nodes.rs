@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, RequestId, SessionRefusal};
+use tercet_machine::{RequestId, SessionRefusal, ShardId};
 use tercet_replica::{ProposeError, ReadError, Role};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -11,39 +11,39 @@ use tokio::time::Instant;
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::{Command, decode_number, register_key, write_count_key};
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_returns_the_last_acknowledged_write() {
     let cluster = LoopbackCluster::start(1).await;
-    let leader = cluster.leader(GROUP).await;
-    let group = cluster.group(leader, GROUP);
+    let leader = cluster.leader(SHARD).await;
+    let shard = cluster.shard(leader, SHARD);
     for number in 1..=20 {
-        let applied = group
+        let applied = shard
             .propose(RequestId::NONE, &write(7, number))
             .await
             .expect("the leader accepts proposals");
         assert_eq!((applied.reply.index, applied.commit.replicas), (applied.commit.index, 2));
-        let register = group
+        let register = shard
             .read(|view| view.rows.get(&register_key(7)).map(|row| decode_number(row.as_ref())))
             .await
             .expect("the leader serves reads");
         assert_eq!(register, Ok(number));
     }
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_scan_does_not_delay_applying() {
     let cluster = LoopbackCluster::start(1).await;
-    cluster.propose(GROUP, &write(7, 1)).await.expect("the proposal is applied");
-    let leader = cluster.leader(GROUP).await;
-    let group = cluster.group(leader, GROUP).clone();
+    cluster.propose(SHARD, &write(7, 1)).await.expect("the proposal is applied");
+    let leader = cluster.leader(SHARD).await;
+    let shard = cluster.shard(leader, SHARD).clone();
     let (signal_start, scan_started) = oneshot::channel();
     let (end_scan, scan_may_end) = oneshot::channel::<()>();
     let scan = tokio::task::spawn_blocking(move || {
-        group.scan(|rows, _| {
+        shard.scan(|rows, _| {
             signal_start.send(()).expect("the test waits");
             scan_may_end.blocking_recv().expect("the test ends the scan");
             rows.get(&register_key(7)).map(|row| decode_number(row.as_ref()))
@@ -52,37 +52,37 @@ async fn open_scan_does_not_delay_applying() {
     scan_started.await.expect("the scan begins");
     for number in 2..=20 {
         let applied =
-            cluster.propose(GROUP, &write(7, number)).await.expect("the proposal is applied");
+            cluster.propose(SHARD, &write(7, number)).await.expect("the proposal is applied");
         assert_eq!(applied.reply.total, number);
     }
     end_scan.send(()).expect("the scan is open");
     let scanned = scan.await.expect("the scan does not panic").expect("the leader has rows");
     assert_eq!(scanned, Ok(1), "the scan sees the rows as they were when it began");
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_redirects_or_forwards_to_the_leader() {
     let cluster = LoopbackCluster::start(1).await;
-    let (follower, leader) = (cluster.follower(GROUP).await, cluster.leader(GROUP).await);
-    let group = cluster.group(follower, GROUP);
-    match group.propose(RequestId::NONE, &write(1, 1)).await {
+    let (follower, leader) = (cluster.follower(SHARD).await, cluster.leader(SHARD).await);
+    let shard = cluster.shard(follower, SHARD);
+    match shard.propose(RequestId::NONE, &write(1, 1)).await {
         Err(ProposeError::NotLeader { leader: Some(reported) }) => {
             assert_eq!(reported.node, leader);
         }
         other => panic!("a follower accepted a proposal: {other:?}"),
     }
-    let read = group.read(|_| ()).await;
+    let read = shard.read(|_| ()).await;
     assert!(matches!(read, Err(ReadError::NotLeader { leader: Some(_) })), "{read:?}");
     let applied =
-        group.propose_via_leader(RequestId::NONE, &write(1, 2), DEADLINE).await.expect("forwarded");
+        shard.propose_via_leader(RequestId::NONE, &write(1, 2), DEADLINE).await.expect("forwarded");
     wait_for("the follower applies too", || {
-        (*group.applied_index().borrow() >= applied.commit.index).then_some(())
+        (*shard.applied_index().borrow() >= applied.commit.index).then_some(())
     })
     .await;
     let apply_count = |number| {
-        group.read_stale(|view| {
+        shard.read_stale(|view| {
             decode_number(view.rows.get(&write_count_key(1, number)).ok()?.as_ref()).into()
         })
     };
@@ -93,7 +93,7 @@ async fn follower_redirects_or_forwards_to_the_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_survives_a_restart_of_all_nodes() {
     let mut cluster = LoopbackCluster::start(2).await;
-    for id in cluster.groups.clone() {
+    for id in cluster.shards.clone() {
         for number in 1..=50 {
             cluster.propose(id, &write(3, number)).await.expect("the proposal is applied");
         }
@@ -104,10 +104,10 @@ async fn data_survives_a_restart_of_all_nodes() {
     for node in 1..=3 {
         cluster.restart(node).await.expect("the node restarts");
     }
-    for id in cluster.groups.clone() {
+    for id in cluster.shards.clone() {
         cluster.propose(id, &write(3, 51)).await.expect("applied after the restart");
         let leader = cluster.leader(id).await;
-        let total = cluster.group(leader, id).read(|view| view.machine.total()).await;
+        let total = cluster.shard(leader, id).read(|view| view.machine.total()).await;
         assert_eq!(total, Ok(51));
         cluster.converge(id).await;
     }
@@ -117,18 +117,18 @@ async fn data_survives_a_restart_of_all_nodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_leader_transfers_leadership() {
     let mut cluster = LoopbackCluster::start(1).await;
-    let leader = cluster.leader(GROUP).await;
-    cluster.propose(GROUP, &write(1, 1)).await.expect("the proposal is applied");
-    let term = cluster.group(leader, GROUP).status().term;
+    let leader = cluster.leader(SHARD).await;
+    cluster.propose(SHARD, &write(1, 1)).await.expect("the proposal is applied");
+    let term = cluster.shard(leader, SHARD).status().term;
     let stopping = Instant::now();
     cluster.stop(leader).await;
-    let new_leader = cluster.leader(GROUP).await;
+    let new_leader = cluster.leader(SHARD).await;
     cluster
-        .group(new_leader, GROUP)
+        .shard(new_leader, SHARD)
         .propose(RequestId::NONE, &write(1, 2))
         .await
         .expect("the next leader serves");
-    let status = cluster.group(new_leader, GROUP).status();
+    let status = cluster.shard(new_leader, SHARD).status();
     assert_eq!(
         (status.role, status.term),
         (Role::Leader, term + 1),
@@ -141,20 +141,20 @@ async fn stopping_leader_transfers_leadership() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_after_a_leader_change_gets_the_cached_reply() {
     let mut cluster = LoopbackCluster::start(1).await;
-    let leader = cluster.leader(GROUP).await;
-    let group = cluster.group(leader, GROUP).clone();
-    let session = group.open_session(5).await.expect("a session");
+    let leader = cluster.leader(SHARD).await;
+    let shard = cluster.shard(leader, SHARD).clone();
+    let session = shard.open_session(5).await.expect("a session");
     let request = RequestId { session, sequence: 1, owner: 5, digest: 1 };
-    let first = group.propose(request, &write(9, 1)).await.expect("the proposal is applied");
-    drop(group);
+    let first = shard.propose(request, &write(9, 1)).await.expect("the proposal is applied");
+    drop(shard);
     cluster.stop(leader).await;
-    let new_leader = cluster.leader(GROUP).await;
-    let group = cluster.group(new_leader, GROUP);
-    let retry = group.propose(request, &write(9, 1)).await.expect("the retry succeeds");
+    let new_leader = cluster.leader(SHARD).await;
+    let shard = cluster.shard(new_leader, SHARD);
+    let retry = shard.propose(request, &write(9, 1)).await.expect("the retry succeeds");
     assert_eq!(retry.reply, first.reply);
-    let other_owner = group.propose(RequestId { owner: 6, ..request }, &write(9, 1)).await;
+    let other_owner = shard.propose(RequestId { owner: 6, ..request }, &write(9, 1)).await;
     assert_eq!(other_owner, Err(ProposeError::Refused(SessionRefusal::RequestTooOld)));
-    let apply_count = group
+    let apply_count = shard
         .read(|view| view.rows.get(&write_count_key(9, 1)).map(|row| decode_number(row.as_ref())))
         .await;
     assert_eq!(apply_count, Ok(Ok(1)), "applied once");
@@ -166,16 +166,16 @@ async fn proposals_in_flight_share_entries_and_fsyncs() {
     const WRITES_PER_CLIENT: u64 = 200;
     const CLIENTS: u32 = 256;
     let cluster = LoopbackCluster::start(1).await;
-    let leader = cluster.leader(GROUP).await;
-    cluster.propose(GROUP, &write(0, 0)).await.expect("the warm-up write is applied");
+    let leader = cluster.leader(SHARD).await;
+    cluster.propose(SHARD, &write(0, 0)).await.expect("the warm-up write is applied");
     let (_, _, fsyncs_before) = cluster.nodes[&leader].replica.fsyncs();
     let started = Instant::now();
     let clients = (0..CLIENTS).map(|client| {
-        let group = cluster.group(leader, GROUP).clone();
+        let shard = cluster.shard(leader, SHARD).clone();
         tokio::spawn(async move {
             for number in 1..=WRITES_PER_CLIENT {
                 let command = Command::Write { client, number, body: Bytes::from(vec![7; 1024]) };
-                group.propose(RequestId::NONE, &command).await.expect("the proposal is applied");
+                shard.propose(RequestId::NONE, &command).await.expect("the proposal is applied");
             }
         })
     });
@@ -191,6 +191,6 @@ async fn proposals_in_flight_share_entries_and_fsyncs() {
         fsyncs - fsyncs_before
     );
     assert!(fsyncs - fsyncs_before < commands / 4, "an fsync carries several proposals");
-    cluster.converge(GROUP).await;
+    cluster.converge(SHARD).await;
     cluster.stop_all().await;
 }

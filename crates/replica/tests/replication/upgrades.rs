@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tercet_machine::{FeatureLevel, GroupId, RequestId};
+use tercet_machine::{FeatureLevel, RequestId, ShardId};
 use tercet_replica::{MemberChange, ProposeError, StartError};
 use tokio::task::JoinHandle;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::{Command, decode_number, write_count_key};
 
-const GROUP: GroupId = GroupId(1);
+const SHARD: ShardId = ShardId(1);
 const OLD: FeatureLevel = FeatureLevel(1);
 const NEW: FeatureLevel = FeatureLevel(2);
 const WRITERS: u32 = 4;
@@ -27,15 +27,15 @@ impl BackgroundWriters {
     fn start(cluster: &LoopbackCluster, node: u64, first_client: u32) -> Self {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let writers = (first_client..first_client + WRITERS).map(|client| {
-            let (group, is_stopping) =
-                (cluster.group(node, GROUP).clone(), Arc::clone(&is_stopping));
+            let (shard, is_stopping) =
+                (cluster.shard(node, SHARD).clone(), Arc::clone(&is_stopping));
             tokio::spawn(async move {
                 let (mut number, mut acknowledged) = (0, Vec::new());
                 while !is_stopping.load(Ordering::Relaxed) {
                     number += 1;
                     let command = write(client, number);
                     let timeout = std::time::Duration::from_secs(10);
-                    if group.propose_via_leader(RequestId::NONE, &command, timeout).await.is_ok() {
+                    if shard.propose_via_leader(RequestId::NONE, &command, timeout).await.is_ok() {
                         acknowledged.push(number);
                     }
                 }
@@ -60,10 +60,10 @@ impl BackgroundWriters {
 async fn start(level: FeatureLevel) -> LoopbackCluster {
     let cluster = LoopbackCluster::start_at_level(2, level).await;
     // A node without any entry looks like one that lost its disk, and could not restart.
-    for group in &cluster.groups {
-        cluster.leader(*group).await;
-        cluster.propose(*group, &write(0, 0)).await.expect("the proposal is applied");
-        cluster.converge(*group).await;
+    for shard in &cluster.shards {
+        cluster.leader(*shard).await;
+        cluster.propose(*shard, &write(0, 0)).await.expect("the proposal is applied");
+        cluster.converge(*shard).await;
     }
     cluster
 }
@@ -87,28 +87,28 @@ async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level()
             cluster.restart_at_level(node, OLD).await.expect("a downgrade is still possible");
             cluster.restart_at_level(node, NEW).await.expect("the node is upgraded again");
         }
-        let leader = cluster.leader(GROUP).await;
+        let leader = cluster.leader(SHARD).await;
         if node < 3 {
             let newer =
-                cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Newer).await;
+                cluster.shard(leader, SHARD).propose(RequestId::NONE, &Command::Newer).await;
             assert!(is_refused_for_its_level(&newer), "a member has the old release: {newer:?}");
-            assert_eq!(cluster.group(leader, GROUP).status().feature_level, OLD.0);
+            assert_eq!(cluster.shard(leader, SHARD).status().feature_level, OLD.0);
         }
         histories.append(&mut load.stop().await);
     }
     for node in cluster.nodes.values() {
         wait_for("the feature level is upgraded", || {
-            (node.groups[&GROUP].status().feature_level == NEW.0).then_some(())
+            (node.shards[&SHARD].status().feature_level == NEW.0).then_some(())
         })
         .await;
     }
-    cluster.propose(GROUP, &Command::Newer).await.expect("all members support the command");
-    cluster.converge(GROUP).await;
+    cluster.propose(SHARD, &Command::Newer).await.expect("all members support the command");
+    cluster.converge(SHARD).await;
     let acknowledged: usize = histories.iter().map(|(_, numbers)| numbers.len()).sum();
     eprintln!("{acknowledged} writes were acknowledged while nodes were replaced");
     assert!(acknowledged > 100, "too few writes under load: {acknowledged}");
-    let leader = cluster.leader(GROUP).await;
-    let read = cluster.group(leader, GROUP).read(|view| {
+    let leader = cluster.leader(SHARD).await;
+    let read = cluster.shard(leader, SHARD).read(|view| {
         let apply_count = |client, number| {
             decode_number(
                 view.rows
@@ -137,7 +137,7 @@ async fn older_release_rejects_newer_data_with_the_reason() {
     let mut cluster = start(NEW).await;
     for node in cluster.nodes.values() {
         wait_for("the feature level is upgraded", || {
-            (node.groups[&GROUP].status().feature_level == NEW.0).then_some(())
+            (node.shards[&SHARD].status().feature_level == NEW.0).then_some(())
         })
         .await;
     }
@@ -152,7 +152,7 @@ async fn older_release_rejects_newer_data_with_the_reason() {
     tercet_replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3")
         .expect("the identity file is written");
     cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
-    let flushed = cluster.nodes[&3].replica.flush(GROUP, 0).await;
+    let flushed = cluster.nodes[&3].replica.flush(SHARD, 0).await;
     flushed.expect("the rows are flushed");
     cluster.stop(3).await;
     tercet_replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3")
@@ -164,13 +164,13 @@ async fn older_release_rejects_newer_data_with_the_reason() {
         "{refused:?}"
     );
     cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
-    let leader = cluster.leader(GROUP).await;
+    let leader = cluster.leader(SHARD).await;
 
-    // A node of the older release cannot join the group.
+    // A node of the older release cannot join the shard.
     let older = start(OLD).await;
     let address = older.address(1);
     let add = MemberChange::Add { node: 9, address };
-    let added = cluster.nodes[&leader].replica.change_member(GROUP, add).await;
+    let added = cluster.nodes[&leader].replica.change_member(SHARD, add).await;
     assert!(
         added.as_ref().is_err_and(|error| error.to_string().contains("older release")),
         "{added:?}"
@@ -180,66 +180,66 @@ async fn older_release_rejects_newer_data_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn command_of_a_newer_release_halts_the_group_until_the_upgrade() {
+async fn command_of_a_newer_release_halts_the_shard_until_the_upgrade() {
     let mut cluster = start(OLD).await;
-    let leader = cluster.leader(GROUP).await;
-    let group = cluster.group(leader, GROUP).clone();
+    let leader = cluster.leader(SHARD).await;
+    let shard = cluster.shard(leader, SHARD).clone();
     let before =
-        group.propose(RequestId::NONE, &write(1, 1)).await.expect("the proposal is applied");
-    let newer = group.propose(RequestId::NONE, &Command::Ungated).await;
+        shard.propose(RequestId::NONE, &write(1, 1)).await.expect("the proposal is applied");
+    let newer = shard.propose(RequestId::NONE, &Command::Ungated).await;
     assert!(
         matches!(newer, Err(ProposeError::Unknown(_))),
         "a newer release can still apply it: {newer:?}"
     );
     for node in cluster.nodes.values() {
         let halted =
-            wait_for("the replica is halted", || node.groups[&GROUP].status().halted).await;
+            wait_for("the replica is halted", || node.shards[&SHARD].status().halted).await;
         assert!(halted.contains("needs feature level 2, this build supports up to 1"), "{halted}");
         assert_eq!(
-            node.groups[&GROUP].status().applied,
+            node.shards[&SHARD].status().applied,
             before.commit.index,
             "all replicas halt at the same entry"
         );
     }
-    let refused = group.propose(RequestId::NONE, &write(1, 2)).await;
+    let refused = shard.propose(RequestId::NONE, &write(1, 2)).await;
     assert!(matches!(refused, Err(ProposeError::NotApplied(_))), "{refused:?}");
-    assert!(group.read(|_| ()).await.is_err(), "a halted group serves no stale reads");
-    drop(group);
-    cluster.propose(GroupId(2), &write(1, 1)).await.expect("the other group serves");
+    assert!(shard.read(|_| ()).await.is_err(), "a halted shard serves no stale reads");
+    drop(shard);
+    cluster.propose(ShardId(2), &write(1, 1)).await.expect("the other shard serves");
     for node in 1..=3 {
         cluster.restart_at_level(node, NEW).await.expect("the newer release starts");
     }
-    let after = cluster.propose(GROUP, &write(1, 2)).await.expect("the group resumes");
+    let after = cluster.propose(SHARD, &write(1, 2)).await.expect("the shard resumes");
     assert_eq!(
         after.reply.total,
         before.reply.total + 2,
-        "the entry that halted the group is applied once"
+        "the entry that halted the shard is applied once"
     );
-    cluster.converge(GROUP).await;
-    assert!(cluster.nodes.values().all(|node| node.groups[&GROUP].status().halted.is_none()));
+    cluster.converge(SHARD).await;
+    assert!(cluster.nodes.values().all(|node| node.shards[&SHARD].status().halted.is_none()));
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn halted_group_does_not_prevent_a_restart() {
+async fn halted_shard_does_not_prevent_a_restart() {
     let mut cluster = start(OLD).await;
-    let leader = cluster.leader(GROUP).await;
-    let newer = cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Ungated).await;
+    let leader = cluster.leader(SHARD).await;
+    let newer = cluster.shard(leader, SHARD).propose(RequestId::NONE, &Command::Ungated).await;
     assert!(matches!(newer, Err(ProposeError::Unknown(_))), "{newer:?}");
     for node in cluster.nodes.values() {
-        wait_for("the replica is halted", || node.groups[&GROUP].status().halted).await;
+        wait_for("the replica is halted", || node.shards[&SHARD].status().halted).await;
     }
     // Twice, because the next leader appends and commits entries after the halting one.
     for _ in 0..2 {
-        let leader = cluster.leader(GROUP).await;
+        let leader = cluster.leader(SHARD).await;
         let started = tokio::time::timeout(DEADLINE, cluster.restart_at_level(leader, OLD)).await;
-        started.expect("the start does not wait for a halted group").expect("the node restarts");
+        started.expect("the start does not wait for a halted shard").expect("the node restarts");
     }
     for node in cluster.nodes.values() {
         let halted =
-            wait_for("the replica is halted again", || node.groups[&GROUP].status().halted).await;
+            wait_for("the replica is halted again", || node.shards[&SHARD].status().halted).await;
         assert!(halted.contains("needs feature level 2, this build supports up to 1"), "{halted}");
     }
-    cluster.propose(GroupId(2), &write(1, 1)).await.expect("the other group serves");
+    cluster.propose(ShardId(2), &write(1, 1)).await.expect("the other shard serves");
     cluster.stop_all().await;
 }

@@ -164,7 +164,7 @@ impl NodeState {
         let has_groups = call.messages.iter().any(|message| !message.group.is_empty());
         let sequences = if has_groups { ids.clone() } else { Vec::new() };
         let durability = Some(Durability {
-            group: request.group,
+            shard: request.shard,
             term: 1,
             index: request.sequence,
             replicas: 2,
@@ -233,7 +233,7 @@ impl Partitions for Fake {
         let partitions = call.into_inner().partitions;
         self.record("ScaleQueue", None, partitions.into()).await?;
         *self.state.partitions.lock() = partitions;
-        Ok(Response::new(ScaleQueueReply { groups: (1..=partitions).collect() }))
+        Ok(Response::new(ScaleQueueReply { shards: (1..=partitions).collect() }))
     }
 
     async fn find_ready(
@@ -268,8 +268,8 @@ impl Queue for Fake {
         &self,
         call: Request<OpenSessionRequest>,
     ) -> Result<Response<OpenSessionReply>, Status> {
-        let group = call.into_inner().group;
-        self.record("OpenSession", None, group.into()).await?;
+        let shard = call.into_inner().shard;
+        self.record("OpenSession", None, shard.into()).await?;
         let session = self
             .state
             .recorded
@@ -277,18 +277,18 @@ impl Queue for Fake {
             .iter()
             .filter(|recorded| recorded.call == "OpenSession")
             .count() as u64;
-        Ok(Response::new(OpenSessionReply { session, group }))
+        Ok(Response::new(OpenSessionReply { session, shard }))
     }
 
     async fn locate(&self, call: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
         self.record("Locate", None, 0).await?;
-        let group = *self.state.group.lock();
+        let shard = *self.state.shard.lock();
         // Partitions have no partitions.
         let partitions =
             if call.into_inner().queue.contains('.') { 1 } else { *self.state.partitions.lock() };
         Ok(Response::new(LocateReply {
-            group,
-            revision: group.into(),
+            shard,
+            revision: shard.into(),
             leader: String::new(),
             partitions,
         }))
@@ -299,7 +299,7 @@ impl Queue for Fake {
         call: Request<CreateQueueRequest>,
     ) -> Result<Response<CreateQueueReply>, Status> {
         self.record("CreateQueue", call.into_inner().request, 0).await?;
-        Ok(Response::new(CreateQueueReply { queue_id: 1, group: *self.state.group.lock() }))
+        Ok(Response::new(CreateQueueReply { queue_id: 1, shard: *self.state.shard.lock() }))
     }
 
     async fn list_queues(

@@ -6,12 +6,12 @@
 //!                   ├── by id ──> send, receive, settle, purge, rewind, ...   send, receive, ...
 //!                   ├── tick ───> the queues of its items                     tick
 //!                   ├── topics ─> topics, subscriptions, redrives             topic_admin
-//!                   └── migrations to other groups                            migration_source
+//!                   └── migrations to other shards                            migration_source
 //! ```
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, DenseKeyRange, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows,
+    Context, DenseKeyRange, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId,
     StoreFailure, TimestampMs,
 };
 
@@ -66,7 +66,7 @@ impl QueueMachine {
     }
 
     /// Checks the batch size of a receive, and builds its options. They include how many more
-    /// unsettled messages this replication group can hold.
+    /// unsettled messages this shard can hold.
     fn receive_options(
         &self,
         count: u32,
@@ -207,7 +207,7 @@ impl Machine for QueueMachine {
     fn deliver(
         &mut self,
         context: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {

@@ -2,12 +2,11 @@
 //! be reused by a later queue, but an id cannot.
 //!
 //! A receive gives the consumer a *lease* on each message, which keeps the message invisible until
-//! a deadline, and a *receipt*, which identifies the lease in later commands. A *half message* is a
-//! transactional message that is neither committed nor rolled back yet. "Refuses" lists the
+//! a deadline, and a *receipt*, which identifies the lease in later commands. "Refuses" lists the
 //! variants of [`crate::Refusal`] that a command can return.
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, Tagged, TimestampMs};
+use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::commands::topic_command::TopicCommand;
 use crate::limits::PRIORITY_DEFAULT;
@@ -146,7 +145,7 @@ pub enum Command {
         /// Maximum number of checks to return.
         count: u32,
     },
-    /// Starts to migrate a queue to another replication group while it is used. Reply: `Done`.
+    /// Starts to migrate a queue to another shard while it is used. Reply: `Done`.
     /// Ticks continue the migration.
     ///
     /// Refuses: `NameInvalid`, `QueueMissing`, `TooManyQueues`, `GroupOutOfRange`,
@@ -155,8 +154,8 @@ pub enum Command {
     MigrateQueue {
         /// The queue's name.
         name: String,
-        /// The target replication group.
-        to: GroupId,
+        /// The target shard.
+        to: ShardId,
     },
     /// Cancels a migration before its cutover, the point at which the target takes over the queue.
     /// Reply: `Done`.

@@ -1,5 +1,5 @@
-//! The records that replication groups send each other through the outbox. Each is delivered
-//! exactly once. A *transfer* moves one message to a queue of another group, which answers with
+//! The records that shards send each other through the outbox. Each is delivered
+//! exactly once. A *transfer* moves one message to a queue of another shard, which answers with
 //! `Accepted` or `Rejected` (see `transfer::remote`).
 
 use bytes::Bytes;
@@ -12,10 +12,10 @@ use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::transfer::remote::TransferSource;
 
-/// A record from one replication group to another.
+/// A record from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum OutboxRecord {
-    /// A message for a queue of the other replication group.
+    /// A message for a queue of the other shard.
     #[bilrost(1)]
     Transfer(Box<TransferRecord>),
     /// These transfers were accepted.
@@ -35,11 +35,11 @@ pub(crate) enum OutboxRecord {
 tercet_machine::tagged_enum!(OutboxRecord::Transfer(transfer_record));
 impl Tagged for OutboxRecord {}
 
-/// A message on its way to another replication group.
+/// A message on its way to another shard.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransferRecord {
     pub(crate) source: TransferSource,
-    /// The id of the queue in the other replication group, or 0 to look it up by name.
+    /// The id of the queue in the other shard, or 0 to look it up by name.
     pub(crate) id: QueueId,
     pub(crate) name: String,
     pub(crate) row: MessageRow,

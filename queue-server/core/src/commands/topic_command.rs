@@ -1,7 +1,6 @@
 //! Commands for topics and redrives. Topics and subscriptions are managed by name; a topic is
-//! published to by its id. A *redrive* is a job that moves messages out of a queue, normally dead
-//! letters back to where they came from. "Refuses" lists the variants of [`crate::Refusal`] that a
-//! command can return.
+//! published to by its id. "Refuses" lists the variants of [`crate::Refusal`] that a command can
+//! return.
 
 use bytes::Bytes;
 
@@ -50,7 +49,7 @@ pub enum TopicCommand {
     /// Adds a subscription to a topic. It receives what is published from now on. Reply:
     /// `Subscribed`.
     ///
-    /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `GroupOutOfRange`,
+    /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `ShardOutOfRange`,
     /// `TopicMissing`, `SubscriptionExists`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
     /// `EndpointInvalid`, `EndpointQueueMissing`, `TooManySubscriptions`.
     #[bilrost(tag(23), message)]
@@ -65,7 +64,7 @@ pub enum TopicCommand {
     /// Changes attributes of a subscription. Reply: `Done`. Waiting messages go to the new
     /// endpoint, even if they do not match a new filter.
     ///
-    /// Refuses: `NameInvalid`, `DeadLetterQueueMissing` (if it is changed), `GroupOutOfRange`,
+    /// Refuses: `NameInvalid`, `DeadLetterQueueMissing` (if it is changed), `ShardOutOfRange`,
     /// `TopicMissing`, `SubscriptionMissing`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
     /// `EndpointInvalid`, `EndpointQueueMissing` (if it is changed).
     #[bilrost(tag(24), message)]
@@ -103,7 +102,7 @@ pub enum TopicCommand {
     /// Starts to move messages of a queue back to where they came from, or to another queue. Reply:
     /// `Done`. Ticks move them.
     ///
-    /// Refuses: `QueueMissing`, `HeadersOutOfRange`, `GroupOutOfRange`, `RedriveRunning`,
+    /// Refuses: `QueueMissing`, `HeadersOutOfRange`, `ShardOutOfRange`, `RedriveRunning`,
     /// `RateOutOfRange`, `RedriveToItself`, `RedriveTargetMissing`, `FilterUnusable`,
     /// `RedriveIdOutOfRange`, `QueueMigrating`.
     #[bilrost(tag(27), message)]

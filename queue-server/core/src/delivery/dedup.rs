@@ -79,7 +79,7 @@ tercet_machine::tagged_enum!(FirstResult::Send(reply));
 /// When a window ends, and its number in the queue.
 pub(crate) type DedupWindow = (TimestampMs, u64);
 
-/// The queue in another replication group that gets a copy of each new window, because a migration
+/// The queue in another shard that gets a copy of each new window, because a migration
 /// to it is sending the windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DedupCopyTarget {

@@ -50,7 +50,7 @@ impl Tagged for TransactionOutcome {}
 pub(crate) struct HalfMessages {
     by_id: BTreeMap<MessageId, HalfMessage>,
     /// The messages by send time. This index is needed because the ids in a migrated queue come
-    /// from several replication groups, and do not sort by send time.
+    /// from several shards, and do not sort by send time.
     by_sent: BTreeSet<(TimestampMs, MessageId)>,
     /// The messages that have checks left, by the time of their next check.
     open: BTreeSet<(TimestampMs, MessageId)>,

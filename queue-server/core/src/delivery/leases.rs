@@ -3,7 +3,7 @@
 //! A *lease* keeps a message invisible until a deadline. Normally a consumer holds it, and the
 //! number of the delivery is the consumer's receipt. A lease without a consumer is *parked*, and
 //! its receipt is not valid. A lease is parked if its message was released with a delay, is a dead
-//! letter that cannot move yet, or is in transit to a queue of another replication group (see
+//! letter that cannot move yet, or is in transit to a queue of another shard (see
 //! `transfer::remote`).
 //!
 //! The leases of up to 32 consecutive delivery numbers share a row, which is called a pack:
@@ -36,7 +36,7 @@ pub(crate) struct Lease {
     pub(crate) length_ms: u32,
     /// True if no consumer holds the lease, see the module comment.
     pub(crate) is_parked: bool,
-    /// The message was sent to another replication group, which has not answered yet. The lease is
+    /// The message was sent to another shard, which has not answered yet. The lease is
     /// parked, too.
     pub(crate) is_in_transit: bool,
 }

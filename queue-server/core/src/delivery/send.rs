@@ -115,7 +115,7 @@ impl Queue {
         first_seq: &mut u64,
         rows: &mut Rows,
     ) -> Result<(MessageId, u64), Refusal> {
-        let id = MessageId::new(context.group, self.id, self.counters.next_message);
+        let id = MessageId::new(context.shard, self.id, self.counters.next_message);
         let id = id.ok_or(Refusal::NumbersExhausted)?;
         self.counters.next_message = self.counters.next_message.saturating_add(1);
         let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
@@ -124,7 +124,7 @@ impl Queue {
         totals.sent_bytes = totals.sent_bytes.saturating_add(body_bytes.into());
         let has_group = !message.group.is_empty();
         // The FIFO sequence number comes from the total of sent messages, which a migration carries
-        // over. The counter for message ids starts again in the new group.
+        // over. The counter for message ids starts again in the new shard.
         let sequence = if has_group { totals.sent } else { 0 };
         if let Some(key) = self.dedup_key(&message) {
             let result = FirstResult::Message { id, sequence };
@@ -206,7 +206,7 @@ impl Queue {
             .unless(count == 0 || total <= self.definition.attributes.max_messages)?;
         let last_count = self.counters.next_message.saturating_add(count.saturating_sub(1));
         Refusal::NumbersExhausted
-            .unless(count == 0 || MessageId::new(context.group, self.id, last_count).is_some())
+            .unless(count == 0 || MessageId::new(context.shard, self.id, last_count).is_some())
     }
 
     /// Checks priorities, tenants, message groups and deduplication ids. `new_messages` are those

@@ -92,9 +92,9 @@ impl Queue {
         if let Some(was_committed) = self.half_messages.outcome(id) {
             return Refusal::HalfSettled.unless(was_committed == is_commit);
         }
-        let count = self.count_of(context.group, id);
+        let count = self.count_of(context.shard, id);
         let was_sent = count.is_some_and(|count| count < self.counters.next_message);
-        // `was_sent` is false for a migrated half message, because another replication group
+        // `was_sent` is false for a migrated half message, because another shard
         // assigned its id. So look the message up, too.
         let half = self.half_messages.get(id).copied();
         Refusal::HalfUnknown.unless(was_sent || half.is_some())?;

@@ -1,15 +1,15 @@
-//! The commands and replies of the directory: the state machine that records which replication
-//! group holds each queue and topic, and which key pairs exist (see `directory`).
+//! The commands and replies of the directory: the state machine that records which
+//! shard holds each queue and topic, and which key pairs exist (see `directory`).
 
-use tercet_machine::{GroupId, Tagged};
+use tercet_machine::{ShardId, Tagged};
 
+use crate::directory::key_pairs::{KeyCommand, KeyRefusal};
 use crate::directory::partition_counts::SetPartitions;
-use crate::model::key_pairs::{KeyCommand, KeyRefusal};
 
-/// Maximum number of groups that a command may list.
-const MAX_GROUPS: usize = 64;
+/// Maximum number of shards that a command may list.
+const MAX_SHARDS: usize = 64;
 
-/// What a name belongs to. A queue and a topic may have the same name, and be in different groups.
+/// What a name belongs to. A queue and a topic may have the same name, and be in different shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
 pub enum NameKind {
     /// A queue.
@@ -20,11 +20,11 @@ pub enum NameKind {
 
 bilrost::empty_state_via_for_overwrite!(NameKind);
 
-/// The replication group of a queue or topic.
+/// The shard of a queue or topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct QueueLocation {
-    /// The group that holds the queue or topic, or will hold it once it is created.
-    pub group: GroupId,
+    /// The shard that holds the queue or topic, or will hold it once it is created.
+    pub shard: ShardId,
     /// The version of this location. It grows with each migration of the queue, so that the
     /// directory can ignore an outdated update.
     pub revision: u64,
@@ -35,7 +35,7 @@ pub struct QueueLocation {
 pub struct Assignment {
     /// Where it may be created.
     pub location: QueueLocation,
-    /// The fencing token for the create. It is valid only in that group, and until the group has
+    /// The fencing token for the create. It is valid only in that shard, and until the shard has
     /// told the directory that the name is unused.
     pub token: u64,
 }
@@ -48,10 +48,10 @@ pub struct AssignLocation {
     pub kind: NameKind,
     /// The name of the queue or topic.
     pub name: String,
-    /// The replication groups to choose from. The one with the fewest names is chosen.
-    pub groups: Vec<GroupId>,
+    /// The shards to choose from. The one with the fewest names is chosen.
+    pub shards: Vec<ShardId>,
     /// The name of a related queue, such as the dead-letter queue. If that queue has a location,
-    /// its group is chosen. May be empty.
+    /// its shard is chosen. May be empty.
     pub colocate_with: String,
 }
 
@@ -60,8 +60,8 @@ pub struct AssignLocation {
 pub enum DirectoryRefusal {
     /// The name is invalid.
     NameInvalid = 1,
-    /// There is no group to choose from.
-    NoGroup = 2,
+    /// There is no shard to choose from.
+    NoShard = 2,
     /// The directory contains too many names.
     DirectoryFull = 3,
     /// A queue cannot have so many partitions.
@@ -80,7 +80,7 @@ pub enum DirectoryCommand {
     /// `Location` reply.
     #[bilrost(6)]
     SetPartitions(SetPartitions),
-    /// Asks the groups about the names that may be unused. The leader proposes it. Reply: `Ticked`.
+    /// Asks the shards about the names that may be unused. The leader proposes it. Reply: `Ticked`.
     #[bilrost(tag(7), message)]
     Tick,
     /// Manages key pairs. Reply: `KeyDone`.
@@ -91,7 +91,7 @@ pub enum DirectoryCommand {
 tercet_machine::tagged_enum!(DirectoryCommand::Tick);
 impl Tagged for DirectoryCommand {
     fn is_valid(&self) -> bool {
-        !matches!(self, Self::AssignLocation(assign) if assign.groups.len() > MAX_GROUPS)
+        !matches!(self, Self::AssignLocation(assign) if assign.shards.len() > MAX_SHARDS)
     }
 }
 

@@ -1,10 +1,10 @@
-//! The directory: which replication group holds a queue or topic, and which key pairs may use it.
-//! It runs in a replication group of its own.
+//! The directory: which shard holds a queue or topic, and which key pairs may use it.
+//! It runs in a shard of its own.
 //!
-//! Only the replication group of a queue records whether the queue exists; the directory does not.
-//! So a name keeps its location until that group has confirmed that the name is unused (see
+//! Only the shard of a queue records whether the queue exists; the directory does not.
+//! So a name keeps its location until that shard has confirmed that the name is unused (see
 //! `name_records`). This way, an interrupted create, or a delete during a create, cannot put one
-//! name into two replication groups. The rows, by the first byte of their keys:
+//! name into two shards. The rows, by the first byte of their keys:
 //!
 //! ```text
 //!  0x20 name of a queue -> `NameRow`      0x22 key pairs, see `key_pairs`
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, Tagged,
+    Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, Tagged,
     TimestampMs,
 };
 
@@ -24,10 +24,10 @@ use crate::directory::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     QueueLocation,
 };
+use crate::directory::key_pairs::{KeyPair, KeyPairs};
 use crate::directory::name_records::{FromDirectory, ToDirectory};
 use crate::directory::partition_counts::{PartitionCounts, SetPartitions};
 use crate::limits::{MAX_NAMES, MAX_PARTITIONS, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
-use crate::model::key_pairs::{KeyPair, KeyPairs};
 use crate::model::names::{is_queue_name, stored_name};
 use crate::model::partition::{is_storable_name, partition_name};
 use crate::storage::keys;
@@ -45,7 +45,7 @@ struct NameRow {
     first_token: u64,
     /// The token of the latest assignment.
     token: u64,
-    /// When its group is asked whether the name is unused.
+    /// When its shard is asked whether the name is unused.
     check_at: Option<TimestampMs>,
 }
 
@@ -56,8 +56,8 @@ impl Tagged for NameRow {}
 struct DirectoryRow {
     /// The greatest token or revision that the directory has seen.
     last_revision: u64,
-    /// The groups that have had a name. Any of them may have a redirect.
-    groups: Vec<GroupId>,
+    /// The shards that have had a name. Any of them may have a redirect.
+    shards: Vec<ShardId>,
 }
 
 impl Tagged for DirectoryRow {}
@@ -69,8 +69,8 @@ pub struct DirectoryMachine {
     locations: BTreeMap<(NameKind, String), NameRow>,
     /// The names by the time of their next check.
     checks: BTreeSet<(TimestampMs, NameKind, String)>,
-    /// The number of names in each group that has any.
-    counts: BTreeMap<GroupId, usize>,
+    /// The number of names in each shard that has any.
+    counts: BTreeMap<ShardId, usize>,
     /// An index for lookups that ignore the case. For each name with upper-case letters it holds
     /// the kind, the name in lower case, and the name itself.
     mixed_case: BTreeSet<(NameKind, String, String)>,
@@ -155,32 +155,32 @@ impl DirectoryMachine {
         let token = self.row.last_revision.saturating_add(1).max(now.0);
         let (location, first_token) = match self.name(command.kind, &command.name) {
             Some(row) => (row.location, row.first_token),
-            None => (QueueLocation { group: self.choose_group(command)?, revision: token }, token),
+            None => (QueueLocation { shard: self.choose_shard(command)?, revision: token }, token),
         };
-        self.observe(location.group, token, rows);
+        self.observe(location.shard, token, rows);
         let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
         let row = NameRow { location, first_token, token, check_at };
         self.put_name(command.kind, &command.name, row, rows);
         Ok(Assignment { location, token })
     }
 
-    fn choose_group(&self, command: &AssignLocation) -> Result<GroupId, DirectoryRefusal> {
-        let load = |group: &&GroupId| (self.counts.get(*group).copied().unwrap_or(0), group.0);
-        let emptiest_group = || command.groups.iter().min_by_key(load).copied();
-        let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
-        let group = colocate_with.or_else(emptiest_group).ok_or(DirectoryRefusal::NoGroup)?;
+    fn choose_shard(&self, command: &AssignLocation) -> Result<ShardId, DirectoryRefusal> {
+        let load = |shard: &&ShardId| (self.counts.get(*shard).copied().unwrap_or(0), shard.0);
+        let emptiest_shard = || command.shards.iter().min_by_key(load).copied();
+        let colocate_with = self.location(&command.colocate_with).map(|location| location.shard);
+        let shard = colocate_with.or_else(emptiest_shard).ok_or(DirectoryRefusal::NoShard)?;
         if self.locations.len() < MAX_NAMES {
-            Ok(group)
+            Ok(shard)
         } else {
             Err(DirectoryRefusal::DirectoryFull)
         }
     }
 
-    /// Records that a group has a name with this token or revision.
-    fn observe(&mut self, group: GroupId, revision: u64, rows: &mut Rows) {
+    /// Records that a shard has a name with this token or revision.
+    fn observe(&mut self, shard: ShardId, revision: u64, rows: &mut Rows) {
         self.row.last_revision = self.row.last_revision.max(revision);
-        if !self.row.groups.contains(&group) {
-            self.row.groups.push(group);
+        if !self.row.shards.contains(&shard) {
+            self.row.shards.push(shard);
         }
         rows.put(Key::from_static(&[DIRECTORY_ROW]), self.row.to_bytes());
     }
@@ -198,7 +198,7 @@ impl DirectoryMachine {
             self.mixed_case.insert((kind, lower, name.clone()));
         }
         self.checks.extend(row.check_at.map(|at| (at, kind, name.clone())));
-        let count = self.counts.entry(row.location.group).or_default();
+        let count = self.counts.entry(row.location.shard).or_default();
         *count = count.saturating_add(1);
         self.locations.insert((kind, name), row);
     }
@@ -209,19 +209,19 @@ impl DirectoryMachine {
         if let Some(at) = row.check_at {
             self.checks.remove(&(at, kind, name.to_owned()));
         }
-        let group = row.location.group;
-        if let Some(count @ 2..) = self.counts.remove(&group) {
-            self.counts.insert(group, count.saturating_sub(1));
+        let shard = row.location.shard;
+        if let Some(count @ 2..) = self.counts.remove(&shard) {
+            self.counts.insert(shard, count.saturating_sub(1));
         }
     }
 
-    /// Asks the groups about the names that are due.
+    /// Asks the shards about the names that are due.
     fn tick(&mut self, now: TimestampMs, rows: &mut Rows) {
         let due = self.checks.iter().take_while(|(at, ..)| *at <= now).take(MAX_TICK_NAME_CHECKS);
         for (_, kind, name) in due.cloned().collect::<Vec<_>>() {
             let Some(row) = self.name(kind, &name) else { continue };
             self.put_name(kind, &name, NameRow { check_at: None, ..row }, rows);
-            FromDirectory::Check { kind, name, token: row.token }.post(row.location.group, rows);
+            FromDirectory::Check { kind, name, token: row.token }.post(row.location.shard, rows);
         }
     }
 
@@ -239,18 +239,18 @@ impl DirectoryMachine {
         location: QueueLocation,
         rows: &mut Rows,
     ) {
-        self.observe(location.group, location.revision, rows);
+        self.observe(location.shard, location.revision, rows);
         match self.name(NameKind::Queue, name) {
             Some(row) if row.location.revision < location.revision => {
                 self.put_name(NameKind::Queue, name, NameRow { location, ..row }, rows);
             }
             Some(row) if row.first_token <= location.revision => {}
-            // The queue has moved on, and its name was freed before this report arrived. The group
+            // The queue has moved on, and its name was freed before this report arrived. The shard
             // may have been unknown then, and its redirect may have failed a check since.
             row => {
                 let revision = row.map_or(self.row.last_revision, |row| row.first_token);
                 FromDirectory::Freed { name: name.to_owned(), token: 0, revision }
-                    .post(location.group, rows);
+                    .post(location.shard, rows);
                 self.check_later(now, NameKind::Queue, name, rows);
             }
         }
@@ -262,8 +262,8 @@ impl DirectoryMachine {
         if kind == NameKind::Queue {
             self.partitions.set(&SetPartitions { name: name.to_owned(), partitions: 0 }, rows);
             let (token, revision) = (row.token, row.location.revision);
-            for group in self.row.groups.iter().filter(|group| **group != row.location.group) {
-                FromDirectory::Freed { name: name.to_owned(), token, revision }.post(*group, rows);
+            for shard in self.row.shards.iter().filter(|shard| **shard != row.location.shard) {
+                FromDirectory::Freed { name: name.to_owned(), token, revision }.post(*shard, rows);
             }
         }
     }
@@ -340,7 +340,7 @@ impl Machine for DirectoryMachine {
     fn deliver(
         &mut self,
         context: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
@@ -351,15 +351,15 @@ impl Machine for DirectoryMachine {
             ToDirectory::Deleted { kind, name } => self.check_later(context.now, kind, &name, rows),
             ToDirectory::Unused { kind, name, token } => {
                 // After a later assignment, the queue or topic may have been created.
-                let is_latest = |row: &NameRow| row.token == token && row.location.group == source;
+                let is_latest = |row: &NameRow| row.token == token && row.location.shard == source;
                 if let Some(row) = self.name(kind, &name).filter(is_latest) {
                     self.free(kind, &name, row, rows);
                 }
             }
             ToDirectory::Locate { name } => {
-                let group = self.location(&name).map(|location| location.group);
-                if let Some(group) = group.filter(|group| *group != source) {
-                    FromDirectory::Located { name, group }.post(source, rows);
+                let shard = self.location(&name).map(|location| location.shard);
+                if let Some(shard) = shard.filter(|shard| *shard != source) {
+                    FromDirectory::Located { name, shard }.post(source, rows);
                 }
             }
         }
@@ -380,27 +380,28 @@ mod tests {
     use super::*;
     use tercet_machine::{LogIndex, MemoryStore, TimestampMs};
 
-    use crate::model::key_pairs::{Grant, KeyCommand, KeyRefusal, Secret};
+    use crate::directory::key_pairs::{Grant, KeyCommand, KeyRefusal};
+    use crate::model::secret::Secret;
 
-    fn assign(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
-        assign_command(NameKind::Queue, name, groups, colocate_with)
+    fn assign(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Queue, name, shards, colocate_with)
     }
 
-    fn assign_topic(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
-        assign_command(NameKind::Topic, name, groups, colocate_with)
+    fn assign_topic(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Topic, name, shards, colocate_with)
     }
 
     fn assign_command(
         kind: NameKind,
         name: &str,
-        groups: &[u32],
+        shards: &[u32],
         colocate_with: &str,
     ) -> DirectoryCommand {
-        let groups = groups.iter().copied().map(GroupId).collect();
+        let shards = shards.iter().copied().map(ShardId).collect();
         DirectoryCommand::AssignLocation(AssignLocation {
             kind,
             name: name.to_owned(),
-            groups,
+            shards,
             colocate_with: colocate_with.to_owned(),
         })
     }
@@ -422,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_assigned_once_to_the_preferred_or_the_emptiest_group() {
+    fn names_are_assigned_once_to_the_preferred_or_the_emptiest_shard() {
         let table = [
             (assign("a", &[1, 2], ""), Ok(1)),
             (assign("b", &[1, 2], ""), Ok(2)),
@@ -433,11 +434,11 @@ mod tests {
             (assign_topic("a", &[2], ""), Ok(2)),
             (assign_topic("a", &[1], ""), Ok(2)),
             (assign_topic("t", &[2], "a"), Ok(1)),
-            (assign("e", &[], ""), Err(DirectoryRefusal::NoGroup)),
+            (assign("e", &[], ""), Err(DirectoryRefusal::NoShard)),
             (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
@@ -445,9 +446,9 @@ mod tests {
             let DirectoryReply::Location(location) = reply else {
                 panic!("unexpected reply to {command:?}")
             };
-            assert_eq!(location.map(|assigned| assigned.location.group.0), expected, "{command:?}");
+            assert_eq!(location.map(|assigned| assigned.location.shard.0), expected, "{command:?}");
             let reloaded =
-                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+                store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let spellings = |kind, name| host.machine().spellings(kind, name);
@@ -478,14 +479,14 @@ mod tests {
             (DirectoryCommand::Key(revoke), Ok(())),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
             let reloaded =
-                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+                store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
             // Entry 10 is the rotation. The old secret stays valid for 10 ms after it.
             if index == 10 {
@@ -501,7 +502,7 @@ mod tests {
     #[test]
     fn grant_changes_only_the_given_patterns() {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
         let change = |pattern, permissions| {
             let (id, grants) = ("AKIDa".to_owned(), grant(pattern, permissions));
             DirectoryCommand::Key(KeyCommand::Grant { id, grants })
@@ -558,12 +559,12 @@ mod tests {
         let replies = [
             (
                 DirectoryReply::Location(Ok(Assignment {
-                    location: QueueLocation { group: GroupId(3), revision: 1 },
+                    location: QueueLocation { shard: ShardId(3), revision: 1 },
                     token: 2,
                 })),
                 "050a01080504040304010402",
             ),
-            (DirectoryReply::Location(Err(DirectoryRefusal::NoGroup)), "05020402"),
+            (DirectoryReply::Location(Err(DirectoryRefusal::NoShard)), "05020402"),
             (DirectoryReply::KeyDone(Err(KeyRefusal::KeyMissing)), "09020406"),
             (DirectoryReply::KeyDone(Ok(())), "09020100"),
         ];
@@ -572,7 +573,7 @@ mod tests {
             assert_eq!(DirectoryReply::from_bytes(&reply.to_bytes()), Ok(reply));
         }
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
         let rotate = DirectoryCommand::Key(KeyCommand::Rotate {
             id: id(),
             secret: secret("t"),

@@ -1,22 +1,22 @@
-//! The outbox records between the directory and the groups of queues. They keep the location of a
+//! The outbox records between the directory and the shards of queues. They keep the location of a
 //! name up to date, and free the name when nothing has it any more.
 //!
 //! ```text
-//!  directory                                     the group of the name
+//!  directory                                     the shard of the name
 //!   AssignLocation ─── token, via the service ──> create, unless the token is fenced
 //!   a minute later ─── Check { token } ─────────> no such queue: fence the token
 //!   frees the name <── Unused { token } ─────────┘
-//!        └──────────── Freed ───────────────────> other groups drop their redirects
+//!        └──────────── Freed ───────────────────> other shards drop their redirects
 //!   checks again <──── Deleted ────────────────── delete
 //! ```
 //!
-//! Every assignment returns a new *fencing token*. A name is freed only after its group has fenced
+//! Every assignment returns a new *fencing token*. A name is freed only after its shard has fenced
 //! the latest one, so a create that is still on its way cannot succeed there afterwards.
 //!
 //! Tokens and the revisions of locations come from one Lamport clock: each is the current time, but
-//! greater than all that its group has seen. So they are ordered whatever the groups' clocks say.
+//! greater than all that its shard has seen. So they are ordered whatever the shards' clocks say.
 
-use tercet_machine::{Destination, GroupId, Layout, OutboxStream, Rows, Tagged};
+use tercet_machine::{Destination, Layout, OutboxStream, Rows, ShardId, Tagged};
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::directory::command::{NameKind, QueueLocation};
@@ -24,7 +24,7 @@ use crate::directory::command::{NameKind, QueueLocation};
 /// All these records use one stream, so they arrive in order. None is ever rejected.
 const STREAM: OutboxStream = OutboxStream(0);
 
-/// A record from a group to the directory.
+/// A record from a shard to the directory.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum ToDirectory {
     /// A queue has migrated. If it migrates twice, the later report may arrive first, so the
@@ -34,11 +34,11 @@ pub(crate) enum ToDirectory {
     /// A queue or topic was deleted.
     #[bilrost(tag(2), message)]
     Deleted { kind: NameKind, name: String },
-    /// The group has nothing with this name, and refuses a create with this token or a lower one.
+    /// The shard has nothing with this name, and refuses a create with this token or a lower one.
     #[bilrost(tag(3), message)]
     Unused { kind: NameKind, name: String, token: u64 },
-    /// The group has a message for a queue that it does not have. The queue may have been created
-    /// again in another group.
+    /// The shard has a message for a queue that it does not have. The queue may have been created
+    /// again in another shard.
     #[bilrost(tag(4), message)]
     Locate { name: String },
 }
@@ -46,26 +46,26 @@ pub(crate) enum ToDirectory {
 tercet_machine::tagged_enum!(ToDirectory::Locate { name });
 impl Tagged for ToDirectory {}
 
-/// A record from the directory to a group.
+/// A record from the directory to a shard.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum FromDirectory {
-    /// Asks whether the name is unused. The group answers only if it is.
+    /// Asks whether the name is unused. The shard answers only if it is.
     #[bilrost(tag(1), message)]
     Check { kind: NameKind, name: String, token: u64 },
-    /// The name of a queue in another group is free. `token` and `revision` were its last ones.
+    /// The name of a queue in another shard is free. `token` and `revision` were its last ones.
     #[bilrost(tag(2), message)]
     Freed { name: String, token: u64, revision: u64 },
-    /// The answer to `Locate`, if the name belongs to another group.
+    /// The answer to `Locate`, if the name belongs to another shard.
     #[bilrost(tag(3), message)]
-    Located { name: String, group: GroupId },
+    Located { name: String, shard: ShardId },
 }
 
-tercet_machine::tagged_enum!(FromDirectory::Located { name, group });
+tercet_machine::tagged_enum!(FromDirectory::Located { name, shard });
 
 impl ToDirectory {
     /// Posts the record, unless it repeats the previous one.
     pub(crate) fn post(&self, rows: &mut Rows) {
-        let to = Destination { group: GroupId::DIRECTORY, stream: STREAM };
+        let to = Destination { shard: ShardId::DIRECTORY, stream: STREAM };
         let record = self.to_bytes();
         if rows.last_post(to).is_none_or(|previous| *previous != record) {
             rows.post(to, record);
@@ -74,7 +74,7 @@ impl ToDirectory {
 }
 
 impl FromDirectory {
-    pub(crate) fn post(self, group: GroupId, rows: &mut Rows) {
-        rows.post(Destination { group, stream: STREAM }, OutboxRecord::Directory(self).to_bytes());
+    pub(crate) fn post(self, shard: ShardId, rows: &mut Rows) {
+        rows.post(Destination { shard, stream: STREAM }, OutboxRecord::Directory(self).to_bytes());
     }
 }

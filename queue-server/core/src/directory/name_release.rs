@@ -1,10 +1,10 @@
-//! A group's part in freeing names, see `name_records`: it fences tokens, and drops redirects.
+//! A shard's part in freeing names, see `name_records`: it fences tokens, and drops redirects.
 //!
-//! Dead-letter policies, subscriptions and dead letters store the group of a queue. If that queue
-//! is deleted and created again in another group, the old group learns the new one from the
+//! Dead-letter policies, subscriptions and dead letters store the shard of a queue. If that queue
+//! is deleted and created again in another shard, the old shard learns the new one from the
 //! directory, and passes messages on until the name is freed.
 
-use tercet_machine::{GroupId, Layout, Rows};
+use tercet_machine::{Layout, Rows, ShardId};
 
 use crate::directory::command::NameKind;
 use crate::directory::name_records::{FromDirectory, ToDirectory};
@@ -41,8 +41,8 @@ impl QueueMachine {
         self.change_row(rows, |row| row.min_token = row.min_token.max(token.saturating_add(1)));
     }
 
-    /// The group to which messages for the queue `name` are passed on, if it is not here.
-    pub(crate) fn next_hop(&self, name: &str) -> Option<GroupId> {
+    /// The shard to which messages for the queue `name` are passed on, if it is not here.
+    pub(crate) fn next_hop(&self, name: &str) -> Option<ShardId> {
         self.migrated_to(name).or_else(|| self.located.get(stored_name(name)).copied())
     }
 
@@ -64,17 +64,17 @@ impl QueueMachine {
                     self.forget_outgoing(&name, rows);
                 }
             }
-            FromDirectory::Located { name, group } => {
+            FromDirectory::Located { name, shard } => {
                 if self.queue_id(&name).is_none() && self.incoming_queue_id(&name).is_none() {
-                    rows.put(keys::located(&name), group.to_bytes());
-                    self.located.insert(name, group);
+                    rows.put(keys::located(&name), shard.to_bytes());
+                    self.located.insert(name, shard);
                 }
             }
         }
     }
 
     /// Answers the directory if the name is unused. A queue that has migrated counts as in use: its
-    /// new group reports to the directory, and is asked then.
+    /// new shard reports to the directory, and is asked then.
     fn check_name(&mut self, kind: NameKind, name: String, token: u64, rows: &mut Rows) {
         let has_migrated = self.redirect(&name).is_some_and(|migration| !migration.is_name_freed);
         let is_used = match kind {

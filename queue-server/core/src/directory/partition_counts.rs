@@ -70,7 +70,7 @@ impl PartitionCounts {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use tercet_machine::{GroupId, Layout as _, LogIndex, MemoryStore, TimestampMs};
+    use tercet_machine::{Layout as _, LogIndex, MemoryStore, ShardId, TimestampMs};
 
     use super::{ROW, SetPartitions};
     use crate::directory::command::{
@@ -80,9 +80,9 @@ mod tests {
     use crate::limits::MAX_PARTITIONS;
 
     fn assign(name: &str) -> DirectoryCommand {
-        let groups = vec![GroupId(1), GroupId(2)];
+        let shards = vec![ShardId(1), ShardId(2)];
         let (kind, name, colocate_with) = (NameKind::Queue, name.to_owned(), String::new());
-        DirectoryCommand::AssignLocation(AssignLocation { kind, name, groups, colocate_with })
+        DirectoryCommand::AssignLocation(AssignLocation { kind, name, shards, colocate_with })
     }
 
     fn set(name: &str, partitions: u32) -> DirectoryCommand {
@@ -108,13 +108,13 @@ mod tests {
             (set("orders", 2), DirectoryReply::Partitions(2)),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
         store.run(&mut host, LogIndex(1), TimestampMs(1), &assign("orders")).expect("valid");
         for (index, (command, expected)) in (2..).zip(table) {
             let reply = store.run(&mut host, LogIndex(index), TimestampMs(index), &command);
             assert_eq!(reply.expect("command is valid"), expected, "{command:?}");
             let reloaded =
-                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+                store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let row = store.rows().find(|(key, _)| key.first() == Some(&ROW));
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn partitions_have_locations_of_their_own() {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
         let reply = store.run(&mut host, LogIndex(1), TimestampMs(1), &assign("orders.1"));
         assert!(matches!(reply, Ok(DirectoryReply::Location(Ok(_)))), "{reply:?}");
         assert!(host.machine().location("orders.1").is_some());

@@ -5,7 +5,7 @@
 //! lease of its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are
 //! read, from the queue that assigned the id and then from those that may have been migrated here.
 
-use tercet_machine::{GroupId, RowSource, StoreFailure};
+use tercet_machine::{RowSource, ShardId, StoreFailure};
 
 use crate::history::peek::{MessageView, PeekState, read_delayed_from};
 use crate::history::search::MessageState;
@@ -21,7 +21,7 @@ use crate::storage::keys;
 /// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageLookup {
-    /// The message, or `None` if it was not found in this replication group. See also
+    /// The message, or `None` if it was not found in this shard. See also
     /// `is_complete`.
     pub found: Option<LocatedMessage>,
     /// Whether everything was searched. If not, the message may be a delayed one beyond the read
@@ -46,16 +46,16 @@ pub struct LocatedMessage {
 }
 
 impl MessageLookup {
-    /// Whether the message `id` is related to `queue` of the group `home`: it was sent to the
+    /// Whether the message `id` is related to `queue` of the shard `home`: it was sent to the
     /// queue, is in it, came from it, or has an event in it. `events` is the trace of the message.
     ///
-    /// This is for permission checks: a lookup searches all queues of the group, but the caller may
+    /// This is for permission checks: a lookup searches all queues of the shard, but the caller may
     /// have a permission on only one of them.
     #[must_use]
     pub fn involves(
         &self,
         machine: &QueueMachine,
-        (home, queue): (GroupId, QueueId),
+        (home, queue): (ShardId, QueueId),
         id: MessageId,
         events: &[QueueEvent],
     ) -> bool {
@@ -64,7 +64,7 @@ impl MessageLookup {
             let origin = found.message.message.origin.as_ref();
             // An earlier queue may have had the same id.
             origin.is_some_and(|origin| {
-                (origin.group, origin.queue, &origin.name) == (home, queue, &live.definition.name)
+                (origin.shard, origin.queue, &origin.name) == (home, queue, &live.definition.name)
             })
         };
         self.found.as_ref().is_some_and(|found| found.queue == queue || came_from(found))

@@ -53,7 +53,7 @@ enum TracedState {
 }
 
 impl QueueMachine {
-    /// The recorded events of the message `id` in this group. Errors: the store failed, or a row is
+    /// The recorded events of the message `id` in this shard. Errors: the store failed, or a row is
     /// damaged.
     pub fn message_trace(
         &self,

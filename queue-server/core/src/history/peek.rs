@@ -1,6 +1,5 @@
 //! Types and helpers for reading messages without receiving them, so that no lease is taken and no
-//! attempt is counted. `search` and `find_message` build on them. A *half message* is a
-//! transactional message that is neither committed nor rolled back yet.
+//! attempt is counted. `search` and `find_message` build on them.
 
 use bytes::Bytes;
 use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs};

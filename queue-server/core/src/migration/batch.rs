@@ -1,6 +1,6 @@
 //! The part of a queue that one step of a migration sends, and how the leader selects it.
 //!
-//! A migration moves a queue to another replication group in bounded steps, in the order below. At
+//! A migration moves a queue to another shard in bounded steps, in the order below. At
 //! the *cutover*, the source stops serving the queue (see `migration`). A *window* is the entry of
 //! one deduplication id, identified by its expiry time and a number (see `dedup`). The leader reads
 //! the bodies and puts them into the batch, because applying a command cannot read bodies.

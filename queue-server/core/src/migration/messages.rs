@@ -1,5 +1,5 @@
 //! What the source and the target of a migration send each other. A migration moves a queue to
-//! another replication group (see `migration`). The records go through the outbox, which delivers
+//! another shard (see `migration`). The records go through the outbox, which delivers
 //! each exactly once. All records of one queue use the same outbox stream, so they arrive in order.
 //! In the records, `target` is the id of the queue at the target, and `number` identifies the
 //! migration at its source.
@@ -24,7 +24,7 @@ use crate::model::refusal::Refusal;
 use crate::model::totals::QueueTotals;
 use crate::storage::rows::DedupSummary;
 
-/// A record between the two replication groups. Tags 1 and 10 to 12 are used by
+/// A record between the two shards. Tags 1 and 10 to 12 are used by
 /// [`crate::commands::outbox_record::OutboxRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum MigrationMessage {

@@ -1,4 +1,4 @@
-//! Queues that move to another replication group.
+//! Queues that move to another shard.
 
 pub(crate) mod batch;
 pub(crate) mod messages;

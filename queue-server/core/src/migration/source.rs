@@ -1,4 +1,4 @@
-//! The source side of a migration, which moves a queue to another replication group (see
+//! The source side of a migration, which moves a queue to another shard (see
 //! `migration` for the phases). The source sends the queue in bounded steps. At the *cutover* it
 //! stops serving the queue, and from then on it redirects clients to the target.
 //!
@@ -7,7 +7,7 @@
 //! queue, so each message is removed in the log entry that puts it into the outbox.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
@@ -19,7 +19,7 @@ use crate::migration::messages::{
     OpenQueueRequest,
 };
 use crate::migration::state::{MigrationPhase, OutgoingMigration};
-use crate::model::address::check_group;
+use crate::model::address::check_shard;
 use crate::model::ids::QueueId;
 use crate::model::message::{self, MessageRow};
 use crate::model::names::stored_name;
@@ -38,25 +38,25 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         name: &str,
-        to: GroupId,
+        to: ShardId,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
         let replaces_earlier_migration = self.outgoing.contains_key(stored_name(name));
         Refusal::TooManyQueues
             .unless(replaces_earlier_migration || self.outgoing.len() < MAX_MIGRATIONS)?;
-        check_group(Some(to))?;
+        check_shard(Some(to))?;
         let has_running_redrive =
             self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
         Refusal::RedriveRunning.unless(!has_running_redrive)?;
         let is_migrating = self.is_migrating_away(id) || self.incoming.contains_key(&id);
         Refusal::QueueMigrating.unless(!is_migrating)?;
-        Refusal::MigrationToSameGroup.unless(to != context.group)?;
+        Refusal::MigrationToSameShard.unless(to != context.shard)?;
         let queue = self.live_queue(id).ok_or(Refusal::QueueMissing)?;
         let mut attributes = queue.definition.attributes.clone();
-        // A policy without a group refers to this group. The target needs the explicit group.
+        // A policy without a shard refers to this shard. The target needs the explicit shard.
         if let Some(policy) = &mut attributes.dead_letter {
-            policy.group.get_or_insert(context.group);
+            policy.shard.get_or_insert(context.shard);
         }
         let migration = OutgoingMigration {
             queue: id,
@@ -167,7 +167,7 @@ impl QueueMachine {
     pub(crate) fn on_target_created(
         &mut self,
         now: TimestampMs,
-        from: GroupId,
+        from: ShardId,
         number: u64,
         name: &str,
         target: QueueId,
@@ -181,7 +181,7 @@ impl QueueMachine {
             }
             None => {
                 let cancel = OutboxRecord::Migration(MigrationMessage::Cancel { target });
-                let to = Destination { group: from, stream: outbox_stream(name) };
+                let to = Destination { shard: from, stream: outbox_stream(name) };
                 rows.post(to, cancel.to_bytes());
             }
         }
@@ -243,7 +243,7 @@ impl QueueMachine {
     ) {
         let id = migration.queue;
         // The cutover waits for messages in transit, since the replies to them arrive in this
-        // group.
+        // shard.
         let has_no_transfers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
         if migration.phase == MigrationPhase::DedupIds && is_last_window && has_no_transfers {
             migration.phase = MigrationPhase::Leases;
@@ -273,7 +273,7 @@ impl QueueMachine {
 
 impl OutgoingMigration {
     fn destination(&self) -> Destination {
-        Destination { group: self.to, stream: outbox_stream(&self.name) }
+        Destination { shard: self.to, stream: outbox_stream(&self.name) }
     }
 
     /// Where the queue sends new deduplication ids in the current phase.

@@ -1,4 +1,4 @@
-//! The state of a queue's migration to another replication group, as its source and its target
+//! The state of a queue's migration to another shard, as its source and its target
 //! store it.
 //!
 //! ```text
@@ -9,10 +9,10 @@
 //! ```
 //!
 //! The *cutover* is the point at which the source stops serving the queue and the migration can no
-//! longer be cancelled. A finished migration stays as a redirect to the new group, until a queue
+//! longer be cancelled. A finished migration stays as a redirect to the new shard, until a queue
 //! with this name is migrated back, or the name is freed.
 
-use tercet_machine::{GroupId, Tagged, TimestampMs};
+use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::delivery::dedup::DedupWindow;
 use crate::model::ids::QueueId;
@@ -66,15 +66,15 @@ impl MigrationPhase {
     }
 }
 
-/// A migration to another replication group, and its row.
+/// A migration to another shard, and its row.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OutgoingMigration {
-    /// The id of the queue in this group.
+    /// The id of the queue in this shard.
     pub queue: QueueId,
     /// The queue's name.
     pub name: String,
-    /// The target replication group.
-    pub to: GroupId,
+    /// The target shard.
+    pub to: ShardId,
     /// Its progress.
     pub phase: MigrationPhase,
     /// When it was requested.
@@ -83,9 +83,9 @@ pub struct OutgoingMigration {
     pub changed: TimestampMs,
     /// Messages that were sent.
     pub sent_messages: u64,
-    /// The id of the queue in the target group, or 0 until the target has created it.
+    /// The id of the queue in the target shard, or 0 until the target has created it.
     pub(crate) target: QueueId,
-    /// Identifies this migration in its group.
+    /// Identifies this migration in its shard.
     pub(crate) number: u64,
     /// Number of batches that were sent. A proposed batch contains this number, and is ignored if
     /// the number has changed since.
@@ -102,12 +102,12 @@ pub struct OutgoingMigration {
 
 impl Tagged for OutgoingMigration {}
 
-/// A migration from another replication group, and its row. It is deleted when all messages have
+/// A migration from another shard, and its row. It is deleted when all messages have
 /// arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct IncomingMigration {
-    /// The source replication group.
-    pub from: GroupId,
+    /// The source shard.
+    pub from: ShardId,
     /// Whether the queue can be used here.
     pub is_open: bool,
     /// Messages that have not arrived yet. Known once the queue is open.

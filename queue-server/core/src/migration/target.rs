@@ -1,11 +1,11 @@
-//! The target side of a migration, which moves a queue to this replication group (see `migration`).
+//! The target side of a migration, which moves a queue to this shard (see `migration`).
 //! The target creates the queue, stores what arrives from the source, and opens the queue.
 //!
 //! Clients can use the queue once it is *open*. It is opened after all leases, half messages and
 //! deduplication ids have arrived. New messages of a message group then wait in a deferred lane
 //! until all older messages have arrived (see `lanes` and `deferred_lanes`).
 
-use tercet_machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::delivery::half_messages::HalfMessage;
@@ -38,14 +38,14 @@ impl QueueMachine {
     pub(crate) fn handle_migration_message(
         &mut self,
         context: &Context,
-        from: GroupId,
+        from: ShardId,
         message: MigrationMessage,
         rows: &mut Rows,
     ) -> Result<(), String> {
         match message {
             MigrationMessage::Create(request) => {
                 let (number, name) = (request.number, request.name.clone());
-                let to = Destination { group: from, stream: outbox_stream(&name) };
+                let to = Destination { shard: from, stream: outbox_stream(&name) };
                 let answer = match self.create_target(context, from, request, rows) {
                     Ok(target) => MigrationMessage::Created { number, name, target },
                     Err(refusal) => MigrationMessage::Rejected { number, refusal },
@@ -81,7 +81,7 @@ impl QueueMachine {
     fn create_target(
         &mut self,
         context: &Context,
-        from: GroupId,
+        from: ShardId,
         request: NewQueueRequest,
         rows: &mut Rows,
     ) -> Result<QueueId, Refusal> {
@@ -98,7 +98,7 @@ impl QueueMachine {
         // As any queue, it has to leave as many lanes free as it takes.
         Refusal::TooManyLanes.unless(request.lanes.saturating_mul(2) <= self.free_lanes())?;
         let id = self.assign_id(rows);
-        let attributes = request.attributes.relative_to(context.group);
+        let attributes = request.attributes.relative_to(context.shard);
         self.forget_located(&request.name, rows);
         self.add_queue(context, id, request.name, attributes, rows);
         self.change_queue(id, |queue| {
@@ -179,13 +179,13 @@ impl QueueMachine {
     }
 
     /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
-    /// from the group `from`.
+    /// from the shard `from`.
     ///
     /// The lanes that a queue has to leave free are open to its migration. Transfers from the source
-    /// of the migration may use them, too. Transfers from other groups may not.
+    /// of the migration may use them, too. Transfers from other shards may not.
     pub(crate) fn accepts_before_opening(
         &self,
-        from: GroupId,
+        from: ShardId,
         id: QueueId,
         row: &MessageRow,
     ) -> bool {
@@ -202,7 +202,7 @@ impl QueueMachine {
     /// consumed until the migrated messages have arrived.
     pub(crate) fn accepts_from_migration_source(
         &self,
-        from: GroupId,
+        from: ShardId,
         id: QueueId,
         row: &MessageRow,
     ) -> bool {
@@ -233,10 +233,10 @@ impl QueueMachine {
         self.remove_redirect(&name, rows);
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
         // The revision is the version of the location. It must be later than the start of the
-        // migration, even if the clock of this group is behind that of the source.
+        // migration, even if the clock of this shard is behind that of the source.
         let revision = context.now.0.max(migration.revision.saturating_add(1));
         self.observe_revision(revision, rows);
-        let location = QueueLocation { group: context.group, revision };
+        let location = QueueLocation { shard: context.shard, revision };
         ToDirectory::Migrated { name, location }.post(rows);
     }
 }

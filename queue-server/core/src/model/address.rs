@@ -1,22 +1,22 @@
-//! Addresses of queues within and across replication groups, and why a message cannot enter a
+//! Addresses of queues within and across shards, and why a message cannot enter a
 //! queue.
 //!
 //! A message that moves to another queue (a dead letter, a forwarded or a redriven message) finds
-//! that queue by its address. The queue may be in another replication group, that is, in a state
+//! that queue by its address. The queue may be in another shard, that is, in a state
 //! machine with another log.
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
-use crate::limits::{GROUP_BITS, MAX_NAME_CHARS};
+use crate::limits::{MAX_NAME_CHARS, SHARD_BITS};
 use crate::model::ids::QueueId;
 use crate::model::names::is_queue_name;
 use crate::model::refusal::Refusal;
 
-/// A queue in this or another replication group.
+/// A queue in this or another shard.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct QueueAddress {
-    /// The replication group of the queue. `None` means the group in which the address is stored.
-    pub group: Option<GroupId>,
+    /// The shard of the queue. `None` means the shard in which the address is stored.
+    pub shard: Option<ShardId>,
     /// The queue's name.
     pub queue: String,
 }
@@ -24,8 +24,8 @@ pub struct QueueAddress {
 /// The queue that a message is to be transferred to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TransferTarget<'a> {
-    /// The replication group of the queue, or `None` if the queue is in this group.
-    pub(crate) group: Option<GroupId>,
+    /// The shard of the queue, or `None` if the queue is in this shard.
+    pub(crate) shard: Option<ShardId>,
     /// The id of the queue, or 0 if it is not known. It finds the queue of a subscription, which
     /// cannot be looked up by its name.
     pub(crate) id: QueueId,
@@ -44,13 +44,13 @@ pub enum BlockedReason {
 bilrost::empty_state_via_for_overwrite!(BlockedReason);
 
 impl QueueAddress {
-    /// Omits the group from the address if it is `home`, the group that stores the address.
-    pub(crate) fn relative_to(self, home: GroupId) -> Self {
-        Self { group: self.group.filter(|group| *group != home), ..self }
+    /// Omits the shard from the address if it is `home`, the shard that stores the address.
+    pub(crate) fn relative_to(self, home: ShardId) -> Self {
+        Self { shard: self.shard.filter(|shard| *shard != home), ..self }
     }
 
     pub(crate) fn target(&self) -> TransferTarget<'_> {
-        TransferTarget { group: self.group, id: QueueId::default(), name: &self.queue }
+        TransferTarget { shard: self.shard, id: QueueId::default(), name: &self.queue }
     }
 
     /// Whether the name is valid.
@@ -59,11 +59,11 @@ impl QueueAddress {
     }
 }
 
-/// Checks that `group` may hold queues: it must not be the group of the directory, and its number
-/// must fit into a message id. `None`, which means this group, always passes.
-pub(crate) fn check_group(group: Option<GroupId>) -> Result<(), Refusal> {
-    let fits = |group: GroupId| group != GroupId::DIRECTORY && group.0 >> GROUP_BITS == 0;
-    Refusal::GroupOutOfRange.unless(group.is_none_or(fits))
+/// Checks that `shard` may hold queues: it must not be the shard of the directory, and its number
+/// must fit into a message id. `None`, which means this shard, always passes.
+pub(crate) fn check_shard(shard: Option<ShardId>) -> Result<(), Refusal> {
+    let fits = |shard: ShardId| shard != ShardId::DIRECTORY && shard.0 >> SHARD_BITS == 0;
+    Refusal::ShardOutOfRange.unless(shard.is_none_or(fits))
 }
 
 impl core::fmt::Display for BlockedReason {

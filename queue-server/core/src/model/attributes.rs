@@ -3,12 +3,11 @@
 //! Source: CMQ documentation 406/5832 (CreateQueue); dead-letter policy and transactions: API 3.0
 //! (`MaxReceiveCount`, `MaxTimeToLive`, `FirstQueryInterval`, `MaxQueryCount`).
 //!
-//! A *half message* is a transactional message that its producer has neither committed nor rolled
-//! back yet. A *check* is a request to the producer to decide.
+//! A *check* is a request to the producer to decide.
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 
 use crate::limits::{
     MAX_DEAD_LETTER_AGE_S, MAX_DEAD_LETTER_LIMIT, MAX_DEDUP_WINDOW_S, MAX_DELAY_S,
@@ -18,7 +17,7 @@ use crate::limits::{
     MAX_VISIBILITY_TIMEOUT_S, MIN_DEAD_LETTER_AGE_S, MIN_FIRST_CHECK_S, MIN_RETENTION_S,
     RETENTION_S_DEFAULT, VISIBILITY_TIMEOUT_S_DEFAULT,
 };
-use crate::model::address::{QueueAddress, check_group};
+use crate::model::address::{QueueAddress, check_shard};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::metadata::Metadata;
 use crate::model::refusal::Refusal;
@@ -113,8 +112,8 @@ pub struct TransactionPolicy {
 /// When a message becomes a dead letter, and where it goes.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DeadLetterPolicy {
-    /// The replication group of the dead-letter queue. `None`: the same as the source queue.
-    pub group: Option<GroupId>,
+    /// The shard of the dead-letter queue. `None`: the same as the source queue.
+    pub shard: Option<ShardId>,
     /// Name of the dead-letter queue.
     pub queue: String,
     /// What is counted.
@@ -139,7 +138,7 @@ pub enum DeadLetterCount {
 
 impl DeadLetterPolicy {
     pub(crate) fn address(&self) -> QueueAddress {
-        QueueAddress { group: self.group, queue: self.queue.clone() }
+        QueueAddress { shard: self.shard, queue: self.queue.clone() }
     }
 }
 
@@ -177,7 +176,7 @@ impl Attributes {
     /// refusals take precedence over these.
     ///
     /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
-    /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
+    /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `ShardOutOfRange`.
     pub fn check_policies(&self) -> Result<(), Refusal> {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
         let is_valid = |policy: &TransactionPolicy| {
@@ -189,13 +188,13 @@ impl Attributes {
         Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;
         Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= MAX_DELAY_S)?;
         Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
-        check_group(self.dead_letter.as_ref().and_then(|policy| policy.group))
+        check_shard(self.dead_letter.as_ref().and_then(|policy| policy.shard))
     }
 
-    /// The same attributes, without the group of the dead-letter queue if that group is `home`.
-    pub(crate) fn relative_to(mut self, home: GroupId) -> Self {
+    /// The same attributes, without the shard of the dead-letter queue if that shard is `home`.
+    pub(crate) fn relative_to(mut self, home: ShardId) -> Self {
         if let Some(policy) = &mut self.dead_letter {
-            policy.group = policy.group.filter(|group| *group != home);
+            policy.shard = policy.shard.filter(|shard| *shard != home);
         }
         self
     }

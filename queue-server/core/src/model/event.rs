@@ -89,7 +89,7 @@ pub(crate) struct NewEvent {
     pub(crate) id: MessageId,
     pub(crate) kind: EventKind,
     pub(crate) detail: u64,
-    /// The queue that the message came from or moved to, or 0 if there is none in this group.
+    /// The queue that the message came from or moved to, or 0 if there is none in this shard.
     pub(crate) other: QueueId,
 }
 

@@ -1,7 +1,7 @@
 //! Ids of queues, topics, messages and deliveries. The numbers in the figure are widths in bits.
 //!
 //! ```text
-//!  message id       group 8 | origin queue 20 | the queue's own count 36
+//!  message id       shard 8 | origin queue 20 | the queue's own count 36
 //!  delivery number  queue 20 | the queue's own count 44        of a partition: see `partition`
 //! ```
 //!
@@ -12,10 +12,10 @@
 //!
 //! Invariant: no message id is used twice.
 
-use tercet_machine::{BodyRef, GroupId};
+use tercet_machine::{BodyRef, ShardId};
 
 use crate::limits::{
-    DELIVERY_BITS, GROUP_BITS, LANE_NUMBER_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS,
+    DELIVERY_BITS, LANE_NUMBER_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS, SHARD_BITS,
 };
 
 /// The first value of a message counter that is in the pool, see `id_pool`.
@@ -54,14 +54,14 @@ tercet_machine::newtype!(DeliveryNumber(u64));
 impl MessageId {
     /// The id of the `count`-th message of `queue`. Returns `None` if a component does not fit its
     /// bits.
-    pub(crate) fn new(group: GroupId, queue: QueueId, count: u64) -> Option<Self> {
-        let group_bits = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
+    pub(crate) fn new(shard: ShardId, queue: QueueId, count: u64) -> Option<Self> {
+        let shard_bits = u64::from(shard.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
         if is_pooled(count) {
-            return (group.0 >> GROUP_BITS == 0).then_some(Self(group_bits | count));
+            return (shard.0 >> SHARD_BITS == 0).then_some(Self(shard_bits | count));
         }
         let fits =
-            group.0 >> GROUP_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
-        fits.then_some(Self(group_bits | u64::from(queue.0) << MESSAGE_BITS | count))
+            shard.0 >> SHARD_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
+        fits.then_some(Self(shard_bits | u64::from(queue.0) << MESSAGE_BITS | count))
     }
 
     /// The queue that assigned this id, unless the id is from the pool.
@@ -106,10 +106,10 @@ pub(crate) const fn join_position([lane, number]: [u64; 2]) -> u64 {
 mod tests {
     use super::{DeliveryNumber, MessageId, QueueId};
     use crate::limits::MAX_QUEUE_ID;
-    use tercet_machine::GroupId;
+    use tercet_machine::ShardId;
 
     #[test]
-    fn message_id_consists_of_group_queue_and_count() {
+    fn message_id_consists_of_shard_queue_and_count() {
         let rows = [
             (0, 1, 1, Some(0x0000_0010_0000_0001)),
             (0xab, 0x1_2345, 0x7, Some(0xab12_3450_0000_0007)),
@@ -118,8 +118,8 @@ mod tests {
             (0, MAX_QUEUE_ID + 1, 1, None),
             (0, 1, 1 << 36, None),
         ];
-        for (group, queue, count, id) in rows {
-            assert_eq!(MessageId::new(GroupId(group), QueueId(queue), count), id.map(MessageId));
+        for (shard, queue, count, id) in rows {
+            assert_eq!(MessageId::new(ShardId(shard), QueueId(queue), count), id.map(MessageId));
         }
     }
 

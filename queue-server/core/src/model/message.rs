@@ -3,7 +3,7 @@
 //! are called *plain*, and share rows (see `packed_messages`).
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, Layout, Rows, Tagged, TimestampMs};
+use tercet_machine::{Layout, Rows, ShardId, Tagged, TimestampMs};
 
 use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, PRIORITY_DEFAULT};
 use crate::model::attempts::DeliveryAttempts;
@@ -62,8 +62,8 @@ pub struct Header {
 /// Where a message came from, and why. Only the last of several moves is remembered.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Origin {
-    /// The replication group of the queue it left.
-    pub group: GroupId,
+    /// The shard of the queue it left.
+    pub shard: ShardId,
     /// The queue it left.
     pub queue: QueueId,
     /// The name of that queue. For the queue of a subscription it is `topic/subscription`.
@@ -83,7 +83,7 @@ pub struct Origin {
 /// How a message was published. Every subscription has a copy with an id of its own.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TopicOrigin {
-    /// The topic's name. Consumers in another replication group cannot look it up by id.
+    /// The topic's name. Consumers in another shard cannot look it up by id.
     pub topic: String,
     /// The topic.
     pub topic_id: TopicId,

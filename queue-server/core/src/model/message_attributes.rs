@@ -6,7 +6,7 @@
 //! ```
 //!
 //! They are stored after the body, so rows stay small, and they follow the body to other queues and
-//! replication groups. They are appended before the command is proposed, not when it is applied,
+//! shards. They are appended before the command is proposed, not when it is applied,
 //! because a stored body has to be one contiguous slice of its log entry.
 
 use bytes::Bytes;

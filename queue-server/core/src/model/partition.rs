@@ -1,4 +1,4 @@
-//! Partitions: a partitioned queue consists of several queues in different replication groups.
+//! Partitions: a partitioned queue consists of several queues in different shards.
 //!
 //! ```text
 //!  name      orders            the first partition: the queue that was partitioned
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! An ack contains only the receipt, so the receipt has to identify the partition. The queue id
-//! cannot do that, because each replication group assigns its own ids, and two partitions may have
+//! cannot do that, because each shard assigns its own ids, and two partitions may have
 //! the same. The receipt also contains the day on which the partition was created, and its count
 //! starts at a value derived from the time of day. So a partition that is deleted and created again
 //! has higher receipts than before.

@@ -12,10 +12,10 @@
 //! that were enqueued before the start are moved. Otherwise a message that fails again would be
 //! redriven forever.
 
-use tercet_machine::{GroupId, Tagged, TimestampMs};
+use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::limits::MAX_REDRIVE_RATE;
-use crate::model::address::{BlockedReason, QueueAddress, check_group};
+use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::DeadLetterCount;
 use crate::model::ids::DeliveryNumber;
 use crate::model::message::{Header, headers_fit};
@@ -106,8 +106,8 @@ pub struct RedriveJob {
     pub(crate) cursor: u64,
     /// When the next step is due.
     pub(crate) next_step_at: TimestampMs,
-    /// The replication group of the queue.
-    pub(crate) home: GroupId,
+    /// The shard of the queue.
+    pub(crate) home: ShardId,
     /// The queue's next delivery number at the start. Messages in transit with a lower number were
     /// sent by an earlier redrive.
     pub(crate) first_delivery: DeliveryNumber,
@@ -122,11 +122,11 @@ pub(crate) struct EarlierRedrives(pub(crate) Vec<RedriveJob>);
 impl Tagged for EarlierRedrives {}
 
 impl RedriveOptions {
-    /// Refuses, in this order: `HeadersOutOfRange`, `GroupOutOfRange`.
+    /// Refuses, in this order: `HeadersOutOfRange`, `ShardOutOfRange`.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let fits = |header: &Header| headers_fit(core::slice::from_ref(header));
         Refusal::HeadersOutOfRange.unless(self.filter.header.as_ref().is_none_or(fits))?;
-        check_group(self.to.as_ref().and_then(|address| address.group))
+        check_shard(self.to.as_ref().and_then(|address| address.shard))
     }
 
     /// Refuses: `RateOutOfRange`.
@@ -139,7 +139,7 @@ impl RedriveOptions {
 impl RedriveJob {
     pub(crate) const fn new(
         options: RedriveOptions,
-        home: GroupId,
+        home: ShardId,
         first_delivery: DeliveryNumber,
         visible_at_start: u64,
         now: TimestampMs,

@@ -2,17 +2,17 @@
 //! messages in a queue of its own. From there they are *pushed* to a URL, or *forwarded* to another
 //! queue.
 
-use tercet_machine::{GroupId, Tagged, TimestampMs};
+use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::limits::{MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_MESSAGES_UPPER_BOUND, MAX_URL_BYTES};
-use crate::model::address::{BlockedReason, QueueAddress, check_group};
+use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::{Attributes, DeadLetterCount, DeadLetterPolicy};
 use crate::model::filter::FilterKind;
 use crate::model::ids::TopicId;
-use crate::model::key_pairs::Secret;
 use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::retry::RetryStrategy;
+use crate::model::secret::Secret;
 use crate::model::topic::TopicAttributes;
 
 /// Where a subscription delivers its messages.
@@ -125,8 +125,8 @@ impl SubscriptionAttributes {
         }
     }
 
-    /// The same attributes, without the group in each address that refers to the group `home`.
-    pub(crate) fn relative_to(self, home: GroupId) -> Self {
+    /// The same attributes, without the shard in each address that refers to the shard `home`.
+    pub(crate) fn relative_to(self, home: ShardId) -> Self {
         let endpoint = match self.endpoint {
             SubscriptionEndpoint::Queue(address) => {
                 SubscriptionEndpoint::Queue(address.relative_to(home))
@@ -146,10 +146,10 @@ impl SubscriptionAttributes {
         })
     }
 
-    /// Refuses: `GroupOutOfRange`.
-    pub(crate) fn check_groups(&self) -> Result<(), Refusal> {
-        check_group(self.endpoint.group())?;
-        check_group(self.dead_letter.as_ref().and_then(|address| address.group))
+    /// Refuses: `ShardOutOfRange`.
+    pub(crate) fn check_shards(&self) -> Result<(), Refusal> {
+        check_shard(self.endpoint.shard())?;
+        check_shard(self.dead_letter.as_ref().and_then(|address| address.shard))
     }
 
     /// The kind of the subscription's queue.
@@ -176,7 +176,7 @@ impl SubscriptionAttributes {
             (DeadLetterCount::Failed, self.strategy.max_attempts(), topic.retention_s)
         };
         let policy = |address: &QueueAddress| DeadLetterPolicy {
-            group: address.group,
+            shard: address.shard,
             queue: address.queue.clone(),
             count,
             limit,
@@ -193,19 +193,19 @@ impl SubscriptionAttributes {
 }
 
 impl SubscriptionChanges {
-    /// Refuses: `GroupOutOfRange`.
-    pub(crate) fn check_groups(&self) -> Result<(), Refusal> {
-        check_group(self.endpoint.as_ref().and_then(SubscriptionEndpoint::group))?;
-        check_group(
-            self.dead_letter.as_ref().and_then(Option::as_ref).and_then(|address| address.group),
+    /// Refuses: `ShardOutOfRange`.
+    pub(crate) fn check_shards(&self) -> Result<(), Refusal> {
+        check_shard(self.endpoint.as_ref().and_then(SubscriptionEndpoint::shard))?;
+        check_shard(
+            self.dead_letter.as_ref().and_then(Option::as_ref).and_then(|address| address.shard),
         )
     }
 }
 
 impl SubscriptionEndpoint {
-    const fn group(&self) -> Option<GroupId> {
+    const fn shard(&self) -> Option<ShardId> {
         match self {
-            Self::Queue(address) => address.group,
+            Self::Queue(address) => address.shard,
             Self::Http { .. } => None,
         }
     }

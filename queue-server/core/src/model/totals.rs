@@ -1,5 +1,4 @@
-//! The cumulative counters of a queue, for its status and its metrics. A *half message* is a
-//! transactional message that is neither committed nor rolled back yet.
+//! The cumulative counters of a queue, for its status and its metrics.
 
 /// Defines the totals, and how those of two queues are added.
 macro_rules! totals {

@@ -1,8 +1,8 @@
-//! Deferred lanes keep the order of message groups while a queue is migrated to this replication
-//! group.
+//! Deferred lanes keep the order of message groups while a queue is migrated to this
+//! shard.
 //!
 //! A *lane* is the ordered list of the messages of one message group (see `lanes`). Clients already
-//! send to this replication group while older messages are still arriving from the source of the
+//! send to this shard while older messages are still arriving from the source of the
 //! migration. So new messages wait in a second, *deferred* lane, which is *paused*: no receive
 //! takes messages from it.
 //!

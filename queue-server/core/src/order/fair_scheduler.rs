@@ -1,6 +1,5 @@
 //! Decides which lane of a queue is served next, that is, from which lane a receive takes its next
-//! message. A *lane* is the ordered list of the messages that have the same priority, tenant and
-//! message group (see `lanes`). Lanes are identified by `u32` numbers.
+//! message. Lanes are identified by `u32` numbers.
 //!
 //! ```text
 //!  highest priority ──> tenant served longest ago ──> its lane served longest ago ──> first message

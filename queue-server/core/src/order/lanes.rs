@@ -78,7 +78,7 @@ pub(crate) struct Lanes {
     /// The number of the first message in a new lane. It is higher than the number of any message
     /// in a removed lane.
     new_lane_start: u64,
-    /// Whether the queue is being migrated to this replication group, and older messages are still
+    /// Whether the queue is being migrated to this shard, and older messages are still
     /// arriving.
     pub(crate) is_arriving: bool,
     /// Whether a receive may take several messages of a message group, see `group_batches`.

@@ -1,6 +1,5 @@
-//! The in-memory index of the messages of a queue. A *position* (`seq`) locates a message in its
-//! queue. The index records which positions are ready, and the id of the message at each. It is
-//! stored in *pages* of consecutive positions.
+//! The in-memory index of the messages of a queue. The index records which positions are ready, and
+//! the id of the message at each. It is stored in *pages* of consecutive positions.
 //!
 //! ```text
 //!  page 0 │ page 1 │ page 2 ...     4096 positions of one lane: a row of ready ranges, a row of ids

@@ -32,7 +32,7 @@ impl QueueMachine {
         Refusal::NameInvalid.unless(is_storable_name(&name))?;
         let exists = self.queue_id(&name).is_some() || self.incoming_queue_id(&name).is_some();
         Refusal::QueueExists.unless(!exists)?;
-        let attributes = attributes.relative_to(context.group);
+        let attributes = attributes.relative_to(context.shard);
         attributes.check()?;
         self.check_dead_letter_queue(&name, &attributes)?;
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
@@ -86,7 +86,7 @@ impl QueueMachine {
         let sets_dead_letter_policy = changes.dead_letter.is_some();
         let metadata = &definition.attributes.metadata;
         let is_metadata_as_expected = metadata.matches(&changes.expected_metadata);
-        let attributes = definition.attributes.changed(changes).relative_to(context.group);
+        let attributes = definition.attributes.changed(changes).relative_to(context.shard);
         attributes.check()?;
         if sets_dead_letter_policy {
             self.check_dead_letter_queue(name, &attributes)?;
@@ -183,12 +183,12 @@ impl QueueMachine {
         Refusal::TooMuchMetadata.unless(fits)
     }
 
-    /// Checks the dead-letter queue of the queue `name`. For a queue in another replication group,
+    /// Checks the dead-letter queue of the queue `name`. For a queue in another shard,
     /// only the syntax of the name can be checked. Refuses: `DeadLetterQueueIsItself`,
     /// `DeadLetterQueueMissing`.
     fn check_dead_letter_queue(&self, name: &str, attributes: &Attributes) -> Result<(), Refusal> {
         let Some(policy) = &attributes.dead_letter else { return Ok(()) };
-        if policy.group.is_some() {
+        if policy.shard.is_some() {
             return Refusal::DeadLetterQueueMissing.unless(is_queue_name(&policy.queue));
         }
         Refusal::DeadLetterQueueIsItself.unless(stored_name(&policy.queue) != stored_name(name))?;

@@ -2,18 +2,18 @@
 //! out. The numbers in the figure are widths in bits.
 //!
 //! ```text
-//!  own range   group 8 | 0 | queue 19 | count 36
-//!  pool        group 8 | 1 | block 29 | count 26
+//!  own range   shard 8 | 0 | queue 19 | count 36
+//!  pool        shard 8 | 1 | block 29 | count 26
 //! ```
 //!
 //! Queue ids wrap around, and skip those in use. Message ids never repeat: a dead letter can
 //! outlive its queue. So only the first queue with an id has that id's own range. Later ones, and a
 //! queue that has used up its range, take blocks from a pool. Their message counter then holds the
-//! whole id without the group.
+//! whole id without the shard.
 
 use std::collections::BTreeSet;
 
-use tercet_machine::{GroupId, Layout, Rows};
+use tercet_machine::{Layout, Rows, ShardId};
 
 use crate::limits::{
     ID_BLOCK_BITS, MAX_ASSIGNED_QUEUE_ID, MAX_BATCH, MAX_MESSAGES_PER_QUEUE_LIFE, MESSAGE_BITS,
@@ -64,7 +64,7 @@ impl MachineRow {
 impl QueueCounters {
     /// Starts the deliveries of a new queue at a count that follows from the token of its name,
     /// which is a time in milliseconds. An earlier queue with this name may have had the same id in
-    /// another replication group, and its receipts must not match a lease here.
+    /// another shard, and its receipts must not match a lease here.
     pub(crate) const fn offset_deliveries(&mut self, token: u64) {
         if !has_prefix(self.next_delivery) {
             // 1,024 deliveries for each millisecond, in the lowest quarter of the counts.
@@ -143,11 +143,11 @@ impl QueueMachine {
 
 impl Queue {
     /// The value of the message counter that belongs to `id`, if the id is in the queue's present
-    /// range. `group` is this replication group.
-    pub(crate) fn count_of(&self, group: GroupId, id: MessageId) -> Option<u64> {
+    /// range. `shard` is this shard.
+    pub(crate) fn count_of(&self, shard: ShardId, id: MessageId) -> Option<u64> {
         let (first, last) = range_of(self.counters.next_message);
         let count =
-            first.checked_add(id.0.checked_sub(MessageId::new(group, self.id, first)?.0)?)?;
+            first.checked_add(id.0.checked_sub(MessageId::new(shard, self.id, first)?.0)?)?;
         (count <= last).then_some(count)
     }
 }

@@ -30,7 +30,7 @@ impl Queue {
         let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
         // Parked leases, which no consumer holds, end now. A message in transit to another
-        // replication group is skipped here. It is dropped later if that group rejects it.
+        // shard is skipped here. It is dropped later if that shard rejects it.
         let parked = self.list_leases(usize::MAX, |lease| lease.is_parked && !lease.is_in_transit);
         let dropped = dropped.saturating_add(u64::try_from(parked.len()).unwrap_or(u64::MAX));
         for (delivery, seq) in parked {

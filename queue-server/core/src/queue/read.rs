@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tercet_machine::{BodyRef, GroupId, Key, Layout, RowSource, StoreFailure, TimestampMs};
+use tercet_machine::{BodyRef, Key, Layout, RowSource, ShardId, StoreFailure, TimestampMs};
 
 use crate::commands::reply::LeasedMessage;
 use crate::delivery::leases::Lease;
@@ -99,19 +99,19 @@ pub struct MemoryUsage {
 }
 
 impl QueueMachine {
-    /// The group to which the queue `name` was migrated.
+    /// The shard to which the queue `name` was migrated.
     #[must_use]
-    pub fn migrated_to(&self, name: &str) -> Option<GroupId> {
+    pub fn migrated_to(&self, name: &str) -> Option<ShardId> {
         self.redirect(name).map(|migration| migration.to)
     }
 
-    /// The id that the queue `name` had here before it was migrated to another replication group.
+    /// The id that the queue `name` had here before it was migrated to another shard.
     #[must_use]
     pub fn migrated_queue_id(&self, name: &str) -> Option<QueueId> {
         self.redirect(name).map(|migration| migration.queue)
     }
 
-    /// The last migration of the queue `name` to another replication group.
+    /// The last migration of the queue `name` to another shard.
     #[must_use]
     pub fn outgoing_migration(&self, name: &str) -> Option<&OutgoingMigration> {
         self.outgoing.get(stored_name(name))
@@ -125,7 +125,7 @@ impl QueueMachine {
         running.and_then(|migration| self.queues.get(&migration.queue)).map_or(0, Queue::count)
     }
 
-    /// The migration of a queue to this group, until all messages have arrived.
+    /// The migration of a queue to this shard, until all messages have arrived.
     #[must_use]
     pub fn incoming_migration(&self, queue: QueueId) -> Option<IncomingMigration> {
         self.incoming.get(&queue).copied()

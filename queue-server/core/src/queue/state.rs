@@ -8,10 +8,9 @@
 //!                                  └──retention, purge──> removed
 //! ```
 //!
-//! A *position* (`seq`) locates a message in its queue, within a *lane*: an ordered list of the
-//! messages with the same priority, tenant and message group (see `lanes`). A message is *ready* if
-//! it is neither leased nor retained for a rewind. It is *visible* if it is ready and was not
-//! *dropped* by a purge or the retention. To *erase* a message is to delete its row and body.
+//! A message is *ready* if it is neither leased nor retained for a rewind. It is *visible* if it is
+//! ready and was not *dropped* by a purge or the retention. To *erase* a message is to delete its
+//! row and body.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +45,7 @@ pub(crate) struct Queue {
     pub(crate) index: MessageIndex,
     pub(crate) open_pack: OpenPack,
     pub(crate) leases: Leases,
-    /// Positions of messages that were sent to another replication group. Their bodies are not
+    /// Positions of messages that were sent to another shard. Their bodies are not
     /// stored here.
     pub(crate) in_transit: BTreeSet<u64>,
     /// Attempts of ready messages that were received before, by position.
@@ -61,7 +60,7 @@ pub(crate) struct Queue {
     pub(crate) half_messages: HalfMessages,
     pub(crate) retained: RetainedMessages,
     pub(crate) events: EventLog,
-    /// Whether a migration has handed the queue over to another replication group. The remaining
+    /// Whether a migration has handed the queue over to another shard. The remaining
     /// messages may still be on their way there.
     pub(crate) is_cut_over: bool,
     /// Set while a migration sends the deduplication ids.
@@ -357,7 +356,7 @@ impl Queue {
     /// Removes a message that is neither ready nor leased, with its body.
     pub(crate) fn erase(&mut self, seq: u64, rows: &mut Rows) {
         // The body of a message in transit was dropped when it left, and must not be dropped again:
-        // the message may have arrived in another queue of this group since, with the same id.
+        // the message may have arrived in another queue of this shard since, with the same id.
         let has_body = !self.in_transit.remove(&seq);
         let id = self.remove_without_body(seq, rows);
         if has_body {

@@ -1,9 +1,9 @@
 //! The keys of all rows of the queue state machine.
 //!
-//! A *position* (`seq`) locates a message in its queue. A *page* is 4096 consecutive positions, and
-//! a *pack* is 32 consecutive positions or deliveries that share a row. See `lanes` for lanes,
-//! `delays` for generations and spans, and `dedup` for windows. Each line shows the first byte of the
-//! key, which is the kind of the row, then the rest of the key, and the contents of the row.
+//! A *page* is 4096 consecutive positions, and a *pack* is 32 consecutive positions or deliveries
+//! that share a row. See `lanes` for lanes, `delays` for generations and spans, and `dedup` for
+//! windows. Each line shows the first byte of the key, which is the kind of the row, then the rest
+//! of the key, and the contents of the row.
 //!
 //! ```text
 //!  0x10                              machine    last assigned id, fenced tokens
@@ -32,10 +32,10 @@
 //!  0x29 queue                        subscription, under the id of the queue for its messages
 //!  0x2a queue                        redrive    the last one of this queue
 //!  0x2b topic                        counters   of the topic
-//!  0x2c name                         outgoing   migration to another group
-//!  0x2d queue                        incoming   migration from another group
+//!  0x2c name                         outgoing   migration to another shard
+//!  0x2d queue                        incoming   migration from another shard
 //!  0x2e queue                        redrives   the earlier ones of this queue
-//!  0x2f name                         located    the group of a queue that is not here
+//!  0x2f name                         located    the shard of a queue that is not here
 //! ```
 //!
 //! Queue, topic and generation are u32, all other numbers u64. They are big-endian, so keys sort as

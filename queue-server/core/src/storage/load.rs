@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use tercet_machine::{
-    DecodeError, GroupId, Key, Layout, LoadError, Reader, RowSource, StoreFailure, prefix_end,
+    DecodeError, Key, Layout, LoadError, Reader, RowSource, ShardId, StoreFailure, prefix_end,
 };
 
 use crate::delivery::half_messages::{HalfMessage, TransactionOutcome};
@@ -192,7 +192,7 @@ fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(
         Ok(())
     })?;
     scan(rows, keys::LOCATED, &mut |key, value| {
-        machine.located.insert(read_name(key)?, GroupId::from_bytes(value)?);
+        machine.located.insert(read_name(key)?, ShardId::from_bytes(value)?);
         Ok(())
     })?;
     scan(rows, keys::INCOMING_MIGRATION, &mut |mut key, value| {

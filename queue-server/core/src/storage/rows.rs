@@ -18,7 +18,7 @@ pub(crate) struct MachineRow {
     pub(crate) last_queue: QueueId,
     /// A create with a lower fencing token is refused, see `name_records`.
     pub(crate) min_token: u64,
-    /// The greatest token or revision that this group has seen.
+    /// The greatest token or revision that this shard has seen.
     pub(crate) last_revision: u64,
     /// Whether an id that is assigned now may have been that of an earlier queue or topic.
     pub(crate) reuses_ids: bool,
@@ -29,7 +29,7 @@ pub(crate) struct MachineRow {
 
 impl Tagged for MachineRow {}
 
-/// The limit on the lanes of all queues of a replication group. It is stored, so that the replicas
+/// The limit on the lanes of all queues of a shard. It is stored, so that the replicas
 /// refuse the same sends even while their releases have different defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct LaneLimit {

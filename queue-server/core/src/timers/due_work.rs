@@ -1,12 +1,8 @@
-//! The items of a tick. A *tick* is the command that does all work that depends on time. The leader
-//! finds the work that is due (see `work_finder`). Each replica then checks every item again,
-//! against its state and the timestamp of the log entry.
+//! The items of a tick. The leader finds the work that is due (see `work_finder`). Each replica
+//! then checks every item again, against its state and the timestamp of the log entry.
 //!
 //! An item identifies the rows that `apply` may read, since a replica reads the rows of a batch in
 //! advance. An item does nothing if its message was acked, extended or purged meanwhile.
-//!
-//! A *position* (`seq`) locates a message in its queue, and a *lane* is an ordered list of messages
-//! within a queue (see `lanes`).
 
 use bytes::Bytes;
 use tercet_machine::{Key, TimestampMs};
@@ -31,7 +27,7 @@ pub enum DueWork {
         delivery: DeliveryNumber,
         /// The message's position.
         seq: u64,
-        /// Its body, if it is a dead letter for a queue in another replication group.
+        /// Its body, if it is a dead letter for a queue in another shard.
         body: Option<Bytes>,
     },
     /// The delay of a sent message has ended, or the queue was purged.
@@ -107,7 +103,7 @@ pub enum DueWork {
         queue: QueueId,
         /// The message's position.
         seq: u64,
-        /// Its body, if the dead-letter queue is in another replication group.
+        /// Its body, if the dead-letter queue is in another shard.
         body: Option<Bytes>,
     },
     /// A message of a subscription is ready to be forwarded to the endpoint queue.
@@ -117,7 +113,7 @@ pub enum DueWork {
         queue: QueueId,
         /// The message's position.
         seq: u64,
-        /// Its body, if the endpoint is in another replication group.
+        /// Its body, if the endpoint is in another shard.
         body: Option<Bytes>,
     },
     /// The next step of a redrive.
@@ -128,7 +124,7 @@ pub enum DueWork {
         /// The messages.
         batch: RedriveBatch,
     },
-    /// The next step of a migration to another replication group.
+    /// The next step of a migration to another shard.
     #[bilrost(tag(12), message)]
     Migrate {
         /// The queue that is migrated.
@@ -136,7 +132,7 @@ pub enum DueWork {
         /// The messages.
         batch: MigrationBatch,
     },
-    /// A migration to this replication group has ended, and further message groups can deliver the
+    /// A migration to this shard has ended, and further message groups can deliver the
     /// messages that were sent meanwhile.
     #[bilrost(tag(13), message)]
     ResumeLanes {
@@ -165,7 +161,7 @@ pub struct RedriveBatch {
 pub struct RedriveCandidate {
     /// Its position.
     pub seq: u64,
-    /// Its body, if it moves to another replication group.
+    /// Its body, if it moves to another shard.
     pub body: Option<Bytes>,
 }
 

@@ -1,6 +1,5 @@
 //! Runs on the leader, and selects the items of the next *tick*: the command that does all work
-//! that depends on time (see `due_work`). This only reads the state; `tick` applies the items. A
-//! *lane* is an ordered list of messages within a queue (see `lanes`).
+//! that depends on time (see `due_work`). This only reads the state; `tick` applies the items.
 //!
 //! The queue that has been due longest is visited first. Erasing comes last, so that a large purge
 //! never delays a lease or a delayed message. A tick that is lost or repeated does no harm.
@@ -99,7 +98,7 @@ impl WorkFinder<'_> {
         Ok(BodyForTick::Found(body))
     }
 
-    /// Reads the body of a message only if it goes to another replication group. Such messages use
+    /// Reads the body of a message only if it goes to another shard. Such messages use
     /// at most half of the bytes of a tick, so that they do not delay expired leases and
     /// migrations.
     pub(crate) fn read_body_if(
@@ -166,7 +165,7 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// Whether the message of an expired lease is a dead letter for another replication group.
+    /// Whether the message of an expired lease is a dead letter for another shard.
     fn is_remote_dead_letter(&self, queue: &Queue, lease: &Lease) -> Result<bool, StoreFailure> {
         if lease.is_in_transit || !self.has_remote_dead_letter_queue(queue) {
             return Ok(false);

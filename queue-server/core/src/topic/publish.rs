@@ -127,7 +127,7 @@ impl QueueMachine {
         Refusal::QueueFull.unless(total <= queue.definition.attributes.max_messages)?;
         let last_count = queue.counters.next_message.saturating_add(count.saturating_sub(1));
         Refusal::NumbersExhausted
-            .unless(MessageId::new(context.group, queue.id, last_count).is_some())
+            .unless(MessageId::new(context.shard, queue.id, last_count).is_some())
     }
 
     fn matches(&self, topic: &Topic, messages: &[Publication]) -> Matches {
@@ -154,7 +154,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) {
         self.change_queue(queue, |queue| {
-            let Some(id) = MessageId::new(context.group, queue.id, queue.counters.next_message)
+            let Some(id) = MessageId::new(context.shard, queue.id, queue.counters.next_message)
             else {
                 return;
             };
@@ -184,7 +184,7 @@ fn message_ids(
     count: usize,
 ) -> Result<Vec<MessageId>, Refusal> {
     let numbers = (topic.counters.next_message..).take(count);
-    let ids = numbers.map(|number| MessageId::new(context.group, QueueId(id.0), number));
+    let ids = numbers.map(|number| MessageId::new(context.shard, QueueId(id.0), number));
     ids.collect::<Option<_>>().ok_or(Refusal::NumbersExhausted)
 }
 

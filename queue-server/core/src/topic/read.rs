@@ -6,8 +6,8 @@ use tercet_machine::TimestampMs;
 
 use crate::model::address::BlockedReason;
 use crate::model::ids::{QueueId, TopicId};
-use crate::model::key_pairs::Secret;
 use crate::model::queue_kind::QueueKind;
+use crate::model::secret::Secret;
 use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes};
 use crate::model::topic::{Topic, TopicAttributes};
 use crate::model::totals::QueueTotals;

@@ -30,9 +30,9 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(topic_name) && is_queue_name(&name))?;
-        let attributes = attributes.relative_to(context.group);
+        let attributes = attributes.relative_to(context.shard);
         self.check_dead_letter_address(attributes.dead_letter.as_ref())?;
-        attributes.check_groups()?;
+        attributes.check_shards()?;
         let topic_id = self.topic_id(topic_name).ok_or(Refusal::TopicMissing)?;
         let topic = self.topics.by_id.get(&topic_id).ok_or(Refusal::TopicMissing)?;
         Refusal::SubscriptionExists.unless(!topic.subscriptions.contains_key(&name))?;
@@ -79,13 +79,13 @@ impl QueueMachine {
         // These refusals take precedence over a missing topic or subscription, so the error in
         // `lookup` is returned only afterwards.
         let dead_letter =
-            changes.dead_letter.clone().flatten().map(|address| address.relative_to(context.group));
+            changes.dead_letter.clone().flatten().map(|address| address.relative_to(context.shard));
         self.check_dead_letter_address(dead_letter.as_ref())?;
-        changes.check_groups()?;
+        changes.check_shards()?;
         let (topic, queue) = lookup?;
         let topic = self.topics.by_id.get(&topic).ok_or(Refusal::TopicMissing)?;
         let current = self.topics.subscriptions.get(&queue).ok_or(Refusal::SubscriptionMissing)?;
-        let attributes = current.attributes.changed(changes).relative_to(context.group);
+        let attributes = current.attributes.changed(changes).relative_to(context.shard);
         attributes.check(topic.definition.attributes.filter)?;
         if sets_endpoint {
             self.check_endpoint(&attributes.endpoint)?;
@@ -157,21 +157,21 @@ impl QueueMachine {
         Ok((topic, queue))
     }
 
-    /// Checks that the dead-letter queue exists, unless it is in another replication group.
+    /// Checks that the dead-letter queue exists, unless it is in another shard.
     /// Refuses: `DeadLetterQueueMissing`.
     fn check_dead_letter_address(&self, address: Option<&QueueAddress>) -> Result<(), Refusal> {
         let exists = |address: &QueueAddress| {
-            address.group.is_some() || self.has_queue_or_redirect(&address.queue)
+            address.shard.is_some() || self.has_queue_or_redirect(&address.queue)
         };
         Refusal::DeadLetterQueueMissing
             .unless(address.is_none_or(|address| address.is_valid() && exists(address)))
     }
 
-    /// Checks that an endpoint queue exists, unless it is in another replication group. Refuses:
+    /// Checks that an endpoint queue exists, unless it is in another shard. Refuses:
     /// `EndpointQueueMissing`.
     fn check_endpoint(&self, endpoint: &SubscriptionEndpoint) -> Result<(), Refusal> {
         let SubscriptionEndpoint::Queue(address) = endpoint else { return Ok(()) };
         Refusal::EndpointQueueMissing
-            .unless(address.group.is_some() || self.has_queue_or_redirect(&address.queue))
+            .unless(address.shard.is_some() || self.has_queue_or_redirect(&address.queue))
     }
 }

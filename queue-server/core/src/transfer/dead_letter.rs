@@ -7,7 +7,7 @@
 //! queue shows the reason.
 
 use bytes::Bytes;
-use tercet_machine::{Context, GroupId, Rows, TimestampMs};
+use tercet_machine::{Context, Rows, ShardId, TimestampMs};
 
 use crate::delivery::leases::Lease;
 use crate::limits::{
@@ -32,7 +32,7 @@ pub(crate) struct EndedLease {
     pub(crate) delivery: DeliveryNumber,
     pub(crate) lease: Lease,
     pub(crate) row: MessageRow,
-    /// The body, if the message goes to another replication group.
+    /// The body, if the message goes to another shard.
     pub(crate) body: Option<Bytes>,
 }
 
@@ -56,7 +56,7 @@ impl QueueMachine {
             return self.park(context.now, id, delivery, lease);
         }
         let reason = queue.dead_letter_reason(&lease.attempts, policy.count);
-        row.origin = Some(queue.origin(context.group, &row, lease.attempts, Some(reason)));
+        row.origin = Some(queue.origin(context.shard, &row, lease.attempts, Some(reason)));
         match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
@@ -132,7 +132,7 @@ impl QueueMachine {
             return WorkOutcome::Done;
         }
         row.origin =
-            Some(queue.origin(context.group, &row, queue.attempts(seq), Some(policy.count)));
+            Some(queue.origin(context.shard, &row, queue.attempts(seq), Some(policy.count)));
         match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
@@ -156,13 +156,13 @@ impl Queue {
     /// why it is a dead letter, or `None` if a redrive moves it.
     pub(crate) fn origin(
         &self,
-        group: GroupId,
+        shard: ShardId,
         row: &MessageRow,
         attempts: DeliveryAttempts,
         reason: Option<DeadLetterCount>,
     ) -> Origin {
         Origin {
-            group,
+            shard,
             queue: self.id,
             name: self.definition.name.clone(),
             enqueued: row.enqueued,

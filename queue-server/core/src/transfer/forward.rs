@@ -23,7 +23,7 @@ use crate::transfer::remote::TransferCause;
 pub(crate) struct WaitingMessage {
     pub(crate) seq: u64,
     pub(crate) row: MessageRow,
-    /// The body, if the message goes to another replication group.
+    /// The body, if the message goes to another shard.
     pub(crate) body: Option<Bytes>,
 }
 

@@ -12,7 +12,7 @@
 //! tick.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, GroupId, Layout, OutboxStream, Rows, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, OutboxStream, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::{OutboxRecord, TransferRecord};
 use crate::directory::name_records::ToDirectory;
@@ -33,7 +33,7 @@ pub(crate) enum TransferRoute {
     Local(QueueId),
     Remote {
         to: Destination,
-        /// The id of the queue in its group, or 0 to look it up by name.
+        /// The id of the queue in its shard, or 0 to look it up by name.
         id: QueueId,
         name: String,
         body: Bytes,
@@ -69,7 +69,7 @@ pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
 }
 
 impl QueueMachine {
-    /// The queue of this group that a target refers to.
+    /// The queue of this shard that a target refers to.
     fn local_queue(&self, target: &TransferTarget) -> Option<QueueId> {
         // A later queue may have the same id.
         let by_id = self.live_queue(target.id).filter(|queue| queue.definition.name == target.name);
@@ -77,7 +77,7 @@ impl QueueMachine {
     }
 
     /// The local queue that a target refers to, if it accepts a message now. If there is none, the
-    /// directory is asked for it, so that a later attempt can find it in another group.
+    /// directory is asked for it, so that a later attempt can find it in another shard.
     fn accepting_queue(
         &self,
         target: &TransferTarget,
@@ -94,24 +94,24 @@ impl QueueMachine {
         if has_capacity { Ok(id) } else { Err(BlockedReason::QueueFull) }
     }
 
-    /// The target, or the group in which its queue is now.
+    /// The target, or the shard in which its queue is now.
     fn follow_redirect<'a>(&self, target: TransferTarget<'a>) -> TransferTarget<'a> {
-        if target.group.is_some() || self.local_queue(&target).is_some() {
+        if target.shard.is_some() || self.local_queue(&target).is_some() {
             return target;
         }
-        self.next_hop(target.name).map_or(target, |group| TransferTarget {
-            group: Some(group),
+        self.next_hop(target.name).map_or(target, |shard| TransferTarget {
+            shard: Some(shard),
             id: QueueId::default(),
             ..target
         })
     }
 
     pub(crate) fn is_remote(&self, target: TransferTarget) -> bool {
-        self.follow_redirect(target).group.is_some()
+        self.follow_redirect(target).shard.is_some()
     }
 
     /// How a message reaches its target now. Returns `Ok(None)` if the target is in another
-    /// replication group and `body` is missing or has the wrong size.
+    /// shard and `body` is missing or has the wrong size.
     pub(crate) fn route(
         &self,
         target: &TransferTarget,
@@ -120,11 +120,11 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Option<TransferRoute>, BlockedReason> {
         let target = &self.follow_redirect(*target);
-        let Some(group) = target.group else {
+        let Some(shard) = target.shard else {
             return self.accepting_queue(target, row, rows).map(TransferRoute::Local).map(Some);
         };
         let has_expected_size = |body: &&Bytes| u32::try_from(body.len()) == Ok(row.body_bytes);
-        let to = Destination { group, stream: outbox_stream(target.name) };
+        let to = Destination { shard, stream: outbox_stream(target.name) };
         Ok(body.filter(has_expected_size).map(|body| TransferRoute::Remote {
             to,
             id: target.id,
@@ -161,7 +161,7 @@ impl QueueMachine {
                 let Some(delivery) = self.change_queue(queue, begin).flatten() else {
                     return WorkOutcome::NotDue;
                 };
-                let source = TransferSource { group: context.group, queue, delivery, cause };
+                let source = TransferSource { shard: context.shard, queue, delivery, cause };
                 let record = TransferRecord { source, id, name, row, body };
                 rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
                 WorkOutcome::Done
@@ -170,7 +170,7 @@ impl QueueMachine {
     }
 
     /// Appends a transferred message to `target`. `source` is the queue that it left, or 0 if it
-    /// came from another replication group.
+    /// came from another shard.
     fn add_transferred(
         &mut self,
         now: TimestampMs,
@@ -188,19 +188,19 @@ impl QueueMachine {
         });
     }
 
-    /// Accepts or rejects a message from another replication group, and answers the sender.
+    /// Accepts or rejects a message from another shard, and answers the sender.
     pub(crate) fn handle_transfer(
         &mut self,
         context: &Context,
-        from: GroupId,
+        from: ShardId,
         record: TransferRecord,
         rows: &mut Rows,
     ) {
-        let target = TransferTarget { group: None, id: record.id, name: &record.name };
+        let target = TransferTarget { shard: None, id: record.id, name: &record.name };
         let local = self.local_queue(&target);
-        if let Some(group) = self.next_hop(&record.name).filter(|_| local.is_none()) {
-            let to = Destination { group, stream: outbox_stream(&record.name) };
-            // The id is not valid in the other replication group.
+        if let Some(shard) = self.next_hop(&record.name).filter(|_| local.is_none()) {
+            let to = Destination { shard, stream: outbox_stream(&record.name) };
+            // The id is not valid in the other shard.
             let record = TransferRecord { id: QueueId::default(), ..record };
             rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
             return;

@@ -33,7 +33,7 @@ use crate::transfer::remote::{TransferCause, TransferSource};
 enum CandidateOutcome {
     /// It was not moved, and the cursor advances.
     Skipped { is_match: bool },
-    /// It was moved. Contains the target queue if that is in this group.
+    /// It was moved. Contains the target queue if that is in this shard.
     Moved(Option<QueueId>),
     /// The job has to wait at this message. Contains the reason if the target is missing or full.
     Wait(Option<BlockedReason>),
@@ -52,10 +52,10 @@ impl RedriveJob {
             return Some(address.target());
         }
         let origin = row.origin.as_ref()?;
-        let group = Some(origin.group).filter(|group| *group != self.home);
+        let shard = Some(origin.shard).filter(|shard| *shard != self.home);
         let is_itself =
-            group.is_none() && origin.queue == queue.id && origin.name == queue.definition.name;
-        (!is_itself).then_some(TransferTarget { group, id: origin.queue, name: &origin.name })
+            shard.is_none() && origin.queue == queue.id && origin.name == queue.definition.name;
+        (!is_itself).then_some(TransferTarget { shard, id: origin.queue, name: &origin.name })
     }
 
     /// Whether a message of `queue` has a target and matches the filter.
@@ -162,9 +162,9 @@ impl QueueMachine {
             self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
         Refusal::RedriveRunning.unless(!is_running)?;
         options.check_rate()?;
-        let to = options.to.clone().map(|address| address.relative_to(context.group));
+        let to = options.to.clone().map(|address| address.relative_to(context.shard));
         if let Some(address) = &to {
-            let is_remote = address.group.is_some();
+            let is_remote = address.shard.is_some();
             let target = self.queue_id(&address.queue).filter(|_| !is_remote);
             Refusal::RedriveToItself.unless(target != Some(queue.id))?;
             let exists = is_remote || self.has_queue_or_redirect(&address.queue);
@@ -178,7 +178,7 @@ impl QueueMachine {
         let first_delivery = DeliveryNumber::from_count(id, queue.counters.next_delivery)
             .unwrap_or(DeliveryNumber(u64::MAX));
         let visible = queue.lanes.visible();
-        let job = RedriveJob::new(options, context.group, first_delivery, visible, context.now);
+        let job = RedriveJob::new(options, context.shard, first_delivery, visible, context.now);
         let earlier = self.redrives_of(id).take(REDRIVES_KEPT.saturating_sub(1));
         let earlier = EarlierRedrives(earlier.cloned().collect());
         if !earlier.0.is_empty() {
@@ -299,7 +299,7 @@ impl QueueMachine {
             .rate
             .and_then(|rate| moved_now.saturating_mul(1_000).checked_div(u64::from(rate)));
         let is_at_end = end == u64::MAX;
-        // Another replication group may still reject messages in transit.
+        // Another shard may still reject messages in transit.
         let has_transfers = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
         let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
         let retry_ms = if must_wait {
@@ -329,7 +329,7 @@ impl QueueMachine {
         self.put_redrive(id, job, rows);
     }
 
-    /// Schedules a retry for the message at `seq`, which another replication group has rejected.
+    /// Schedules a retry for the message at `seq`, which another shard has rejected.
     pub(crate) fn resume_redrive(
         &mut self,
         now: TimestampMs,
@@ -392,7 +392,7 @@ impl QueueMachine {
             return CandidateOutcome::Wait(None);
         }
         let origin =
-            row.origin.clone().unwrap_or_else(|| queue.origin(context.group, &row, attempts, None));
+            row.origin.clone().unwrap_or_else(|| queue.origin(context.shard, &row, attempts, None));
         let redriven = origin.redriven.saturating_add(1);
         let origin = Some(Origin { redriven, is_redriven: true, ..origin });
         let row = MessageRow { origin, ..row.clone() };

@@ -1,22 +1,22 @@
-//! Transfers to queues of other replication groups. A *transfer* moves one message to another queue
-//! (see `transfer`). To another group it goes as an outbox record, and it is *in transit* until
-//! that group has accepted or rejected it. Meanwhile a lease without a consumer keeps it invisible.
+//! Transfers to queues of other shards. A *transfer* moves one message to another queue
+//! (see `transfer`). To another shard it goes as an outbox record, and it is *in transit* until
+//! that shard has accepted or rejected it. Meanwhile a lease without a consumer keeps it invisible.
 //!
 //! ```text
 //!  visible or leased ──sent──> in transit ──accepted──> removed from the source queue
 //!                                  └────────rejected──> stays in the source queue, is retried
 //! ```
 //!
-//! The message keeps its position until the other replication group has answered. So its queue
+//! The message keeps its position until the other shard has answered. So its queue
 //! still counts it, can record why it was rejected, and can retry it under the policy that is
-//! current then. The body is stored in one group at a time; it travels with the record and comes
+//! current then. The body is stored in one shard at a time; it travels with the record and comes
 //! back with a rejection.
 //!
 //! While the target rejects dead letters or forwarded messages, only one is sent at a time. A
 //! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::delivery::leases::Lease;
@@ -46,7 +46,7 @@ tercet_machine::tagged_enum!(TransferCause::Forward);
 /// The source queue and lease of a message in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransferSource {
-    pub(crate) group: GroupId,
+    pub(crate) shard: ShardId,
     pub(crate) queue: QueueId,
     /// The lease that holds the message in the source queue.
     pub(crate) delivery: DeliveryNumber,
@@ -62,10 +62,10 @@ impl QueueMachine {
         source: TransferSource,
         rows: &mut Rows,
     ) {
-        if source.group == context.group {
+        if source.shard == context.shard {
             return self.finish_transfer(context, source, rows);
         }
-        let to = Destination { group: source.group, stream: outbox_stream(name) };
+        let to = Destination { shard: source.shard, stream: outbox_stream(name) };
         // Consecutive acceptances are batched into one outbox record.
         if let Some(last_record) = rows.last_post(to)
             && let Ok(OutboxRecord::Accepted(mut sources)) = OutboxRecord::from_bytes(last_record)
@@ -88,14 +88,14 @@ impl QueueMachine {
         body: Bytes,
         rows: &mut Rows,
     ) {
-        if source.group == context.group {
+        if source.shard == context.shard {
             return self.undo_transfer(context, source, reason, body, rows);
         }
-        let to = Destination { group: source.group, stream: outbox_stream(name) };
+        let to = Destination { shard: source.shard, stream: outbox_stream(name) };
         rows.post(to, OutboxRecord::Rejected { source, reason, body }.to_bytes());
     }
 
-    /// Removes a message that another replication group has accepted. Does nothing if the message
+    /// Removes a message that another shard has accepted. Does nothing if the message
     /// is no longer in transit, because it has expired or was erased with its queue.
     pub(crate) fn finish_transfer(
         &mut self,
@@ -107,7 +107,7 @@ impl QueueMachine {
         self.forget_if_erased(source.queue, rows);
     }
 
-    /// Takes back a message that another replication group has rejected.
+    /// Takes back a message that another shard has rejected.
     pub(crate) fn undo_transfer(
         &mut self,
         context: &Context,
@@ -126,7 +126,7 @@ impl QueueMachine {
         }
     }
 
-    /// Whether a dead letter of `queue` may be sent to another replication group now. A queue that
+    /// Whether a dead letter of `queue` may be sent to another shard now. A queue that
     /// is being migrated sends none, since the migration waits for the messages in transit.
     pub(crate) fn can_transfer_from(&self, queue: &Queue) -> bool {
         queue.has_transit_capacity(queue.counters.dead_letter_blocked.is_some())
@@ -140,7 +140,7 @@ impl Queue {
         self.in_transit.len() >= MAX_IN_TRANSIT
     }
 
-    /// Whether one more message may be sent to another replication group. While the target rejects
+    /// Whether one more message may be sent to another shard. While the target rejects
     /// messages (`is_rejecting`), only one may be in transit.
     pub(crate) fn has_transit_capacity(&self, is_rejecting: bool) -> bool {
         if is_rejecting { self.in_transit.is_empty() } else { !self.is_transit_full() }
@@ -162,7 +162,7 @@ impl Queue {
                 let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
                 self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
                 let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
-                assert!(seqs == [seq], "only a visible message is sent to another group");
+                assert!(seqs == [seq], "only a visible message is sent to another shard");
                 self.lanes.lease_without_delivery(seq);
                 (delivery, self.take_attempts(seq, rows))
             }
@@ -232,7 +232,7 @@ impl Queue {
     }
 
     /// Counts a message that was transferred. `target` is the queue that it moved to, or 0 if that
-    /// is in another replication group.
+    /// is in another shard.
     pub(crate) fn count_transfer(
         &mut self,
         now: TimestampMs,

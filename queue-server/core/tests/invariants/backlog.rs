@@ -5,11 +5,11 @@
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{Attributes, Command, LeasedMessage};
 
-use crate::test_group::{TestGroup, message};
+use crate::test_shard::{TestShard, message};
 
 #[test]
 fn million_ready_messages_are_one_range_and_one_run() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
     let batch = vec![message("x", 0); MAX_BATCH];
     let sends = 1_000_000_usize.div_ceil(MAX_BATCH);
@@ -36,7 +36,7 @@ fn million_ready_messages_are_one_range_and_one_run() {
 
 #[test]
 fn acks_in_any_order_leave_no_rows_behind() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..80 {
         test.run_without_reload(&Command::Send {
             queue,
@@ -62,7 +62,7 @@ fn acks_in_any_order_leave_no_rows_behind() {
 
 #[test]
 fn remaining_message_keeps_only_the_rows_of_its_page() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..40 {
         test.run_without_reload(&Command::Send {
             queue,
@@ -87,7 +87,7 @@ fn remaining_message_keeps_only_the_rows_of_its_page() {
 
 #[test]
 fn purge_takes_effect_at_once_and_erases_in_steps() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..80 {
         test.run_without_reload(&Command::Send {
             queue,

@@ -6,11 +6,11 @@ use tercet_queue_core::{
     QueueId, SettleAction,
 };
 
-use crate::test_group::{GROUP, START, TestGroup, settled_ok, with_dead_letter_queue};
+use crate::test_shard::{SHARD, START, TestShard, settled_ok, with_dead_letter_queue};
 
-/// Returns a group, its queue `orders`, and the dead-letter queue `dead`.
-fn with_policy(count: DeadLetterCount, limit: u32) -> (TestGroup, QueueId, QueueId) {
-    let mut test = TestGroup::new();
+/// Returns a shard, its queue `orders`, and the dead-letter queue `dead`.
+fn with_policy(count: DeadLetterCount, limit: u32) -> (TestShard, QueueId, QueueId) {
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let queue = test.create("orders", with_dead_letter_queue("dead", count, limit));
     (test, queue, dead)
@@ -18,7 +18,7 @@ fn with_policy(count: DeadLetterCount, limit: u32) -> (TestGroup, QueueId, Queue
 
 /// Receives one message, and ends its delivery as `ending` describes: "lease expires", "failed"
 /// (released as failed), "undelivered" (it never reached the client) or "released".
-fn deliver_once(test: &mut TestGroup, queue: QueueId, ending: &str) {
+fn deliver_once(test: &mut TestShard, queue: QueueId, ending: &str) {
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     match ending {
         "lease expires" => test.advance_ms(1_000),
@@ -67,7 +67,7 @@ fn receive_does_not_return_dead_letters() {
     let (mut test, queue, dead) = with_policy(DeadLetterCount::Failed, 1);
     test.send(queue, &[("a", 0), ("b", 0)]);
     let deliveries = test.receive(queue, 2, 1_000);
-    let read_bodies = |test: &TestGroup| {
+    let read_bodies = |test: &TestShard| {
         let messages =
             test.machine().delivered(&test.store, queue, &deliveries).expect("rows can be read");
         messages.into_iter().map(|message| message.map(|(_, body)| body)).collect::<Vec<_>>()
@@ -97,7 +97,7 @@ fn dead_letter_keeps_id_and_body_and_names_its_origin() {
     let attempts = tercet_queue_core::DeliveryAttempts { failed: 1, ..attempts };
     let (name, reason) = ("orders".to_owned(), Some(DeadLetterCount::Failed));
     let origin = Origin {
-        group: GROUP,
+        shard: SHARD,
         queue,
         name,
         enqueued: START,
@@ -196,7 +196,7 @@ fn blocked_dead_letter_becomes_visible_when_the_policy_is_removed() {
 
 #[test]
 fn dead_letter_can_become_a_dead_letter_again() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let last = test.create("last", Attributes::default());
     let dead = test.create("dead", with_dead_letter_queue("last", DeadLetterCount::Failed, 1));
     let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
@@ -213,7 +213,7 @@ fn dead_letter_can_become_a_dead_letter_again() {
     assert_eq!(test.receive_bodies(last, 9, 1_000), ["a"]);
 }
 
-fn with_age_policy() -> (TestGroup, QueueId, QueueId) {
+fn with_age_policy() -> (TestShard, QueueId, QueueId) {
     with_policy(DeadLetterCount::Age, 300)
 }
 

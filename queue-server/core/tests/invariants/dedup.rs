@@ -8,14 +8,14 @@ use tercet_queue_core::{
 };
 
 use crate::migrations::{REMOTE, deliver_outbox, phase, run_until_idle, start_migration};
-use crate::test_group::{TestGroup, message};
+use crate::test_shard::{TestShard, message};
 
-fn with_dedup_window() -> (TestGroup, QueueId) {
-    TestGroup::with_queue(Attributes { dedup_window_s: 60, ..Attributes::default() })
+fn with_dedup_window() -> (TestShard, QueueId) {
+    TestShard::with_queue(Attributes { dedup_window_s: 60, ..Attributes::default() })
 }
 
 /// Sends a message with each id. Returns the message ids, and which were duplicates.
-fn send(test: &mut TestGroup, queue: QueueId, ids: &[&str]) -> (Vec<MessageId>, Vec<u32>) {
+fn send(test: &mut TestShard, queue: QueueId, ids: &[&str]) -> (Vec<MessageId>, Vec<u32>) {
     let new = |id: &&str| NewMessage { dedup_id: (*id).to_owned(), ..message("x", 0) };
     let reply = test.run(&Command::Send { queue, messages: ids.iter().map(new).collect() });
     let Reply::Sent { ids, duplicates, .. } = reply else { panic!("unexpected reply {reply:?}") };
@@ -93,8 +93,8 @@ fn queue_without_a_window_stores_every_message() {
 #[test]
 fn ids_migrate_with_their_queue_after_a_change_of_the_window() {
     let (mut local, queue) =
-        TestGroup::with_queue(Attributes { dedup_window_s: 70, ..Attributes::default() });
-    let mut remote = TestGroup::with_id(REMOTE);
+        TestShard::with_queue(Attributes { dedup_window_s: 70, ..Attributes::default() });
+    let mut remote = TestShard::with_id(REMOTE);
     let long = send(&mut local, queue, &["long"]).0;
     let changes = AttributeChanges { dedup_window_s: Some(60), ..AttributeChanges::default() };
     local.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
@@ -102,7 +102,7 @@ fn ids_migrate_with_their_queue_after_a_change_of_the_window() {
     while phase(&local) != Some(MigrationPhase::DedupIds) {
         let has_delivered =
             deliver_outbox(&mut local, &mut remote) | deliver_outbox(&mut remote, &mut local);
-        assert!(has_delivered, "the two groups exchange records");
+        assert!(has_delivered, "the two shards exchange records");
     }
     let tick = local
         .machine()
@@ -126,7 +126,7 @@ fn ids_migrate_with_their_queue_after_a_change_of_the_window() {
 
 #[test]
 fn full_queue_accepts_a_duplicate() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes {
+    let (mut test, queue) = TestShard::with_queue(Attributes {
         dedup_window_s: 60,
         max_messages: 1,
         ..Attributes::default()
@@ -140,7 +140,7 @@ fn ids_are_compared_within_the_queue_or_within_a_message_group() {
     for (dedup_per_group, expected, count) in [(false, [1, 1, 1], 1), (true, [1, 2, 1], 2)] {
         let attributes =
             Attributes { dedup_window_s: 60, dedup_per_group, ..Attributes::default() };
-        let (mut test, queue) = TestGroup::with_queue(attributes);
+        let (mut test, queue) = TestShard::with_queue(attributes);
         let new = |group: &str| NewMessage {
             group: group.to_owned(),
             dedup_id: "id".to_owned(),

@@ -5,12 +5,12 @@ use tercet_machine::Machine as _;
 use tercet_queue_core::limits::MAX_DELAY_MS;
 use tercet_queue_core::{Attributes, Command, NewMessage, Reply};
 
-use crate::test_group::{TestGroup, message};
+use crate::test_shard::{TestShard, message};
 
 #[test]
 fn every_delay_ends_and_never_early() {
     for delay_ms in [1, 1_023, 1_024, 59_999, 3_600_000, MAX_DELAY_MS] {
-        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
         test.send(queue, &[("later", delay_ms)]);
         assert_eq!(test.counts(queue), (0, 0, 1));
         test.advance_ms(delay_ms - 1);
@@ -30,7 +30,7 @@ fn every_delay_ends_and_never_early() {
 
 #[test]
 fn delayed_messages_become_ready_in_the_order_of_their_times() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("third", 3_000), ("first", 1_000), ("now", 0), ("second", 2_000)]);
     assert_eq!(test.receive_bodies(queue, 9, 60_000), ["now"]);
     test.advance_ms(3_000);
@@ -40,7 +40,7 @@ fn delayed_messages_become_ready_in_the_order_of_their_times() {
 
 #[test]
 fn next_due_time_is_early_by_less_than_a_span() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 90_000)]);
     let due = test.now.plus(90_000);
     let next_due = test.machine().next_due().expect("a delay ends");
@@ -52,7 +52,7 @@ fn next_due_time_is_early_by_less_than_a_span() {
 #[test]
 fn retention_starts_when_the_delay_ends() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { retention_s: 60, ..Attributes::default() });
+        TestShard::with_queue(Attributes { retention_s: 60, ..Attributes::default() });
     test.send(queue, &[("a", 600_000)]);
     test.advance_ms(600_000);
     test.tick();
@@ -66,7 +66,7 @@ fn retention_starts_when_the_delay_ends() {
 
 #[test]
 fn purge_drops_delayed_and_released_messages_but_not_later_ones() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 5_000), ("c", 500_000)]);
     let receipt = test.receive(queue, 1, 60_000)[0].receipt;
     test.release(queue, receipt, 70_000);
@@ -82,7 +82,7 @@ fn purge_drops_delayed_and_released_messages_but_not_later_ones() {
 
 #[test]
 fn delays_are_counted_by_spans_of_time() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..40 {
         test.send(queue, &[("a", 60_000); 50]);
         test.advance_ms(10);
@@ -101,7 +101,7 @@ fn delays_are_counted_by_spans_of_time() {
 
 #[test]
 fn early_tick_ends_no_delay() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 5_000)]);
     let later = test.now.plus(5_000);
     let tick = test
@@ -121,14 +121,14 @@ fn early_tick_ends_no_delay() {
 }
 
 /// The number of rows of one kind.
-fn rows_of(test: &TestGroup, tag: u8) -> usize {
+fn rows_of(test: &TestShard, tag: u8) -> usize {
     test.store.rows().filter(|(key, _)| key.first() == Some(&tag)).count()
 }
 
 #[test]
 fn purge_of_many_delays_writes_few_rows_and_erases_in_steps() {
     const SPANS: u8 = 0x19;
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for second in 0..500 {
         test.send(queue, &[("a", 60_000 + second * 2_000); 2]);
     }
@@ -155,7 +155,7 @@ fn purge_of_many_delays_writes_few_rows_and_erases_in_steps() {
 #[test]
 fn message_without_a_delay_uses_the_default_of_the_queue() {
     let attributes = Attributes { delay_s: 900, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let at_once = NewMessage { delay_ms: Some(0), ..message("at once", 0) };
     let messages = vec![message("default", 0), message("own", 1), at_once];
     test.run(&Command::Send { queue, messages });

@@ -4,7 +4,7 @@
 use core::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
-use tercet_machine::{DenseKeyRange, GroupId, Layout, Machine as _, TimestampMs};
+use tercet_machine::{DenseKeyRange, Layout, Machine as _, ShardId, TimestampMs};
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryAttempts,
     DeliveryNumber, DueWork, Header, LeasedMessage, MessageAttribute, MessageId, MigratingMessage,
@@ -12,7 +12,7 @@ use tercet_queue_core::{
     TransactionCheck, TransactionPolicy, append_attributes,
 };
 
-use crate::test_group::{TestGroup, message, with_dead_letter_queue};
+use crate::test_shard::{TestShard, message, with_dead_letter_queue};
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -36,7 +36,7 @@ pub(crate) fn check<T: Layout + Debug + PartialEq>(table: &[(T, &str)]) {
 
 fn dead_letter_queue() -> DeadLetterPolicy {
     DeadLetterPolicy {
-        group: None,
+        shard: None,
         queue: "dl".to_owned(),
         count: DeadLetterCount::Failed,
         limit: 3,
@@ -168,7 +168,7 @@ fn format_of_further_commands_is_stable() {
         ),
         (Command::Confirm { queue, ids: vec![id], is_commit: true }, "310b04020481fffefefe020401"),
         (Command::TakeTransactionChecks { queue, count: 16 }, "350404020410"),
-        (Command::MigrateQueue { name: "q".to_owned(), to: GroupId(3) }, "39050501710403"),
+        (Command::MigrateQueue { name: "q".to_owned(), to: ShardId(3) }, "39050501710403"),
         (Command::CancelMigration { name: "q".to_owned() }, "3d03050171"),
         (
             Command::settle_each(queue, [receipt], SettleAction::Return),
@@ -223,7 +223,7 @@ fn format_of_keys_settlements_and_metadata_is_stable() {
 
 #[test]
 fn format_of_idempotency_keys_and_message_attributes_is_stable() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let (name, data_type, value) = ("n".to_owned(), "t".to_owned(), Bytes::from_static(b"v"));
     let attributes = vec![MessageAttribute { name, data_type, value }];
     let (body, attribute_bytes) = append_attributes(Bytes::from_static(b"x"), attributes);
@@ -276,8 +276,8 @@ fn format_of_replies_is_stable() {
 
 /// Two queues with messages in every state: visible, received before, leased, released with a
 /// delay, delayed, and a dead letter.
-fn every_kind_of_row() -> TestGroup {
-    let mut test = TestGroup::new();
+fn every_kind_of_row() -> TestShard {
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let attributes = Attributes {
         dedup_window_s: 60,
@@ -366,9 +366,9 @@ fn dense_key_range_never_changes() {
 }
 
 /// A queue with retained messages, half messages, outcomes and events.
-fn rewind_transaction_and_event_rows() -> TestGroup {
+fn rewind_transaction_and_event_rows() -> TestShard {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 1 });
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let queue = test.create(
         "orders",
         Attributes { transaction, rewind_s: 60, trace: true, ..Attributes::default() },
@@ -418,7 +418,7 @@ fn format_of_further_rows_is_stable() {
 
 #[test]
 fn format_of_packed_rows_is_stable() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0), ("long", 0)]);
     test.receive(queue, 2, 60_000);
     let is_message_or_lease_row = |kind: u8| [0x13, 0x15, 0x18, 0x25, 0x26].contains(&kind);
@@ -447,11 +447,11 @@ fn format_of_packed_rows_is_stable() {
 }
 
 /// Compares all rows of the kind `first_kind` or higher with `golden`.
-fn check_rows(test: &TestGroup, first_kind: u8, golden: &[(&str, &str)]) {
+fn check_rows(test: &TestShard, first_kind: u8, golden: &[(&str, &str)]) {
     check_kinds(test, |kind| kind >= first_kind, golden);
 }
 
-fn check_kinds(test: &TestGroup, is_selected: impl Fn(u8) -> bool, golden: &[(&str, &str)]) {
+fn check_kinds(test: &TestShard, is_selected: impl Fn(u8) -> bool, golden: &[(&str, &str)]) {
     let rows: Vec<(String, String)> = test
         .store
         .rows()
@@ -480,7 +480,7 @@ fn row_of_a_newer_release_is_a_load_error() {
         let (key, newer) = (key.clone(), [&[2], &value[1..]].concat());
         rows.insert(key, Bytes::from(newer));
         store.replace(rows, std::collections::BTreeMap::new());
-        let loaded = store.host::<tercet_queue_core::QueueMachine>(crate::test_group::GROUP);
+        let loaded = store.host::<tercet_queue_core::QueueMachine>(crate::test_shard::SHARD);
         assert!(loaded.is_err(), "kind {kind:#x}");
     }
 }

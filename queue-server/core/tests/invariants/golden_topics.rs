@@ -1,7 +1,7 @@
 //! Binary formats of topics and redrives: commands, replies, work items, rows.
 
 use bytes::Bytes;
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, FilterKind, Header, MessageId,
     NotifyFormat, Publication, QueueAddress, QueueId, RedriveBatch, RedriveCandidate,
@@ -11,11 +11,11 @@ use tercet_queue_core::{
 };
 
 use crate::golden::{check, hex};
-use crate::test_group::TestGroup;
+use crate::test_shard::TestShard;
 use crate::topics::{create_topic, publish, pushed, subscribe, to_queue, with_tags};
 
 fn remote_address() -> QueueAddress {
-    QueueAddress { group: Some(GroupId(3)), queue: "q".to_owned() }
+    QueueAddress { shard: Some(ShardId(3)), queue: "q".to_owned() }
 }
 
 fn subscription() -> SubscriptionAttributes {
@@ -133,8 +133,8 @@ fn format_of_topic_replies_and_items_is_stable() {
     check(&items.map(|(item, golden)| (Command::Tick { items: vec![item] }, golden)));
 }
 
-fn every_kind_of_row() -> TestGroup {
-    let mut test = TestGroup::new();
+fn every_kind_of_row() -> TestShard {
+    let mut test = TestShard::new();
     let topic = create_topic(&mut test, "News", TopicAttributes::default());
     let queue = test.create("q", Attributes::default());
     subscribe(&mut test, "News", "Web", with_tags(&["a"], pushed()));
@@ -142,7 +142,7 @@ fn every_kind_of_row() -> TestGroup {
     publish(&mut test, topic, &[("x", &["a"])]);
     test.run(&Command::DeleteQueue { name: "q".to_owned() });
     test.tick();
-    let to = Some(QueueAddress { group: Some(GroupId(3)), queue: "q".to_owned() });
+    let to = Some(QueueAddress { shard: Some(ShardId(3)), queue: "q".to_owned() });
     let options = RedriveOptions { to, ..redrive_options() };
     test.run_topic(TopicCommand::Redrive { queue: copies, options });
     assert_eq!(test.machine().status(queue), None);
@@ -210,7 +210,7 @@ fn row_of_a_newer_release_is_a_load_error() {
         let (key, newer) = (key.clone(), [&[2], &value[1..]].concat());
         rows.insert(key, Bytes::from(newer));
         store.replace(rows, std::collections::BTreeMap::new());
-        let loaded = store.host::<tercet_queue_core::QueueMachine>(crate::test_group::GROUP);
+        let loaded = store.host::<tercet_queue_core::QueueMachine>(crate::test_shard::SHARD);
         assert!(loaded.is_err(), "kind {kind:#x}");
     }
 }

@@ -4,11 +4,11 @@
 use tercet_queue_core::{AttributeChanges, Attributes, Command, NewMessage, QueueId, Reply};
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
-use crate::test_group::{TestGroup, message};
+use crate::test_shard::{TestShard, message};
 
 /// Sends bodies. The first letter of each is its message group. Returns their FIFO sequence
 /// numbers.
-fn send(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) -> Vec<u64> {
+fn send(test: &mut TestShard, queue: QueueId, bodies: &[&'static str]) -> Vec<u64> {
     let new = |body: &&'static str| NewMessage { group: body[..1].to_owned(), ..message(body, 0) };
     match test.run(&Command::Send { queue, messages: bodies.iter().map(new).collect() }) {
         Reply::Sent { sequences, .. } => sequences,
@@ -16,9 +16,9 @@ fn send(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) -> Vec<u6
     }
 }
 
-fn queue_with(bodies: &[&'static str]) -> (TestGroup, QueueId) {
+fn queue_with(bodies: &[&'static str]) -> (TestShard, QueueId) {
     let attributes = Attributes { group_batches: true, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     send(&mut test, queue, bodies);
     (test, queue)
 }
@@ -78,7 +78,7 @@ fn partly_returned_batch_keeps_its_order_through_a_migration() {
     source.release(queue, first[0].receipt, 0);
     source.release(queue, first[2].receipt, 0);
     assert_eq!(source.receive_bodies(queue, 9, 1_000), ["a1"]);
-    let mut target = TestGroup::with_id(REMOTE);
+    let mut target = TestShard::with_id(REMOTE);
     start_migration(&mut source, REMOTE);
     run_until_idle(&mut source, &mut target);
     let queue = target.machine().queue_id("orders").expect("it has migrated");

@@ -10,20 +10,20 @@ use tercet_queue_core::{
 
 use crate::golden::hex;
 use crate::migrations::{REMOTE, run_until_idle, run_until_phase, start_migration};
-use crate::test_group::{TestGroup, with_dead_letter_queue};
+use crate::test_shard::{TestShard, with_dead_letter_queue};
 use crate::topics::{create_topic, publish, pushed, subscribe};
 
 /// Replaces the rows by an earlier copy, and advances the id counters as a restore does.
-fn restore(test: &mut TestGroup, copy: MemoryStore) {
+fn restore(test: &mut TestShard, copy: MemoryStore) {
     test.store = copy;
     let mut changes = Rows::default();
     QueueMachine::fence_old_ids(&test.store, &mut changes).expect("rows are valid");
     test.store.commit(&changes);
-    test.host = test.store.host(test.group).expect("rows are valid");
+    test.host = test.store.host(test.shard).expect("rows are valid");
 }
 
 /// Sends and receives three messages. Returns their ids and receipts.
-fn send_and_receive(test: &mut TestGroup, queue: QueueId) -> (Vec<MessageId>, Vec<DeliveryNumber>) {
+fn send_and_receive(test: &mut TestShard, queue: QueueId) -> (Vec<MessageId>, Vec<DeliveryNumber>) {
     let ids = test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     let deliveries = test.receive(queue, 3, 60_000);
     (ids, deliveries.iter().map(|delivery| delivery.receipt).collect())
@@ -31,7 +31,7 @@ fn send_and_receive(test: &mut TestGroup, queue: QueueId) -> (Vec<MessageId>, Ve
 
 #[test]
 fn ids_and_receipts_after_the_backup_are_not_reused() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let in_backup = ["orders", "orders.1"].map(|name| test.create(name, Attributes::default()));
     let copy = test.store.clone();
     let after_backup = test.create("late", Attributes::default());
@@ -51,7 +51,7 @@ fn ids_and_receipts_after_the_backup_are_not_reused() {
 
 #[test]
 fn repeated_restores_do_not_exhaust_the_ids() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     // Each queue with the top 7 bits of its receipts: a flag for partitions, and the partition's
     // number.
     let queues = [("orders", 0), ("orders.1", 1 << 6 | 1)]
@@ -77,7 +77,7 @@ fn repeated_restores_do_not_exhaust_the_ids() {
 }
 
 /// Publishes two messages. Returns their ids.
-fn publish_two(test: &mut TestGroup, topic: TopicId) -> Vec<MessageId> {
+fn publish_two(test: &mut TestShard, topic: TopicId) -> Vec<MessageId> {
     match publish(test, topic, &[("a", &[]), ("b", &[])]) {
         Reply::Published { ids, .. } => ids,
         other => panic!("unexpected reply {other:?}"),
@@ -86,7 +86,7 @@ fn publish_two(test: &mut TestGroup, topic: TopicId) -> Vec<MessageId> {
 
 #[test]
 fn ids_of_published_messages_are_not_reused_and_skipped_ones_are_not_counted() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "web", pushed());
     publish_two(&mut test, topic);
@@ -108,8 +108,8 @@ fn ids_of_published_messages_are_not_reused_and_skipped_ones_are_not_counted() {
     assert_eq!(test.machine().topic_status(topic).map(|status| status.published), Some(6));
 }
 
-/// Completes a migration and receives the three messages in the new group. Returns their receipts.
-fn received_after_migration(local: &mut TestGroup, remote: &mut TestGroup) -> Vec<DeliveryNumber> {
+/// Completes a migration and receives the three messages in the new shard. Returns their receipts.
+fn received_after_migration(local: &mut TestShard, remote: &mut TestShard) -> Vec<DeliveryNumber> {
     run_until_idle(local, remote);
     let target = remote.machine().queue_id("orders").expect("it has arrived");
     remote.receive(target, 3, 60_000).iter().map(|delivery| delivery.receipt).collect()
@@ -117,8 +117,8 @@ fn received_after_migration(local: &mut TestGroup, remote: &mut TestGroup) -> Ve
 
 #[test]
 fn receipts_are_not_reused_after_a_restore_during_a_migration() {
-    let (mut local, queue) = TestGroup::with_queue(Attributes::default());
-    let mut remote = TestGroup::with_id(REMOTE);
+    let (mut local, queue) = TestShard::with_queue(Attributes::default());
+    let mut remote = TestShard::with_id(REMOTE);
     local.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     start_migration(&mut local, REMOTE);
     // The record that opens the queue is on its way.
@@ -134,7 +134,7 @@ fn receipts_are_not_reused_after_a_restore_during_a_migration() {
 
 #[test]
 fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let first = test.create("first", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
     let old_id = test.send(first, &[("old", 0)])[0];
@@ -149,14 +149,14 @@ fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
     assert_eq!(second, first, "the id of the dead-letter queue is in use");
     assert_ne!(test.send(second, &[("new", 0)]), [old_id]);
     let lookup = test.machine().find_message(&test.store, old_id).expect("rows can be read");
-    assert!(!lookup.involves(test.machine(), (test.group, second), old_id, &[]));
+    assert!(!lookup.involves(test.machine(), (test.shard, second), old_id, &[]));
     assert_eq!(test.receive_bodies(dead, 9, 1_000), ["old"]);
     assert_eq!(test.receive_bodies(second, 9, 1_000), ["new"]);
 }
 
 #[test]
 fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "web", pushed());
     let mut ids = std::collections::BTreeSet::new();
@@ -179,7 +179,7 @@ fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
 
 #[test]
 fn a_freed_id_is_not_the_next_one_to_be_assigned() {
-    let (mut test, old) = TestGroup::with_queue(Attributes::default());
+    let (mut test, old) = TestShard::with_queue(Attributes::default());
     test.change_number(&[0x10], &[1], |_| MAX_ASSIGNED_QUEUE_ID.into());
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     assert_ne!(test.create("other", Attributes::default()), old);
@@ -188,7 +188,7 @@ fn a_freed_id_is_not_the_next_one_to_be_assigned() {
 #[test]
 fn a_queue_that_is_created_again_with_the_same_id_has_other_receipts() {
     let receipts = [0, 60_000].map(|later_ms| {
-        let mut test = TestGroup::new();
+        let mut test = TestShard::new();
         let (name, token) = ("jobs".to_owned(), test.now.plus(later_ms).0);
         test.run(&Command::CreateQueue { name, attributes: Attributes::default(), token });
         let queue = test.machine().queue_id("jobs").expect("the queue was created");

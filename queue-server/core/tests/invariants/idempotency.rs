@@ -10,14 +10,14 @@ use tercet_queue_core::{
 
 use crate::migrations::{self, REMOTE, start_migration};
 use crate::settlements::settle;
-use crate::test_group::{TestGroup, message};
+use crate::test_shard::{TestShard, message};
 use crate::topics::{create_topic, publication, pushed, subscribe};
 
-fn send(test: &mut TestGroup, queue: QueueId, key: &str, messages: &[NewMessage]) -> Reply {
+fn send(test: &mut TestShard, queue: QueueId, key: &str, messages: &[NewMessage]) -> Reply {
     test.run(&Command::SendWithKey { queue, key: key.to_owned(), messages: messages.to_vec() })
 }
 
-fn receive(test: &mut TestGroup, queue: QueueId, key: &str) -> Vec<LeasedMessage> {
+fn receive(test: &mut TestShard, queue: QueueId, key: &str) -> Vec<LeasedMessage> {
     let key = key.to_owned();
     match test.run(&Command::ReceiveWithKey { queue, key, count: 2, lease_ms: Some(1_000) }) {
         Reply::Received { deliveries } => deliveries,
@@ -28,7 +28,7 @@ fn receive(test: &mut TestGroup, queue: QueueId, key: &str) -> Vec<LeasedMessage
 
 #[test]
 fn repeated_send_stores_nothing_for_five_minutes_even_after_a_purge() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let batch = [message("a", 0), message("b", 5)];
     let first = send(&mut test, queue, "k", &batch);
     assert!(matches!(first, Reply::Sent { .. }));
@@ -49,7 +49,7 @@ fn repeated_send_stores_nothing_for_five_minutes_even_after_a_purge() {
 fn key_lasts_five_minutes_whatever_the_deduplication_window() {
     for dedup_window_s in [0, 60, 86_400] {
         let attributes = Attributes { dedup_window_s, ..Attributes::default() };
-        let (mut test, queue) = TestGroup::with_queue(attributes);
+        let (mut test, queue) = TestShard::with_queue(attributes);
         let first = send(&mut test, queue, "k", &[message("a", 0)]);
         test.run(&Command::Purge { queue });
         test.advance_ms(299_999);
@@ -63,7 +63,7 @@ fn key_lasts_five_minutes_whatever_the_deduplication_window() {
 
 #[test]
 fn ten_ticks_delete_the_keys_of_a_second() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for number in 0..40_000 {
         test.advance_ms(u64::from(number % 40 == 0));
         let (key, messages) = (number.to_string(), vec![message("a", 0)]);
@@ -86,8 +86,8 @@ fn ten_ticks_delete_the_keys_of_a_second() {
 #[test]
 fn key_migrates_although_later_windows_were_sent_before_it() {
     let attributes = Attributes { dedup_window_s: 86_400, ..Attributes::default() };
-    let (mut local, queue) = TestGroup::with_queue(attributes);
-    let mut remote = TestGroup::with_id(REMOTE);
+    let (mut local, queue) = TestShard::with_queue(attributes);
+    let mut remote = TestShard::with_id(REMOTE);
     // More ids than one step sends.
     for batch in 0..10 {
         let new = |index| NewMessage { dedup_id: format!("{batch}-{index}"), ..message("x", 0) };
@@ -110,9 +110,9 @@ fn key_migrates_although_later_windows_were_sent_before_it() {
 
 #[test]
 fn repeated_publish_copies_nothing_for_five_minutes() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
-    let publish = |test: &mut TestGroup, key: &str, count: usize| {
+    let publish = |test: &mut TestShard, key: &str, count: usize| {
         let messages = vec![publication("a", &[]); count];
         match test.run_topic(TopicCommand::PublishWithKey { topic, key: key.to_owned(), messages })
         {
@@ -156,7 +156,7 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
 #[test]
 fn refused_send_is_not_remembered() {
     let attributes = Attributes { max_messages: 1, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let one_message = [message("a", 0)];
     let too_long = send(&mut test, queue, &"k".repeat(129), &one_message);
     assert_eq!(too_long, Reply::Refused(Refusal::DedupIdOutOfRange));
@@ -176,7 +176,7 @@ fn refused_send_is_not_remembered() {
 fn keys_and_purged_deduplication_ids_keep_their_meaning_through_a_migration() {
     for dedup_window_s in [60, 300, 86_400] {
         let attributes = Attributes { dedup_window_s, ..Attributes::default() };
-        let (mut local, queue) = TestGroup::with_queue(attributes);
+        let (mut local, queue) = TestShard::with_queue(attributes);
         let fifo = |id: &str| {
             [NewMessage { group: "g".to_owned(), dedup_id: id.to_owned(), ..message("x", 0) }]
         };
@@ -184,7 +184,7 @@ fn keys_and_purged_deduplication_ids_keep_their_meaning_through_a_migration() {
         local.run(&Command::Purge { queue });
         let kept = send(&mut local, queue, "kept", &fifo("kept"));
         let delivery = receive(&mut local, queue, "kept");
-        let mut remote = TestGroup::with_id(REMOTE);
+        let mut remote = TestShard::with_id(REMOTE);
         local.advance_ms(1);
         start_migration(&mut local, REMOTE);
         migrations::run_until_idle(&mut local, &mut remote);
@@ -205,7 +205,7 @@ fn keys_and_purged_deduplication_ids_keep_their_meaning_through_a_migration() {
 
 #[test]
 fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     let first = receive(&mut test, queue, "k");
     for _ in 0..2 {
@@ -227,7 +227,7 @@ fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
 #[test]
 fn receive_is_new_if_a_lease_has_ended_or_was_changed() {
     for action in [Some(Ack), Some(SetLease(0)), Some(SetLease(5_000)), None] {
-        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
         test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
         let first = receive(&mut test, queue, "k");
         match action {

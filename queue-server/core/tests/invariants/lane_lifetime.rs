@@ -1,7 +1,6 @@
 //! How lanes interact with half messages, rewinds, purges, redrives and deduplication. A *lane* is
 //! the ordered list of the messages with the same priority, tenant and message group. It exists as
-//! long as a message needs it. A *half message* is a transactional message that is not committed
-//! yet.
+//! long as a message needs it.
 
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
@@ -10,16 +9,16 @@ use tercet_queue_core::{
     SettleAction, TopicCommand, TransactionPolicy,
 };
 
-use crate::test_group::{TestGroup, in_lane, message, with_dead_letter_queue};
+use crate::test_shard::{TestShard, in_lane, message, with_dead_letter_queue};
 use crate::topics::address;
 
 /// The priority, the tenant and the message group of a lane.
 type LaneKey = (u8, &'static str, &'static str);
 /// A description of how half messages end, and the function that ends them that way.
-type Ending = (&'static str, fn(&mut TestGroup, QueueId, &[MessageId]));
+type Ending = (&'static str, fn(&mut TestShard, QueueId, &[MessageId]));
 
 /// Receives and acks all messages one by one.
-fn consume(test: &mut TestGroup, queue: QueueId) -> Vec<String> {
+fn consume(test: &mut TestShard, queue: QueueId) -> Vec<String> {
     let mut bodies = Vec::new();
     while let Some(delivery) = test.receive(queue, 1, 60_000).pop() {
         bodies.push(test.body(delivery.id));
@@ -28,25 +27,25 @@ fn consume(test: &mut TestGroup, queue: QueueId) -> Vec<String> {
     bodies
 }
 
-fn lanes(test: &TestGroup, queue: QueueId) -> u64 {
+fn lanes(test: &TestShard, queue: QueueId) -> u64 {
     test.status(queue).memory.lanes
 }
 
-fn transactional_queue(attributes: Attributes) -> (TestGroup, QueueId) {
+fn transactional_queue(attributes: Attributes) -> (TestShard, QueueId) {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 1 });
-    TestGroup::with_queue(Attributes { transaction, ..attributes })
+    TestShard::with_queue(Attributes { transaction, ..attributes })
 }
 
 fn half(body: &'static str, lane_key: LaneKey) -> NewMessage {
     NewMessage { is_half: true, ..in_lane(body, lane_key) }
 }
 
-fn decide(test: &mut TestGroup, queue: QueueId, ids: &[MessageId], is_commit: bool) {
+fn decide(test: &mut TestShard, queue: QueueId, ids: &[MessageId], is_commit: bool) {
     let reply = test.run(&Command::Confirm { queue, ids: ids.to_vec(), is_commit });
     assert_eq!(reply, Reply::Settled { results: vec![None; ids.len()] });
 }
 
-fn rewind_all(test: &mut TestGroup, queue: QueueId) -> u64 {
+fn rewind_all(test: &mut TestShard, queue: QueueId) -> u64 {
     let to = tercet_machine::TimestampMs(0);
     let positions = test
         .machine()
@@ -120,7 +119,7 @@ fn half_message_keeps_its_lane_until_it_is_decided() {
 #[test]
 fn rewound_message_group_keeps_its_order() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
+        TestShard::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
     let sent: Vec<_> =
         ["1", "2", "3", "4"].iter().map(|body| in_lane(body, (4, "", "g"))).collect();
     test.send_messages(
@@ -193,7 +192,7 @@ fn rolled_back_message_still_counts_for_deduplication() {
 
 #[test]
 fn redrive_covers_all_lanes_and_keeps_their_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let (dead, orders) =
         (test.create("dead", Attributes::default()), test.create("orders", Attributes::default()));
     let group: Vec<_> = ["1", "2", "3"].iter().map(|body| in_lane(body, (4, "t", "g"))).collect();
@@ -218,7 +217,7 @@ fn redrive_covers_all_lanes_and_keeps_their_order() {
 
 #[test]
 fn dead_letter_waits_for_a_free_lane() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     // The dead-letter queue gets 200 of these lanes, also while the blocked message keeps one.
@@ -235,7 +234,7 @@ fn dead_letter_waits_for_a_free_lane() {
         in_lane("plain", (4, "", "")),
     ];
     test.run_without_reload(&Command::Send { queue, messages });
-    let fail = |test: &mut TestGroup| {
+    let fail = |test: &mut TestShard| {
         let reply = test.run_without_reload(&Command::Receive { queue, count: 9, lease_ms: None });
         let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
         let receipts = deliveries.iter().map(|delivery| delivery.receipt);
@@ -245,7 +244,7 @@ fn dead_letter_waits_for_a_free_lane() {
             SettleAction::Release { delay_ms: 0, failed: true },
         ));
     };
-    let tick = |test: &mut TestGroup| {
+    let tick = |test: &mut TestShard| {
         while let Some(tick) = tercet_machine::Machine::due(test.machine(), &test.store, test.now)
             .expect("rows can be read")
         {
@@ -286,7 +285,7 @@ fn dead_letter_waits_for_a_free_lane() {
 
 #[test]
 fn search_filters_by_tenant_and_message_group() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let all =
         [("ag", (4, "a", "g")), ("a", (9, "a", "")), ("g", (4, "", "g")), ("plain", (4, "", ""))];
     test.send_messages(
@@ -321,7 +320,7 @@ fn search_filters_by_tenant_and_message_group() {
 
 #[test]
 fn duplicate_of_a_moved_message_is_in_its_trace() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes { trace: true, ..Attributes::default() });
     let attributes = Attributes {
         trace: true,

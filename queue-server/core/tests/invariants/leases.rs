@@ -4,13 +4,13 @@
 use tercet_machine::{Machine as _, TimestampMs};
 use tercet_queue_core::{Attributes, Command, DueWork, Refusal, Reply, SettleAction};
 
-use crate::test_group::{START, TestGroup, settled_ok};
+use crate::test_shard::{START, TestShard, settled_ok};
 
 const STALE: Option<Refusal> = Some(Refusal::StaleReceipt);
 
 #[test]
 fn messages_are_received_in_the_order_sent() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     test.send(queue, &[("c", 0)]);
     assert_eq!(test.receive_bodies(queue, 2, 1_000), ["a", "b"]);
@@ -20,7 +20,7 @@ fn messages_are_received_in_the_order_sent() {
 
 #[test]
 fn leased_message_is_not_received_again() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     assert_eq!(test.receive_bodies(queue, 1, 1_000), ["a"]);
     test.advance_ms(999);
@@ -30,7 +30,7 @@ fn leased_message_is_not_received_again() {
 
 #[test]
 fn expired_lease_makes_the_message_visible() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     let first = test.receive(queue, 1, 1_000);
     test.advance_ms(1_000);
@@ -53,7 +53,7 @@ fn expired_lease_makes_the_message_visible() {
 fn receipt_expires_at_its_deadline_without_a_tick() {
     let table = [(999, None), (1_000, STALE), (5_000, STALE)];
     for (ms, expected) in table {
-        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
         test.send(queue, &[("a", 0)]);
         let receipt = test.receive(queue, 1, 1_000)[0].receipt;
         test.advance_ms(ms);
@@ -64,7 +64,7 @@ fn receipt_expires_at_its_deadline_without_a_tick() {
 #[test]
 fn default_lease_is_the_visibility_timeout() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { visibility_timeout_s: 7, ..Attributes::default() });
+        TestShard::with_queue(Attributes { visibility_timeout_s: 7, ..Attributes::default() });
     test.send(queue, &[("a", 0)]);
     let reply = test.run(&Command::Receive { queue, count: 1, lease_ms: None });
     let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
@@ -74,7 +74,7 @@ fn default_lease_is_the_visibility_timeout() {
 
 #[test]
 fn ack_deletes_all_rows_of_the_message() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     assert_eq!(test.ack(queue, &[receipt, receipt]), [None, STALE]);
@@ -85,7 +85,7 @@ fn ack_deletes_all_rows_of_the_message() {
 
 #[test]
 fn extended_lease_counts_from_now() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     test.advance_ms(900);
@@ -99,7 +99,7 @@ fn extended_lease_counts_from_now() {
 
 #[test]
 fn tick_does_not_end_an_extended_lease() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     let later = test.now.plus(1_000);
@@ -117,7 +117,7 @@ fn tick_does_not_end_an_extended_lease() {
 
 #[test]
 fn released_message_is_visible_after_its_delay() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     let deliveries = test.receive(queue, 2, 60_000);
     assert_eq!(test.release(queue, deliveries[0].receipt, 0), settled_ok());
@@ -138,10 +138,10 @@ fn released_message_is_visible_after_its_delay() {
 
 #[test]
 fn undelivered_message_does_not_count_as_received() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     let snapshot =
-        |test: &TestGroup| (test.counts(queue), test.leftover_rows(), test.status(queue).memory);
+        |test: &TestShard| (test.counts(queue), test.leftover_rows(), test.status(queue).memory);
     let before = snapshot(&test);
     let return_undelivered = Command::settle_each(
         queue,
@@ -172,7 +172,7 @@ fn undelivered_message_does_not_count_as_received() {
 
 #[test]
 fn receipts_of_other_queues_are_stale() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
     test.send(queue, &[("a", 0)]);
     test.send(other, &[("b", 0)]);
@@ -189,7 +189,7 @@ fn receipts_of_other_queues_are_stale() {
 
 #[test]
 fn next_due_time_is_the_earliest_deadline() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     assert_eq!(test.machine().next_due(), None);
     test.send(queue, &[("a", 0), ("b", 0)]);
     test.receive(queue, 1, 9_000);
@@ -199,7 +199,7 @@ fn next_due_time_is_the_earliest_deadline() {
 
 #[test]
 fn tick_with_a_wrong_position_does_nothing() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0)]);
     let delivery = test.receive(queue, 1, 1_000)[0];
     test.advance_ms(1_000);

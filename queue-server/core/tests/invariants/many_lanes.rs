@@ -12,7 +12,7 @@ use tercet_queue_core::{
 };
 
 use crate::migrations::{REMOTE, deliver_outbox, run_until_idle, run_until_phase, start_migration};
-use crate::test_group::{START, TestGroup, in_lane, message};
+use crate::test_shard::{START, TestShard, in_lane, message};
 
 const LANES: usize = 3 * MAX_LANES_PER_STEP;
 
@@ -31,7 +31,7 @@ fn delayed_in_group(number: usize) -> NewMessage {
     NewMessage { delay_ms: Some(60_000), ..in_group(number) }
 }
 
-fn send_each(test: &mut TestGroup, queue: QueueId, numbers: Range<usize>, make: MessageOf) {
+fn send_each(test: &mut TestShard, queue: QueueId, numbers: Range<usize>, make: MessageOf) {
     for numbers in numbers.collect::<Vec<_>>().chunks(MAX_BATCH) {
         let messages = numbers.iter().copied().map(make).collect();
         let reply = test.run_without_reload(&Command::Send { queue, messages });
@@ -41,7 +41,7 @@ fn send_each(test: &mut TestGroup, queue: QueueId, numbers: Range<usize>, make: 
 }
 
 /// Receives until nothing is ready.
-fn receive_all(test: &mut TestGroup, queue: QueueId) -> Vec<LeasedMessage> {
+fn receive_all(test: &mut TestShard, queue: QueueId) -> Vec<LeasedMessage> {
     let (mut all, receive) = (Vec::new(), Command::Receive { queue, count: 128, lease_ms: None });
     while let Reply::Received { deliveries } = test.run_without_reload(&receive) {
         all.extend(deliveries);
@@ -50,7 +50,7 @@ fn receive_all(test: &mut TestGroup, queue: QueueId) -> Vec<LeasedMessage> {
     all
 }
 
-fn ack_all(test: &mut TestGroup, queue: QueueId, deliveries: &[LeasedMessage]) {
+fn ack_all(test: &mut TestShard, queue: QueueId, deliveries: &[LeasedMessage]) {
     for deliveries in deliveries.chunks(MAX_BATCH) {
         let receipts = deliveries.iter().map(|delivery| delivery.receipt);
         test.run_without_reload(&Command::settle_each(queue, receipts, SettleAction::Ack));
@@ -59,7 +59,7 @@ fn ack_all(test: &mut TestGroup, queue: QueueId, deliveries: &[LeasedMessage]) {
 }
 
 /// Runs a command, and checks that it changes the rows of no more lanes than a step may.
-fn run_step(test: &mut TestGroup, command: &Command) -> Reply {
+fn run_step(test: &mut TestShard, command: &Command) -> Reply {
     let lane_rows = |store: &MemoryStore| -> BTreeSet<_> {
         let rows = store.rows().filter(|(key, _)| [0x1a, 0x24].contains(&key[0]));
         rows.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
@@ -72,7 +72,7 @@ fn run_step(test: &mut TestGroup, command: &Command) -> Reply {
     reply
 }
 
-fn tick_in_steps(test: &mut TestGroup) {
+fn tick_in_steps(test: &mut TestShard) {
     while let Some(tick) = test.machine().due(&test.store, test.now).expect("rows can be read") {
         run_step(test, &tick);
     }
@@ -83,7 +83,7 @@ fn purge_drops_all_lanes_at_once_and_spares_later_messages() {
     let table: [(MessageOf, MessageOf); 3] =
         [(in_group, in_group), (of_tenant, of_tenant), (delayed_in_group, in_group)];
     for (old, new) in table {
-        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
         send_each(&mut test, queue, 0..LANES, old);
         let purge = Command::Purge { queue };
         assert_eq!(run_step(&mut test, &purge), Reply::Purged { messages: LANES as u64 });
@@ -103,7 +103,7 @@ fn purge_drops_all_lanes_at_once_and_spares_later_messages() {
 #[test]
 fn deleted_queue_is_erased_in_steps() {
     for make in [in_group, of_tenant, delayed_in_group] {
-        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
         send_each(&mut test, queue, 0..LANES, make);
         run_step(&mut test, &Command::DeleteQueue { name: "orders".to_owned() });
         tick_in_steps(&mut test);
@@ -114,7 +114,7 @@ fn deleted_queue_is_erased_in_steps() {
 #[test]
 fn tenants_and_message_groups_take_turns_in_the_order_of_their_arrival() {
     for make in [in_group, of_tenant] {
-        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
         send_each(&mut test, queue, 0..LANES, make);
         send_each(&mut test, queue, 0..LANES, make);
         let mut deliveries = receive_all(&mut test, queue);
@@ -128,7 +128,7 @@ fn tenants_and_message_groups_take_turns_in_the_order_of_their_arrival() {
 #[test]
 fn rewind_takes_rounds_and_turning_it_off_takes_steps() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { rewind_s: 3_600, ..Attributes::default() });
+        TestShard::with_queue(Attributes { rewind_s: 3_600, ..Attributes::default() });
     send_each(&mut test, queue, 0..LANES, in_group);
     let deliveries = receive_all(&mut test, queue);
     ack_all(&mut test, queue, &deliveries);
@@ -160,8 +160,8 @@ fn rewind_takes_rounds_and_turning_it_off_takes_steps() {
 
 #[test]
 fn message_groups_resume_in_steps_after_a_migration() {
-    let (mut local, queue) = TestGroup::with_queue(Attributes::default());
-    let mut remote = TestGroup::with_id(REMOTE);
+    let (mut local, queue) = TestShard::with_queue(Attributes::default());
+    let mut remote = TestShard::with_id(REMOTE);
     let last = NewMessage { group: in_group(LANES - 1).group, ..message("old", 0) };
     local.send_messages(queue, vec![last]);
     start_migration(&mut local, REMOTE);
@@ -182,8 +182,8 @@ fn message_groups_resume_in_steps_after_a_migration() {
 }
 
 #[test]
-fn one_queue_cannot_take_all_lanes_of_its_group() {
-    let mut test = TestGroup::new();
+fn one_queue_cannot_take_all_lanes_of_its_shard() {
+    let mut test = TestShard::new();
     let queues = ["a", "b", "c"].map(|name| test.create(name, Attributes::default()));
     test.set_lane_limit(400);
     for (queue, lanes) in queues.into_iter().zip([200, 100, 50]) {

@@ -8,7 +8,7 @@ use tercet_queue_core::{
 };
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
-use crate::test_group::{TestGroup, with_dead_letter_queue};
+use crate::test_shard::{TestShard, with_dead_letter_queue};
 use crate::topics::{create_topic, subscribe, to_queue};
 
 fn attribute(name: &str, value: &[u8]) -> MessageAttribute {
@@ -24,7 +24,7 @@ fn with_attributes(body: &'static str, attributes: Vec<MessageAttribute>) -> New
 #[test]
 fn attributes_count_towards_the_size_and_are_checked() {
     let attributes = Attributes { max_message_bytes: 1_024, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let with_value_bytes = |bytes| with_attributes("x", vec![attribute("n", &vec![0; bytes])]);
     let with_wrong_size = |attribute_bytes| NewMessage { attribute_bytes, ..with_value_bytes(1) };
     let table = [
@@ -46,7 +46,7 @@ fn attributes_count_towards_the_size_and_are_checked() {
 
 #[test]
 fn body_search_ignores_attributes() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let messages = vec![with_attributes("apple", vec![attribute("n", b"pear")])];
     test.run(&Command::Send { queue, messages });
     for (text, expected) in [("apple", 1), ("pear", 0)] {
@@ -61,7 +61,7 @@ fn body_search_ignores_attributes() {
 fn attributes_follow_a_topic_a_migration_a_dead_letter_and_a_redrive() {
     let attributes = vec![attribute("z", &vec![0xff; 60_000]), attribute("a", b"")];
     // Receives the message, checks it, and releases it. Returns whether it was redriven.
-    let check = |test: &mut TestGroup, queue: QueueId| {
+    let check = |test: &mut TestShard, queue: QueueId| {
         let deliveries = test.receive(queue, 9, 1_000);
         let read = test.machine().delivered(&test.store, queue, &deliveries);
         let (row, stored) = read.expect("rows can be read").remove(0).expect("it exists");
@@ -69,7 +69,7 @@ fn attributes_follow_a_topic_a_migration_a_dead_letter_and_a_redrive() {
         test.release(queue, deliveries[0].receipt, 0);
         row.origin.map(|origin| origin.is_redriven)
     };
-    let (mut local, mut remote) = (TestGroup::new(), TestGroup::with_id(REMOTE));
+    let (mut local, mut remote) = (TestShard::new(), TestShard::with_id(REMOTE));
     let dead = local.create("dead", Attributes::default());
     let queue =
         local.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Received, 2));

@@ -11,7 +11,7 @@ use tercet_queue_core::{
 };
 
 use crate::settlements::settle;
-use crate::test_group::{GROUP, START, TestGroup, message, with_dead_letter_queue};
+use crate::test_shard::{SHARD, START, TestShard, message, with_dead_letter_queue};
 use EventKind::{
     Acked, Arrived, Checked, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired,
     Extended, Failed, HalfSent, LeaseEnded, Purged, Received, Released, Rewound, RolledBack, Sent,
@@ -22,7 +22,7 @@ fn traced() -> Attributes {
     Attributes { trace: true, ..Attributes::default() }
 }
 
-fn kinds(test: &TestGroup, id: MessageId) -> Vec<EventKind> {
+fn kinds(test: &TestShard, id: MessageId) -> Vec<EventKind> {
     let trace = test.machine().message_trace(&test.store, id).expect("rows can be read");
     assert!(trace.is_complete);
     assert!(trace.events.iter().all(|event| event.message == Some(id)));
@@ -30,13 +30,13 @@ fn kinds(test: &TestGroup, id: MessageId) -> Vec<EventKind> {
     trace.events.into_iter().map(|event| event.kind).collect()
 }
 
-fn rows_of_events(test: &TestGroup) -> usize {
+fn rows_of_events(test: &TestShard) -> usize {
     test.store.rows().filter(|(key, _)| matches!(key.first(), Some(0x1f | 0x20))).count()
 }
 
 #[test]
 fn trace_contains_every_event_in_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", traced());
     let queue = test.create(
         "orders",
@@ -95,7 +95,7 @@ fn trace_contains_every_event_in_order() {
 #[test]
 fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
     let attributes = Attributes { retention_s: 60, rewind_s: 60, ..traced() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let ids = test.send(queue, &[("acked", 0), ("leased", 0), ("old", 0), ("late", 70_000)]);
     let deliveries = test.receive(queue, 2, 100_000);
     test.ack(queue, &[deliveries[0].receipt]);
@@ -127,7 +127,7 @@ fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
 #[test]
 fn rewind_after_a_late_ack_is_traced() {
     for delay_ms in [0, 5_000] {
-        let (mut test, queue) = TestGroup::with_queue(Attributes { rewind_s: 60, ..traced() });
+        let (mut test, queue) = TestShard::with_queue(Attributes { rewind_s: 60, ..traced() });
         test.send(queue, &[("late", 0)]);
         let delivery = test.receive(queue, 1, 1_000)[0];
         test.release(queue, delivery.receipt, delay_ms);
@@ -145,7 +145,7 @@ fn rewind_after_a_late_ack_is_traced() {
 #[test]
 fn half_messages_and_blocked_dead_letters_are_traced() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 9 });
-    let (mut test, queue) = TestGroup::with_queue(Attributes { transaction, ..traced() });
+    let (mut test, queue) = TestShard::with_queue(Attributes { transaction, ..traced() });
     let half_messages = vec![NewMessage { is_half: true, ..message("x", 0) }; 2];
     let Reply::Sent { ids, .. } = test.run(&Command::Send { queue, messages: half_messages })
     else {
@@ -158,7 +158,7 @@ fn half_messages_and_blocked_dead_letters_are_traced() {
     assert_eq!(kinds(&test, ids[0]), [HalfSent, Checked, Committed]);
     assert_eq!(kinds(&test, ids[1]), [HalfSent, Checked, RolledBack]);
 
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     test.create("dead", Attributes { max_messages: 1, ..Attributes::default() });
     let queue = test.create(
         "orders",
@@ -174,7 +174,7 @@ fn half_messages_and_blocked_dead_letters_are_traced() {
 
 #[test]
 fn queue_without_tracing_has_no_events() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let id = test.send(queue, &[("a", 0)])[0];
     assert_eq!((rows_of_events(&test), kinds(&test, id)), (0, vec![]));
     let set = |trace| Command::SetQueueAttributes {
@@ -190,7 +190,7 @@ fn queue_without_tracing_has_no_events() {
 
 #[test]
 fn events_expire_and_are_deleted_with_their_queue() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes { rewind_s: 0, ..traced() });
+    let (mut test, queue) = TestShard::with_queue(Attributes { rewind_s: 0, ..traced() });
     let old = test.send(queue, &[("old", 0)])[0];
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     test.ack(queue, &[receipt]);
@@ -216,7 +216,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
 
 #[test]
 fn excess_events_are_erased_in_steps() {
-    let (mut test, queue) = TestGroup::with_queue(traced());
+    let (mut test, queue) = TestShard::with_queue(traced());
     let id = test.send(queue, &[("first", 0)])[0];
     for _ in 0..2 * MAX_ERASED_EVENTS / 128 {
         test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 128] });
@@ -235,7 +235,7 @@ fn excess_events_are_erased_in_steps() {
 
 #[test]
 fn events_of_a_queue_are_read_by_time_and_page() {
-    let (mut test, queue) = TestGroup::with_queue(traced());
+    let (mut test, queue) = TestShard::with_queue(traced());
     let mut ids = Vec::new();
     for _ in 0..10 {
         ids.push(test.send(queue, &[("a", 0)])[0]);
@@ -263,7 +263,7 @@ fn events_of_a_queue_are_read_by_time_and_page() {
 
 #[test]
 fn message_is_found_in_every_state() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let queue = test.create(
         "orders",
@@ -300,7 +300,7 @@ fn message_is_found_in_every_state() {
 
 #[test]
 fn only_queues_that_had_the_message_are_involved() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", traced());
     let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let other = test.create("bills", traced());
@@ -318,7 +318,7 @@ fn only_queues_that_had_the_message_are_involved() {
         let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
         let events =
             test.machine().message_trace(&test.store, id).expect("rows can be read").events;
-        let involves_queue = |queue| lookup.involves(test.machine(), (GROUP, queue), id, &events);
+        let involves_queue = |queue| lookup.involves(test.machine(), (SHARD, queue), id, &events);
         assert_eq!(
             (involves_queue(queue), involves_queue(dead), involves_queue(other)),
             (true, involves_dead, false),
@@ -335,7 +335,7 @@ fn with_header(body: &'static str, value: &str) -> NewMessage {
 }
 
 fn search(
-    test: &TestGroup,
+    test: &TestShard,
     queue: QueueId,
     state: PeekState,
     filter: &SearchFilter,
@@ -356,7 +356,7 @@ fn search(
 
 #[test]
 fn search_applies_the_whole_filter() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.run(&Command::Send {
         queue,
         messages: vec![with_header("red apple", "1"), with_header("green apple", "2")],
@@ -404,7 +404,7 @@ fn search_applies_the_whole_filter() {
 
 #[test]
 fn search_pages_through_every_state() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let queue = test.create(
         "orders",
@@ -438,7 +438,7 @@ fn search_pages_through_every_state() {
 
 #[test]
 fn one_search_reads_a_limited_number_of_messages() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..=MAX_SEARCH_ROWS / 100 {
         test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 100] });
     }
@@ -459,8 +459,8 @@ fn one_search_reads_a_limited_number_of_messages() {
 #[test]
 fn oldest_unconsumed_message_can_be_leased() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
-    let oldest = |test: &TestGroup| {
+        TestShard::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
+    let oldest = |test: &TestShard| {
         test.machine().oldest_unconsumed(&test.store, queue).expect("rows can be read")
     };
     assert_eq!(oldest(&test), None);

@@ -1,13 +1,13 @@
-//! Migrations: a queue moves to another group with all its messages while clients use it.
+//! Migrations: a queue moves to another shard with all its messages while clients use it.
 //!
-//! The queue `orders` moves from the group `local` to the group `remote`. The groups exchange
+//! The queue `orders` moves from the shard `local` to the shard `remote`. The shards exchange
 //! outbox records, which the tests deliver by hand. At the *cutover*, the source stops serving the
 //! queue. See `src/migration.rs` for the phases.
 
 use bytes::Bytes;
 use tercet_machine::{
-    DeliveryReply, EntryWriter, GroupId, Layout as _, LogIndex, Machine as _, MemoryStore,
-    RequestId, SystemCommand,
+    DeliveryReply, EntryWriter, Layout as _, LogIndex, Machine as _, MemoryStore, RequestId,
+    ShardId, SystemCommand,
 };
 use tercet_queue_core::limits::DEAD_LETTER_RETRY_MS;
 use tercet_queue_core::{
@@ -17,22 +17,22 @@ use tercet_queue_core::{
 };
 
 use crate::golden::hex;
-use crate::test_group::{GROUP, START, TestGroup, message, settled_ok, with_dead_letter_queue};
+use crate::test_shard::{SHARD, START, TestShard, message, settled_ok, with_dead_letter_queue};
 
-pub(crate) const REMOTE: GroupId = GroupId(9);
+pub(crate) const REMOTE: ShardId = ShardId(9);
 
-/// Delivers up to `max_bytes` of each outbox stream to the other group. If `is_acknowledged` is
+/// Delivers up to `max_bytes` of each outbox stream to the other shard. If `is_acknowledged` is
 /// false, the sender keeps the records, and sends them again next time. Returns whether any record
 /// was applied.
 pub(crate) fn deliver_outbox_with(
-    from: &mut TestGroup,
-    to: &mut TestGroup,
+    from: &mut TestShard,
+    to: &mut TestShard,
     max_bytes: usize,
     is_acknowledged: bool,
 ) -> bool {
     let mut has_applied = false;
     let streams =
-        from.host.outbox_status().into_iter().filter(|status| status.target.group == to.group);
+        from.host.outbox_status().into_iter().filter(|status| status.target.shard == to.shard);
     for status in streams.collect::<Vec<_>>() {
         let records = from
             .host
@@ -40,7 +40,7 @@ pub(crate) fn deliver_outbox_with(
             .expect("rows can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
         let (source, stream, incarnation) =
-            (from.group, status.target.stream, from.host.outbox_incarnation());
+            (from.shard, status.target.stream, from.host.outbox_incarnation());
         let reply = to.run_system(SystemCommand::Deliver {
             source,
             stream,
@@ -63,19 +63,19 @@ pub(crate) fn deliver_outbox_with(
 
 /// Delivers and acknowledges up to 1 MiB of each outbox stream. Returns whether any record was
 /// applied.
-pub(crate) fn deliver_outbox(from: &mut TestGroup, to: &mut TestGroup) -> bool {
+pub(crate) fn deliver_outbox(from: &mut TestShard, to: &mut TestShard) -> bool {
     let is_acknowledged = true;
     deliver_outbox_with(from, to, 1 << 20, is_acknowledged)
 }
 
 /// Applies one tick if something is due. Returns whether there was one.
-pub(crate) fn tick_once(test: &mut TestGroup) -> bool {
+pub(crate) fn tick_once(test: &mut TestShard) -> bool {
     let command = test.machine().due(&test.store, test.now).expect("rows in memory can be read");
     command.is_some_and(|command| matches!(test.run(&command), Reply::Ticked { .. }))
 }
 
 /// Applies ticks and delivers records until nothing changes any more.
-pub(crate) fn run_until_idle(local: &mut TestGroup, remote: &mut TestGroup) {
+pub(crate) fn run_until_idle(local: &mut TestShard, remote: &mut TestShard) {
     loop {
         let ticked = tick_once(local) | tick_once(remote);
         if !(deliver_outbox(local, remote) | deliver_outbox(remote, local) | ticked) {
@@ -84,18 +84,18 @@ pub(crate) fn run_until_idle(local: &mut TestGroup, remote: &mut TestGroup) {
     }
 }
 
-pub(crate) fn start_migration(test: &mut TestGroup, to: GroupId) -> Reply {
+pub(crate) fn start_migration(test: &mut TestShard, to: ShardId) -> Reply {
     test.run(&Command::MigrateQueue { name: "orders".to_owned(), to })
 }
 
-pub(crate) fn phase(test: &TestGroup) -> Option<MigrationPhase> {
+pub(crate) fn phase(test: &TestShard) -> Option<MigrationPhase> {
     test.machine().outgoing_migration("orders").map(|outgoing| outgoing.phase)
 }
 
 /// Continues until the source has reached a phase.
 pub(crate) fn run_until_phase(
-    local: &mut TestGroup,
-    remote: &mut TestGroup,
+    local: &mut TestShard,
+    remote: &mut TestShard,
     wanted: MigrationPhase,
 ) {
     for _ in 0..100 {
@@ -111,9 +111,9 @@ pub(crate) fn run_until_phase(
 
 /// The source with its queue `orders`, and the target. The target has a queue already, so that the
 /// migrated queue gets a different id.
-fn two_groups(attributes: Attributes) -> (TestGroup, QueueId, TestGroup) {
-    let (local, queue) = TestGroup::with_queue(attributes);
-    let mut remote = TestGroup::with_id(REMOTE);
+fn two_shards(attributes: Attributes) -> (TestShard, QueueId, TestShard) {
+    let (local, queue) = TestShard::with_queue(attributes);
+    let mut remote = TestShard::with_id(REMOTE);
     remote.create("other", Attributes::default());
     (local, queue, remote)
 }
@@ -122,14 +122,14 @@ fn grouped(body: &'static str) -> NewMessage {
     NewMessage { group: "g".to_owned(), ..message(body, 0) }
 }
 
-fn orders_id(test: &TestGroup) -> QueueId {
+fn orders_id(test: &TestShard) -> QueueId {
     test.machine().queue_id("orders").expect("the queue exists")
 }
 
 #[test]
 fn messages_of_every_state_migrate_and_receipts_stay_valid() {
     let attributes = Attributes { dedup_window_s: 600, ..Attributes::default() };
-    let (mut local, queue, mut remote) = two_groups(attributes);
+    let (mut local, queue, mut remote) = two_shards(attributes);
     let deduplicated = NewMessage { dedup_id: "once".to_owned(), ..message("known", 0) };
     let ids = local.send_messages(
         queue,
@@ -158,7 +158,7 @@ fn messages_of_every_state_migrate_and_receipts_stay_valid() {
     assert_eq!(
         remote.ack(target, &[deliveries[0].receipt]),
         [None],
-        "the receipt is valid in the new group"
+        "the receipt is valid in the new shard"
     );
     assert_eq!(
         remote.send_messages(target, vec![deduplicated]),
@@ -182,13 +182,13 @@ fn messages_of_every_state_migrate_and_receipts_stay_valid() {
 fn half_messages_migrate_and_can_be_decided() {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
     let (mut local, queue, mut remote) =
-        two_groups(Attributes { transaction, ..Attributes::default() });
+        two_shards(Attributes { transaction, ..Attributes::default() });
     let half = |body| NewMessage { is_half: true, ..message(body, 0) };
     let ids = local.send_messages(queue, vec![half("yes"), half("no"), half("late")]);
     start_migration(&mut local, REMOTE);
     run_until_idle(&mut local, &mut remote);
     let target = orders_id(&remote);
-    let confirm = |remote: &mut TestGroup, ids: &[MessageId], is_commit| {
+    let confirm = |remote: &mut TestShard, ids: &[MessageId], is_commit| {
         remote.run(&Command::Confirm { queue: target, ids: ids.to_vec(), is_commit })
     };
     assert_eq!(confirm(&mut remote, &ids[..1], true), settled_ok());
@@ -204,7 +204,7 @@ fn half_messages_migrate_and_can_be_decided() {
 
 #[test]
 fn source_redirects_after_the_cutover() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
     let receipt = local.receive(queue, 1, 60_000)[0].receipt;
     start_migration(&mut local, REMOTE);
@@ -261,7 +261,7 @@ fn message_group_keeps_its_order_during_a_migration() {
 
 fn order_during_migration(rewind_s: u32) {
     let (mut local, queue, mut remote) =
-        two_groups(Attributes { rewind_s, ..Attributes::default() });
+        two_shards(Attributes { rewind_s, ..Attributes::default() });
     local.send_messages(queue, vec![grouped("1"), grouped("2"), grouped("3")]);
     let first = local.receive(queue, 1, 60_000)[0];
     local.send_messages(queue, vec![message("free", 0)]);
@@ -298,7 +298,7 @@ fn order_during_migration(rewind_s: u32) {
 
 #[test]
 fn migration_completes_when_the_queue_has_no_free_lane() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     let in_group =
         |group: &str, delay_ms| NewMessage { group: group.to_owned(), ..message("x", delay_ms) };
     local.send_messages(
@@ -322,7 +322,7 @@ fn migration_completes_when_the_queue_has_no_free_lane() {
 #[test]
 fn full_incoming_queue_does_not_block_its_migration() {
     let (mut local, queue, mut remote) =
-        two_groups(Attributes { max_messages: 2, ..Attributes::default() });
+        two_shards(Attributes { max_messages: 2, ..Attributes::default() });
     let source =
         local.create("source", with_dead_letter_queue("orders", DeadLetterCount::Failed, 1));
     local.send_messages(source, vec![message("letter", 0)]);
@@ -359,7 +359,7 @@ fn full_incoming_queue_does_not_block_its_migration() {
 
 #[test]
 fn unavailable_queue_migrates_before_the_backlog_of_another() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     let hot =
         local.create("hot", Attributes { max_message_bytes: 1 << 20, ..Attributes::default() });
     let large = NewMessage { body: Bytes::from(vec![b'x'; 1 << 20]), ..NewMessage::default() };
@@ -384,7 +384,7 @@ fn unavailable_queue_migrates_before_the_backlog_of_another() {
 
 #[test]
 fn purge_drops_messages_that_have_not_arrived_yet() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     local.send_messages(
         queue,
         vec![message("old", 0), message("held", 0), message("delayed", 5_000)],
@@ -405,7 +405,7 @@ fn purge_drops_messages_that_have_not_arrived_yet() {
 
 #[test]
 fn rejected_or_cancelled_migration_leaves_the_queue() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     remote.create("orders", Attributes::default());
     local.send_messages(queue, vec![message("a", 0)]);
     start_migration(&mut local, REMOTE);
@@ -444,7 +444,7 @@ fn rejected_or_cancelled_migration_leaves_the_queue() {
 
 #[test]
 fn rejected_migration_does_not_cancel_another_one() {
-    let (mut local, _, mut remote) = two_groups(Attributes::default());
+    let (mut local, _, mut remote) = two_shards(Attributes::default());
     local.create("bills", Attributes::default());
     remote.create("orders", Attributes::default());
     let mut entry = EntryWriter::default();
@@ -461,17 +461,17 @@ fn rejected_migration_does_not_cancel_another_one() {
 
 #[test]
 fn queue_can_migrate_back_and_the_redirect_ends() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     let ids = local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
     let receipt = local.receive(queue, 1, 60_000)[0].receipt;
     for _ in 0..2 {
         start_migration(&mut local, REMOTE);
         run_until_idle(&mut local, &mut remote);
-        start_migration(&mut remote, GROUP);
+        start_migration(&mut remote, SHARD);
         run_until_idle(&mut local, &mut remote);
         assert_eq!(
             (local.machine().migrated_to("orders"), remote.machine().migrated_to("orders")),
-            (None, Some(GROUP))
+            (None, Some(SHARD))
         );
     }
     let home = orders_id(&local);
@@ -487,9 +487,9 @@ fn queue_can_migrate_back_and_the_redirect_ends() {
 
 #[test]
 fn messages_for_a_migrated_queue_follow_it() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
-    let policy = |group| DeadLetterPolicy {
-        group,
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
+    let policy = |shard| DeadLetterPolicy {
+        shard,
         queue: "orders".to_owned(),
         count: DeadLetterCount::Failed,
         limit: 1,
@@ -498,7 +498,7 @@ fn messages_for_a_migrated_queue_follow_it() {
         .create("source", Attributes { dead_letter: Some(policy(None)), ..Attributes::default() });
     let far = remote.create(
         "far",
-        Attributes { dead_letter: Some(policy(Some(GROUP))), ..Attributes::default() },
+        Attributes { dead_letter: Some(policy(Some(SHARD))), ..Attributes::default() },
     );
     local.send_messages(source, vec![message("near", 0)]);
     remote.send_messages(far, vec![message("far", 0)]);
@@ -520,16 +520,16 @@ fn messages_for_a_migrated_queue_follow_it() {
 #[test]
 fn dead_letters_of_a_migrated_queue_find_their_queue() {
     let policy = DeadLetterPolicy {
-        group: None,
+        shard: None,
         queue: "dead".to_owned(),
         count: DeadLetterCount::Failed,
         limit: 1,
     };
-    let mut local = TestGroup::new();
+    let mut local = TestShard::new();
     let dead = local.create("dead", Attributes::default());
     let queue =
         local.create("orders", Attributes { dead_letter: Some(policy), ..Attributes::default() });
-    let mut remote = TestGroup::with_id(REMOTE);
+    let mut remote = TestShard::with_id(REMOTE);
     local.send_messages(queue, vec![message("poison", 0)]);
     start_migration(&mut local, REMOTE);
     run_until_idle(&mut local, &mut remote);
@@ -542,7 +542,7 @@ fn dead_letters_of_a_migrated_queue_find_their_queue() {
 
 #[test]
 fn deleted_incoming_queue_drops_messages_that_still_arrive() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
     local.send_messages(queue, vec![message("a", 0), message("b", 0)]);
     start_migration(&mut local, REMOTE);
     run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
@@ -562,14 +562,14 @@ fn deleted_incoming_queue_drops_messages_that_still_arrive() {
 
 #[test]
 fn migration_refusals_are_checked_in_order() {
-    let (mut local, queue, mut remote) = two_groups(Attributes::default());
-    let migrate = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) };
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
+    let migrate = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: ShardId(to) };
     let table = [
         (migrate("a b", 0), Refusal::NameInvalid),
         (migrate("nowhere", 0), Refusal::QueueMissing),
-        (migrate("orders", 0), Refusal::GroupOutOfRange),
-        (migrate("orders", 256), Refusal::GroupOutOfRange),
-        (migrate("orders", GROUP.0), Refusal::MigrationToSameGroup),
+        (migrate("orders", 0), Refusal::ShardOutOfRange),
+        (migrate("orders", 256), Refusal::ShardOutOfRange),
+        (migrate("orders", SHARD.0), Refusal::MigrationToSameShard),
     ];
     for (command, expected) in table {
         assert_eq!(local.run(&command), Reply::Refused(expected), "{command:?}");
@@ -585,19 +585,19 @@ fn migration_refusals_are_checked_in_order() {
     run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
     deliver_outbox(&mut local, &mut remote);
     assert_eq!(
-        start_migration(&mut remote, GROUP),
+        start_migration(&mut remote, SHARD),
         Reply::Refused(Refusal::QueueMigrating),
         "it is not complete yet"
     );
 }
 
 /// The records for the directory.
-fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
+fn directory_records(test: &TestShard) -> Vec<SystemCommand> {
     let streams = test
         .host
         .outbox_status()
         .into_iter()
-        .filter(|status| status.target.group == GroupId::DIRECTORY);
+        .filter(|status| status.target.shard == ShardId::DIRECTORY);
     let deliver = |status: tercet_machine::OutboxStatus| {
         let records = test
             .host
@@ -605,7 +605,7 @@ fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
             .expect("rows can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
         let (source, stream, incarnation) =
-            (test.group, status.target.stream, test.host.outbox_incarnation());
+            (test.shard, status.target.stream, test.host.outbox_incarnation());
         SystemCommand::Deliver { source, stream, incarnation, first: status.first, records }
     };
     streams.map(deliver).collect()
@@ -613,23 +613,23 @@ fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
 
 #[test]
 fn directory_keeps_the_last_location_in_any_order_of_updates() {
-    let (mut local, _, mut remote) = two_groups(Attributes::default());
+    let (mut local, _, mut remote) = two_shards(Attributes::default());
     start_migration(&mut local, REMOTE);
     run_until_idle(&mut local, &mut remote);
     remote.advance_ms(5);
     local.advance_ms(5);
-    start_migration(&mut remote, GROUP);
+    start_migration(&mut remote, SHARD);
     run_until_idle(&mut local, &mut remote);
     let (first, second) = (directory_records(&remote), directory_records(&local));
     assert_eq!((first.len(), second.len()), (1, 1));
     for (updates, expected) in
-        [([&first, &second], GROUP), ([&second, &first], GROUP), ([&first, &first], REMOTE)]
+        [([&first, &second], SHARD), ([&second, &first], SHARD), ([&first, &first], REMOTE)]
     {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
-        let (name, groups) = ("orders".to_owned(), vec![GROUP]);
+        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
+        let (name, shards) = ("orders".to_owned(), vec![SHARD]);
         let command =
-            AssignLocation { kind: NameKind::Queue, name, groups, colocate_with: String::new() };
+            AssignLocation { kind: NameKind::Queue, name, shards, colocate_with: String::new() };
         store
             .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(command))
             .expect("a location is assigned");
@@ -642,15 +642,15 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
             store.commit(&outcome.rows);
         }
         let location = host.machine().location("orders").expect("it has a location");
-        assert_eq!(location.group, expected);
+        assert_eq!(location.shard, expected);
         assert!(location.revision > 1, "a migration raises the revision of the location");
-        let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+        let reloaded = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
         assert_eq!(reloaded.machine(), host.machine());
     }
 }
 
 /// All records of a migration in their order, including those for the directory.
-fn migration_records(local: &mut TestGroup, remote: &mut TestGroup) -> Vec<String> {
+fn migration_records(local: &mut TestShard, remote: &mut TestShard) -> Vec<String> {
     let mut records_in_hex = Vec::new();
     loop {
         for test in [&*local, &*remote] {
@@ -678,12 +678,12 @@ fn migration_records(local: &mut TestGroup, remote: &mut TestGroup) -> Vec<Strin
 #[test]
 fn format_of_migration_records_and_rows_is_stable() {
     let (mut local, queue, mut remote) =
-        two_groups(Attributes { dedup_window_s: 60, ..Attributes::default() });
+        two_shards(Attributes { dedup_window_s: 60, ..Attributes::default() });
     let deduplicated = NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) };
     local.send_messages(queue, vec![deduplicated, message("y", 0)]);
     local.receive(queue, 1, 60_000);
     start_migration(&mut local, REMOTE);
-    let row = |test: &TestGroup, kind: u8| {
+    let row = |test: &TestShard, kind: u8| {
         let found = test.store.rows().find(|(key, _)| key.first() == Some(&kind));
         found.map(|(key, value)| format!("{} {}", hex(key), hex(value)))
     };
@@ -707,7 +707,7 @@ fn format_of_migration_records_and_rows_is_stable() {
         "09471d45040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb3004011404050178",
     ];
     let mut records = migration_records(&mut local, &mut remote);
-    // Records that two groups send at the same time have no order.
+    // Records that two shards send at the same time have no order.
     records.sort();
     assert_eq!(records, golden);
 }

@@ -1,10 +1,10 @@
-//! The life of a name: the directory and three groups exchange outbox records, which the tests
+//! The life of a name: the directory and three shards exchange outbox records, which the tests
 //! deliver by hand. See `src/name_records.rs` for the protocol.
 
 use proptest::prelude::*;
 use tercet_machine::{
-    Answer, DeliveryReply, EntryWriter, GroupId, Host, Layout, LogIndex, Machine, MemoryStore,
-    RequestId, SystemCommand, TimestampMs,
+    Answer, DeliveryReply, EntryWriter, Host, Layout, LogIndex, Machine, MemoryStore, RequestId,
+    ShardId, SystemCommand, TimestampMs,
 };
 use tercet_queue_core::limits::NAME_CHECK_DELAY_MS;
 use tercet_queue_core::{
@@ -14,11 +14,11 @@ use tercet_queue_core::{
 };
 
 use crate::golden::hex;
-use crate::test_group::{START, message};
+use crate::test_shard::{START, message};
 
-/// A group with any state machine.
+/// A shard with any state machine.
 struct Member<M: Machine> {
-    id: GroupId,
+    id: ShardId,
     store: MemoryStore,
     host: Host<M>,
     now: TimestampMs,
@@ -26,7 +26,7 @@ struct Member<M: Machine> {
 }
 
 impl<M: Machine + PartialEq> Member<M> {
-    fn new(id: GroupId) -> Self {
+    fn new(id: ShardId) -> Self {
         let store = MemoryStore::default();
         Self { id, host: store.host(id).expect("empty store"), store, now: START, index: 0 }
     }
@@ -37,14 +37,14 @@ impl<M: Machine + PartialEq> Member<M> {
     }
 }
 
-/// What the tests do with the directory and with groups of queues alike.
+/// What the tests do with the directory and with shards of queues alike.
 trait AnyMember {
     fn apply(&mut self, command: &tercet_machine::Command) -> bytes::Bytes;
     fn advance_ms(&mut self, ms: u64);
     /// Applies one tick if something is due. Returns whether there was one.
     fn tick(&mut self) -> bool;
     /// A delivery for each stream with records for `to`.
-    fn deliveries(&self, to: GroupId) -> Vec<SystemCommand>;
+    fn deliveries(&self, to: ShardId) -> Vec<SystemCommand>;
 }
 
 impl<M: Machine + PartialEq> AnyMember for Member<M> {
@@ -71,7 +71,7 @@ impl<M: Machine + PartialEq> AnyMember for Member<M> {
         due.map(|command| self.run(&command)).is_some()
     }
 
-    fn deliveries(&self, to: GroupId) -> Vec<SystemCommand> {
+    fn deliveries(&self, to: ShardId) -> Vec<SystemCommand> {
         let streams = self.host.outbox_status().into_iter();
         let delivery = |status: tercet_machine::OutboxStatus| {
             let records = self.host.outbox_records(status.target, 1 << 20, &self.store);
@@ -84,35 +84,35 @@ impl<M: Machine + PartialEq> AnyMember for Member<M> {
                 records: records.map(|record| record.bytes).collect(),
             }
         };
-        streams.filter(|status| status.target.group == to).map(delivery).collect()
+        streams.filter(|status| status.target.shard == to).map(delivery).collect()
     }
 }
 
-/// The directory is group 0.
+/// The directory is shard 0.
 struct Cluster {
     directory: Member<DirectoryMachine>,
-    groups: [Member<QueueMachine>; 3],
+    shards: [Member<QueueMachine>; 3],
     /// All records from and to the directory, in hexadecimal digits.
     name_records: Vec<String>,
 }
 
 impl Cluster {
     fn new() -> Self {
-        let groups = [1, 2, 3].map(|id| Member::new(GroupId(id)));
-        Self { directory: Member::new(GroupId::DIRECTORY), groups, name_records: Vec::new() }
+        let shards = [1, 2, 3].map(|id| Member::new(ShardId(id)));
+        Self { directory: Member::new(ShardId::DIRECTORY), shards, name_records: Vec::new() }
     }
 
-    fn group(&mut self, id: u32) -> &mut Member<QueueMachine> {
-        &mut self.groups[id as usize - 1]
+    fn shard(&mut self, id: u32) -> &mut Member<QueueMachine> {
+        &mut self.shards[id as usize - 1]
     }
 
     fn member(&mut self, id: u32) -> &mut dyn AnyMember {
-        if id == 0 { &mut self.directory } else { self.group(id) }
+        if id == 0 { &mut self.directory } else { self.shard(id) }
     }
 
-    fn assign(&mut self, kind: NameKind, name: &str, group: u32) -> Assignment {
-        let (name, groups) = (name.to_owned(), vec![GroupId(group)]);
-        let command = AssignLocation { kind, name, groups, colocate_with: String::new() };
+    fn assign(&mut self, kind: NameKind, name: &str, shard: u32) -> Assignment {
+        let (name, shards) = (name.to_owned(), vec![ShardId(shard)]);
+        let command = AssignLocation { kind, name, shards, colocate_with: String::new() };
         match self.directory.run(&DirectoryCommand::AssignLocation(command)) {
             DirectoryReply::Location(Ok(assignment)) => assignment,
             other => panic!("unexpected reply {other:?}"),
@@ -121,25 +121,25 @@ impl Cluster {
 
     fn create_with(&mut self, name: &str, to: Assignment, attributes: Attributes) -> Reply {
         let command = Command::CreateQueue { name: name.to_owned(), attributes, token: to.token };
-        self.group(to.location.group.0).run(&command)
+        self.shard(to.location.shard.0).run(&command)
     }
 
-    fn create(&mut self, name: &str, group: u32) {
-        let assignment = self.assign(NameKind::Queue, name, group);
+    fn create(&mut self, name: &str, shard: u32) {
+        let assignment = self.assign(NameKind::Queue, name, shard);
         let reply = self.create_with(name, assignment, Attributes::default());
         assert!(matches!(reply, Reply::Created { .. }), "{reply:?}");
     }
 
-    /// The groups that serve a queue with this name.
-    fn holders(&self, name: &str) -> Vec<GroupId> {
+    /// The shards that serve a queue with this name.
+    fn holders(&self, name: &str) -> Vec<ShardId> {
         let has_queue =
-            |group: &&Member<QueueMachine>| group.host.machine().queue_id(name).is_some();
-        self.groups.iter().filter(has_queue).map(|group| group.id).collect()
+            |shard: &&Member<QueueMachine>| shard.host.machine().queue_id(name).is_some();
+        self.shards.iter().filter(has_queue).map(|shard| shard.id).collect()
     }
 
     fn run_at_holder(&mut self, name: &str, command: &Command) {
-        for group in self.holders(name) {
-            self.group(group.0).run(command);
+        for shard in self.holders(name) {
+            self.shard(shard.0).run(command);
         }
     }
 
@@ -148,26 +148,26 @@ impl Cluster {
     }
 
     fn migrate(&mut self, name: &str, to: u32) {
-        self.run_at_holder(name, &Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) });
+        self.run_at_holder(name, &Command::MigrateQueue { name: name.to_owned(), to: ShardId(to) });
     }
 
-    /// The group at which a lookup arrives, as in the server's router.
-    fn route(&mut self, name: &str) -> Option<GroupId> {
+    /// The shard at which a lookup arrives, as in the server's router.
+    fn route(&mut self, name: &str) -> Option<ShardId> {
         let location = self.directory.host.machine().location(name)?;
-        let (mut group, mut revision) = (location.group, location.revision);
+        let (mut shard, mut revision) = (location.shard, location.revision);
         loop {
-            let machine = self.group(group.0).host.machine();
+            let machine = self.shard(shard.0).host.machine();
             let migration = machine.outgoing_migration(name).filter(|out| out.revision >= revision);
             match migration.zip(machine.migrated_to(name)) {
-                Some((migration, to)) => (group, revision) = (to, migration.revision + 1),
-                None => return Some(group),
+                Some((migration, to)) => (shard, revision) = (to, migration.revision + 1),
+                None => return Some(shard),
             }
         }
     }
 
     /// Returns whether there were records.
     fn deliver(&mut self, from: u32, to: u32) -> bool {
-        let deliveries = self.member(from).deliveries(GroupId(to));
+        let deliveries = self.member(from).deliveries(ShardId(to));
         for delivery in &deliveries {
             let SystemCommand::Deliver { stream, records, .. } = delivery else { continue };
             if from == 0 || to == 0 {
@@ -176,7 +176,7 @@ impl Cluster {
             let reply = self.member(to).apply(&tercet_machine::Command::System(delivery.clone()));
             let reply = DeliveryReply::from_bytes(&reply).expect("the reply is valid");
             assert_eq!(reply.refused, None);
-            let target = tercet_machine::Destination { group: GroupId(to), stream: *stream };
+            let target = tercet_machine::Destination { shard: ShardId(to), stream: *stream };
             let acknowledge = SystemCommand::Acknowledge { target, upto: reply.applied };
             self.member(from).apply(&tercet_machine::Command::System(acknowledge));
         }
@@ -195,7 +195,7 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the groups never come to rest");
+        panic!("the shards never come to rest");
     }
 
     fn wait_a_minute(&mut self) {
@@ -210,8 +210,8 @@ impl Cluster {
             let keys = store.rows().map(|(key, _)| key);
             keys.filter(|key| key[0] >= 0x10 && key[0] != own).map(|key| hex(key)).collect()
         };
-        let in_groups = self.groups.iter().flat_map(|group| keys(&group.store, 0x10));
-        in_groups.chain(keys(&self.directory.store, 0x24)).collect()
+        let in_shards = self.shards.iter().flat_map(|shard| keys(&shard.store, 0x10));
+        in_shards.chain(keys(&self.directory.store, 0x24)).collect()
     }
 }
 
@@ -220,16 +220,16 @@ fn names_of_deleted_and_never_created_queues_and_topics_are_freed() {
     let mut cluster = Cluster::new();
     cluster.assign(NameKind::Queue, "Never", 1);
     cluster.assign(NameKind::Topic, "never", 2);
-    for (name, group) in [("orders", 1), ("orders.1", 2), ("moved", 1)] {
-        cluster.create(name, group);
+    for (name, shard) in [("orders", 1), ("orders.1", 2), ("moved", 1)] {
+        cluster.create(name, shard);
     }
     let partitions = SetPartitions { name: "orders".to_owned(), partitions: 2 };
     cluster.directory.run(&DirectoryCommand::SetPartitions(partitions));
     let token = cluster.assign(NameKind::Topic, "news", 3).token;
     let (name, attributes) = ("news".to_owned(), TopicAttributes::default());
-    cluster.group(3).run(&Command::Topic(TopicCommand::Create { name, attributes, token }));
-    for group in [2, 3] {
-        cluster.migrate("moved", group);
+    cluster.shard(3).run(&Command::Topic(TopicCommand::Create { name, attributes, token }));
+    for shard in [2, 3] {
+        cluster.migrate("moved", shard);
         cluster.wait_a_minute();
     }
     assert_eq!(cluster.directory.host.machine().name_count(), 4, "the live ones stay");
@@ -237,7 +237,7 @@ fn names_of_deleted_and_never_created_queues_and_topics_are_freed() {
     for name in ["orders.1", "orders", "moved"] {
         cluster.delete(name);
     }
-    cluster.group(3).run(&Command::Topic(TopicCommand::Delete { name: "news".to_owned() }));
+    cluster.shard(3).run(&Command::Topic(TopicCommand::Delete { name: "news".to_owned() }));
     cluster.wait_a_minute();
     assert_eq!(cluster.leftovers(), [""; 0]);
 }
@@ -253,17 +253,17 @@ fn a_create_that_arrives_after_its_name_was_freed_is_refused() {
     assert_eq!(cluster.create_with("orders", late, Attributes::default()), fenced);
     let (name, attributes) = ("news".to_owned(), TopicAttributes::default());
     let create = Command::Topic(TopicCommand::Create { name, attributes, token });
-    assert_eq!(cluster.group(1).run(&create), fenced);
+    assert_eq!(cluster.shard(1).run(&create), fenced);
 }
 
 #[test]
-fn dead_letters_find_a_queue_that_was_created_again_in_another_group() {
-    // The groups of the dead-letter queue before and after. The source is in group 1.
+fn dead_letters_find_a_queue_that_was_created_again_in_another_shard() {
+    // The shards of the dead-letter queue before and after. The source is in shard 1.
     for (old, new) in [(1, 2), (2, 3), (2, 1)] {
         let mut cluster = Cluster::new();
         cluster.create("dead", old);
-        let (group, queue) = (Some(GroupId(old)), "dead".to_owned());
-        let policy = DeadLetterPolicy { group, queue, count: DeadLetterCount::Received, limit: 1 };
+        let (shard, queue) = (Some(ShardId(old)), "dead".to_owned());
+        let policy = DeadLetterPolicy { shard, queue, count: DeadLetterCount::Received, limit: 1 };
         let attributes = Attributes { dead_letter: Some(policy), ..Attributes::default() };
         let assignment = cluster.assign(NameKind::Queue, "orders", 1);
         let Reply::Created { queue } = cluster.create_with("orders", assignment, attributes) else {
@@ -272,10 +272,10 @@ fn dead_letters_find_a_queue_that_was_created_again_in_another_group() {
         cluster.delete("dead");
         cluster.wait_a_minute();
         cluster.create("dead", new);
-        cluster.group(1).run(&Command::Send { queue, messages: vec![message("x", 0)] });
-        cluster.group(1).run(&Command::Receive { queue, count: 1, lease_ms: Some(1) });
+        cluster.shard(1).run(&Command::Send { queue, messages: vec![message("x", 0)] });
+        cluster.shard(1).run(&Command::Receive { queue, count: 1, lease_ms: Some(1) });
         (0..2).for_each(|_| cluster.wait_a_minute());
-        let machine = cluster.group(new).host.machine();
+        let machine = cluster.shard(new).host.machine();
         let dead = machine.queue_id("dead").and_then(|dead| machine.status(dead));
         assert_eq!(dead.map(|dead| dead.counts.visible), Some(1), "from {old} to {new}");
 
@@ -303,7 +303,7 @@ fn dead_letters_find_a_queue_that_was_created_again_in_another_group() {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Assign {
-        group: u32,
+        shard: u32,
     },
     /// Creates the queue with any earlier assignment: the node was slow.
     Create {
@@ -313,15 +313,15 @@ enum Step {
     Migrate {
         to: u32,
     },
-    /// Only the records between these groups flow, so that others are overtaken.
+    /// Only the records between these shards flow, so that others are overtaken.
     Exchange(u32, u32),
-    /// The clocks of the groups drift apart.
+    /// The clocks of the shards drift apart.
     Advance(u32),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        2 => (1..4_u32).prop_map(|group| Step::Assign { group }),
+        2 => (1..4_u32).prop_map(|shard| Step::Assign { shard }),
         3 => (0..3_usize).prop_map(|age| Step::Create { age }),
         1 => Just(Step::Delete),
         3 => (1..4_u32).prop_map(|to| Step::Migrate { to }),
@@ -331,13 +331,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Checks after each step that a live queue is in one group and is found there, and at the end that
+/// Checks after each step that a live queue is in one shard and is found there, and at the end that
 /// its deletion leaves no row.
 fn run_steps(steps: &[Step]) {
     let (mut cluster, mut assignments) = (Cluster::new(), Vec::new());
     for step in steps {
         match *step {
-            Step::Assign { group } => assignments.push(cluster.assign(NameKind::Queue, "q", group)),
+            Step::Assign { shard } => assignments.push(cluster.assign(NameKind::Queue, "q", shard)),
             Step::Create { age } => {
                 if let Some(assignment) = assignments.iter().rev().nth(age) {
                     cluster.create_with("q", *assignment, Attributes::default());
@@ -364,13 +364,13 @@ fn run_steps(steps: &[Step]) {
 }
 
 #[test]
-fn a_redirect_is_removed_although_its_group_reports_after_the_name_was_freed() {
+fn a_redirect_is_removed_although_its_shard_reports_after_the_name_was_freed() {
     use Step::{Advance, Assign, Create, Delete, Exchange, Migrate};
     let there = [Migrate { to: 1 }, Exchange(2, 1), Exchange(1, 2)];
     let back = [Migrate { to: 2 }, Exchange(1, 2), Exchange(1, 2)];
-    let created = [Assign { group: 2 }, Create { age: 0 }];
-    let freed = [Assign { group: 1 }, Advance(0), Delete, Exchange(0, 2)];
-    for end in [&[][..], &[Assign { group: 1 }], &[Assign { group: 3 }, Create { age: 0 }]] {
+    let created = [Assign { shard: 2 }, Create { age: 0 }];
+    let freed = [Assign { shard: 1 }, Advance(0), Delete, Exchange(0, 2)];
+    for end in [&[][..], &[Assign { shard: 1 }], &[Assign { shard: 3 }, Create { age: 0 }]] {
         run_steps(&[&created[..], &there, &back, &freed, end].concat());
     }
 }
@@ -379,7 +379,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_live_queue_is_in_one_group_and_is_found_whatever_is_delayed(
+    fn a_live_queue_is_in_one_shard_and_is_found_whatever_is_delayed(
         steps in prop::collection::vec(step(), 1..250),
     ) {
         run_steps(&steps);

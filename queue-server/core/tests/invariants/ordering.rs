@@ -8,10 +8,10 @@ use tercet_queue_core::{
     SettleAction,
 };
 
-use crate::test_group::{START, TestGroup, in_lane, message, with_dead_letter_queue};
+use crate::test_shard::{START, TestShard, in_lane, message, with_dead_letter_queue};
 
-fn queue_with(messages: &[(&'static str, (u8, &str, &str))]) -> (TestGroup, QueueId) {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+fn queue_with(messages: &[(&'static str, (u8, &str, &str))]) -> (TestShard, QueueId) {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send_messages(
         queue,
         messages.iter().map(|(body, lane_key)| in_lane(body, *lane_key)).collect(),
@@ -30,7 +30,7 @@ fn higher_priority_is_received_first() {
 
 #[test]
 fn tenant_with_a_backlog_does_not_delay_others() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..8 {
         test.send_messages(queue, vec![in_lane("many", (4, "big", "")); MAX_BATCH]);
     }
@@ -112,7 +112,7 @@ fn message_group_waits_for_its_leased_message() {
 
 #[test]
 fn blocked_dead_letter_blocks_its_message_group() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes { max_messages: 1, ..Attributes::default() });
     let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     test.send(dead, &[("full", 0)]);
@@ -141,7 +141,7 @@ fn blocked_dead_letter_blocks_its_message_group() {
 
 #[test]
 fn delayed_message_is_ordered_by_the_end_of_its_delay() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let late = NewMessage { delay_ms: Some(5_000), ..in_lane("late", (4, "", "g")) };
     test.send_messages(queue, vec![late, in_lane("now", (4, "", "g"))]);
     test.advance_ms(5_000);
@@ -156,7 +156,7 @@ fn delayed_message_is_ordered_by_the_end_of_its_delay() {
 
 #[test]
 fn lane_is_removed_with_its_last_message_and_positions_are_not_reused() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let mut last = 0;
     for group in ["g", "h", "g"] {
         test.send_messages(queue, vec![in_lane("x", (4, "", group))]);
@@ -172,7 +172,7 @@ fn lane_is_removed_with_its_last_message_and_positions_are_not_reused() {
 #[test]
 fn purge_and_retention_apply_to_all_lanes() {
     let attributes = Attributes { retention_s: 60, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let later = NewMessage { delay_ms: Some(90_000), ..in_lane("later", (2, "t", "")) };
     test.send_messages(
         queue,
@@ -211,7 +211,7 @@ fn peek_lists_lanes_in_order_and_oldest_covers_all() {
 #[test]
 fn ordering_attribute_refusals_are_checked_in_order() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { dedup_window_s: 1, ..Attributes::default() });
+        TestShard::with_queue(Attributes { dedup_window_s: 1, ..Attributes::default() });
     let long = |bytes: usize| "x".repeat(bytes + 1);
     let all_invalid = NewMessage {
         dedup_id: long(128),
@@ -234,7 +234,7 @@ fn ordering_attribute_refusals_are_checked_in_order() {
 
 #[test]
 fn send_is_refused_only_if_it_needs_a_lane_above_the_limit() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.set_lane_limit(400);
     let groups: Vec<String> = (0..200).map(|number| format!("g{number}")).collect();
     for groups in groups.chunks(MAX_BATCH) {

@@ -3,7 +3,7 @@
 
 use tercet_queue_core::{Attributes, Command, DeliveryNumber, Refusal, Reply};
 
-use crate::test_group::TestGroup;
+use crate::test_shard::TestShard;
 
 /// The top bit of a receipt, which marks partitions, and the number of the partition.
 fn partition_bits(receipt: DeliveryNumber) -> (u64, u64) {
@@ -12,7 +12,7 @@ fn partition_bits(receipt: DeliveryNumber) -> (u64, u64) {
 
 #[test]
 fn receipts_of_a_partition_contain_its_number() {
-    let (mut test, first_partition) = TestGroup::with_queue(Attributes::default());
+    let (mut test, first_partition) = TestShard::with_queue(Attributes::default());
     let partitions = [1, 2, 63]
         .map(|part: u64| (part, test.create(&format!("orders.{part}"), Attributes::default())));
     test.send(first_partition, &[("a", 0)]);
@@ -35,7 +35,7 @@ fn receipts_of_a_partition_contain_its_number() {
 
 #[test]
 fn recreated_partition_rejects_old_receipts() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let mut old_receipts = Vec::new();
     for _ in 0..3 {
         let queue = test.create("orders.1", Attributes::default());
@@ -54,7 +54,7 @@ fn recreated_partition_rejects_old_receipts() {
 
 #[test]
 fn name_of_a_partition_ends_with_its_number() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     for name in ["orders.0", "orders.64", "orders.x", "a b.1", ".1"] {
         let command = Command::CreateQueue {
             name: name.to_owned(),

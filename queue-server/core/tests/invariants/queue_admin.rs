@@ -4,11 +4,11 @@ use tercet_queue_core::limits::{MAX_METADATA_BYTES, MAX_METADATA_BYTES_PER_QUEUE
 use tercet_queue_core::{AttributeChanges, Attributes, Command, Refusal, Reply};
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
-use crate::test_group::TestGroup;
+use crate::test_shard::TestShard;
 
 #[test]
 fn deleted_queue_is_gone_at_once_and_erased_later() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(
         queue,
         &[("ready", 0), ("leased", 0), ("tried", 0), ("delayed", 9_000), ("parked", 0)],
@@ -28,7 +28,7 @@ fn deleted_queue_is_gone_at_once_and_erased_later() {
 
 #[test]
 fn recreated_queue_is_a_new_queue() {
-    let (mut test, first) = TestGroup::with_queue(Attributes::default());
+    let (mut test, first) = TestShard::with_queue(Attributes::default());
     let old = test.send(first, &[("old", 0)])[0];
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     let second = test.create("orders", Attributes::default());
@@ -40,7 +40,7 @@ fn recreated_queue_is_a_new_queue() {
 
 #[test]
 fn empty_queue_is_erased_when_it_is_deleted() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     assert_eq!((test.machine().status(queue), test.machine().next_due()), (None, None));
     assert_eq!(test.leftover_rows(), 0);
@@ -49,7 +49,7 @@ fn empty_queue_is_erased_when_it_is_deleted() {
 #[test]
 fn set_attributes_changes_only_the_given_ones() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
+        TestShard::with_queue(Attributes { rewind_s: 60, ..Attributes::default() });
     test.advance_ms(5);
     let changes = AttributeChanges { visibility_timeout_s: Some(9), ..AttributeChanges::default() };
     assert_eq!(
@@ -66,7 +66,7 @@ fn set_attributes_changes_only_the_given_ones() {
 
 #[test]
 fn purge_keeps_leased_messages_until_their_lease_ends() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     let deliveries = test.receive(queue, 2, 1_000);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 1 });
@@ -81,7 +81,7 @@ fn purge_keeps_leased_messages_until_their_lease_ends() {
 
 #[test]
 fn names_are_case_sensitive() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let others = ["Orders", "orders.fifo", "orders.fifo.1"];
     let others = others.map(|name| test.create(name, Attributes::default()));
     assert_eq!(test.machine().queue_id("ORDERS"), None);
@@ -97,7 +97,7 @@ fn metadata(entries: &[(&str, Option<&str>)]) -> AttributeChanges {
 
 #[test]
 fn metadata_changes_by_key_together_with_the_other_attributes() {
-    let (mut test, _) = TestGroup::with_queue(Attributes::default());
+    let (mut test, _) = TestShard::with_queue(Attributes::default());
     test.set_attributes(metadata(&[("a", Some("1")), ("b", Some("2")), ("empty", Some(""))]));
     for (expected_a, delay_s, reply) in [
         ("", 5, Reply::Refused(Refusal::MetadataChanged)),
@@ -112,7 +112,7 @@ fn metadata_changes_by_key_together_with_the_other_attributes() {
         let changes = AttributeChanges { delay_s: Some(delay_s), expected_metadata, ..changes };
         assert_eq!(test.set_attributes(changes), reply, "{delay_s}");
     }
-    let mut remote = TestGroup::with_id(REMOTE);
+    let mut remote = TestShard::with_id(REMOTE);
     start_migration(&mut test, REMOTE);
     run_until_idle(&mut test, &mut remote);
     let queue = remote.machine().queue_id("orders").expect("it has migrated");
@@ -122,8 +122,8 @@ fn metadata_changes_by_key_together_with_the_other_attributes() {
 }
 
 #[test]
-fn metadata_is_limited_for_a_queue_and_for_its_replication_group() {
-    let (mut test, _) = TestGroup::with_queue(Attributes::default());
+fn metadata_is_limited_for_a_queue_and_for_its_replication_shard() {
+    let (mut test, _) = TestShard::with_queue(Attributes::default());
     let value = "v".repeat(MAX_METADATA_BYTES_PER_QUEUE - 1);
     let many = (0..257).map(|key: u32| (key.to_string(), Some(String::new()))).collect();
     for changes in [

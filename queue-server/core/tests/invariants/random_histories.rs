@@ -21,12 +21,12 @@ use tercet_queue_core::{
 
 use crate::random_steps::{DEAD_LETTERS, NAMES, ORDINARY_QUEUES, Step, TAGS, steps};
 use crate::reference_model::{Message, Model, Queue, Role, State};
-use crate::test_group::{GROUP, TestGroup, message, with_dead_letter_queue};
+use crate::test_shard::{SHARD, TestShard, message, with_dead_letter_queue};
 use crate::topics::{address, publication, pushed, to_queue, with_tags};
 
 /// The state machine, the model, and what has happened to them so far.
 struct History {
-    test: TestGroup,
+    test: TestShard,
     model: Model,
     receipts: Vec<(DeliveryNumber, MessageId)>,
     commands: Vec<(TimestampMs, Command)>,
@@ -40,10 +40,10 @@ struct History {
 }
 
 impl History {
-    /// A group with all queues, a topic, and three subscriptions: one is forwarded and two are
+    /// A shard with all queues, a topic, and three subscriptions: one is forwarded and two are
     /// pushed. One of the pushed ones has no dead-letter queue.
     fn new() -> Self {
-        let (test, model) = (TestGroup::new(), Model::default());
+        let (test, model) = (TestShard::new(), Model::default());
         let (receipts, commands, half_messages, topic) =
             (Vec::new(), Vec::new(), Vec::new(), TopicId(0));
         let mut history = Self {
@@ -648,7 +648,7 @@ fn check_leases(queue: &Queue) {
 /// The rows after the commands are applied in batches of `batch` entries.
 fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usize) -> MemoryStore {
     let mut store = MemoryStore::default();
-    let mut host = store.host::<QueueMachine>(GROUP).expect("empty store");
+    let mut host = store.host::<QueueMachine>(SHARD).expect("empty store");
     let mut index = 0;
     for commands in commands.chunks(batch) {
         let mut entries = Vec::new();

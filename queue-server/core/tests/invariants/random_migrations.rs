@@ -11,7 +11,7 @@ use tercet_queue_core::{
 };
 
 use crate::migrations::{REMOTE, deliver_outbox_with, run_until_idle, start_migration, tick_once};
-use crate::test_group::{GROUP, TestGroup, message};
+use crate::test_shard::{SHARD, TestShard, message};
 
 const LEASE_MS: u64 = 5_000;
 
@@ -24,7 +24,7 @@ enum Step {
     Release(usize, u64),
     Migrate,
     Cancel,
-    /// Applies one tick, in the remote group if true.
+    /// Applies one tick, in the remote shard if true.
     Tick(bool),
     /// Delivers outbox records.
     Deliver {
@@ -62,7 +62,7 @@ struct SentMessage {
 }
 
 struct Simulation {
-    groups: [TestGroup; 2],
+    shards: [TestShard; 2],
     expected: BTreeMap<MessageId, SentMessage>,
     receipts: Vec<(MessageId, DeliveryNumber)>,
     sent: u64,
@@ -70,22 +70,22 @@ struct Simulation {
 
 impl Simulation {
     fn new() -> Self {
-        let (local, _) = TestGroup::with_queue(Attributes::default());
-        let remote = TestGroup::with_id(REMOTE);
-        Self { groups: [local, remote], expected: BTreeMap::new(), receipts: Vec::new(), sent: 0 }
+        let (local, _) = TestShard::with_queue(Attributes::default());
+        let remote = TestShard::with_id(REMOTE);
+        Self { shards: [local, remote], expected: BTreeMap::new(), receipts: Vec::new(), sent: 0 }
     }
 
-    /// The index of the group in which the queue can be used now, if any, and its id there.
+    /// The index of the shard in which the queue can be used now, if any, and its id there.
     fn owner(&self) -> Option<(usize, QueueId)> {
         let found: Vec<_> = (0..2)
-            .filter_map(|at| Some((at, self.groups[at].machine().queue_id("orders")?)))
+            .filter_map(|at| Some((at, self.shards[at].machine().queue_id("orders")?)))
             .collect();
-        assert!(found.len() <= 1, "only one group accepts commands");
+        assert!(found.len() <= 1, "only one shard accepts commands");
         found.first().copied()
     }
 
     fn now(&self) -> TimestampMs {
-        self.groups[0].now
+        self.shards[0].now
     }
 
     fn step(&mut self, step: &Step) {
@@ -96,20 +96,20 @@ impl Simulation {
             Step::Release(pick, delay_ms) => self.release(pick, delay_ms),
             Step::Migrate => {
                 if let Some((at, _)) = self.owner() {
-                    start_migration(&mut self.groups[at], if at == 0 { REMOTE } else { GROUP });
+                    start_migration(&mut self.shards[at], if at == 0 { REMOTE } else { SHARD });
                 }
             }
             Step::Cancel => {
                 let cancel = Command::CancelMigration { name: "orders".to_owned() };
-                self.groups.iter_mut().for_each(|test| drop(test.run(&cancel)));
+                self.shards.iter_mut().for_each(|test| drop(test.run(&cancel)));
             }
-            Step::Tick(at) => drop(tick_once(&mut self.groups[usize::from(at)])),
+            Step::Tick(at) => drop(tick_once(&mut self.shards[usize::from(at)])),
             Step::Deliver { is_back, is_single, is_acknowledged } => {
-                let [local, remote] = &mut self.groups;
+                let [local, remote] = &mut self.shards;
                 let (from, to) = if is_back { (remote, local) } else { (local, remote) };
                 deliver_outbox_with(from, to, if is_single { 0 } else { 1 << 20 }, is_acknowledged);
             }
-            Step::Advance(ms) => self.groups.iter_mut().for_each(|test| test.advance_ms(ms)),
+            Step::Advance(ms) => self.shards.iter_mut().for_each(|test| test.advance_ms(ms)),
         }
     }
 
@@ -118,7 +118,7 @@ impl Simulation {
         let name = if group == 0 { String::new() } else { group.to_string() };
         // A delayed message has no position until its delay ends.
         let (group, name) = if delay_ms > 0 { (0, String::new()) } else { (group, name) };
-        let sent = self.groups[at].run(&Command::Send {
+        let sent = self.shards[at].run(&Command::Send {
             queue,
             messages: vec![NewMessage { group: name, ..message("x", delay_ms) }],
         });
@@ -132,7 +132,7 @@ impl Simulation {
     fn receive(&mut self, count: u32) {
         let Some((at, queue)) = self.owner() else { return };
         let now = self.now();
-        for delivery in self.groups[at].receive(queue, count, LEASE_MS) {
+        for delivery in self.shards[at].receive(queue, count, LEASE_MS) {
             let expected =
                 self.expected.get(&delivery.id).expect("only sent messages are received");
             assert!(!expected.is_acked, "acked messages are not received again");
@@ -175,7 +175,7 @@ impl Simulation {
         else {
             return;
         };
-        let result = self.groups[at].ack(queue, &[receipt]);
+        let result = self.shards[at].ack(queue, &[receipt]);
         assert_eq!(result[0].is_none(), is_valid, "a receipt is valid as long as its lease");
         if let Some(expected) = self.expected.get_mut(&id).filter(|_| is_valid) {
             expected.is_acked = true;
@@ -187,7 +187,7 @@ impl Simulation {
         else {
             return;
         };
-        self.groups[at].release(queue, receipt, delay_ms);
+        self.shards[at].release(queue, receipt, delay_ms);
         let now = self.now();
         if let Some(expected) = self.expected.get_mut(&id).filter(|_| is_valid) {
             (expected.lease, expected.due) = (Some((receipt, now)), now.plus(delay_ms));
@@ -196,14 +196,14 @@ impl Simulation {
 
     /// Completes everything that is pending, and receives all remaining messages.
     fn finish(&mut self) {
-        let [local, remote] = &mut self.groups;
+        let [local, remote] = &mut self.shards;
         run_until_idle(local, remote);
         local.advance_ms(60_000);
         remote.advance_ms(60_000);
         run_until_idle(local, remote);
         let rest = self.expected.values().filter(|expected| !expected.is_acked).count();
         let (at, queue) = self.owner().expect("the migration ends");
-        let counts = self.groups[at].counts(queue);
+        let counts = self.shards[at].counts(queue);
         assert_eq!(
             counts,
             (u64::try_from(rest).expect("few"), 0, 0),
@@ -220,7 +220,7 @@ impl Simulation {
             left = left.saturating_sub(self.receipts.len() - before);
         }
         assert_eq!(
-            self.groups.iter().map(TestGroup::leftover_rows).sum::<usize>(),
+            self.shards.iter().map(TestShard::leftover_rows).sum::<usize>(),
             0,
             "nothing remains anywhere"
         );

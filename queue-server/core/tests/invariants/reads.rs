@@ -9,20 +9,20 @@ use tercet_queue_core::{
     SearchCandidates, SearchFilter, SettleAction, matches_search,
 };
 
-use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
+use crate::test_shard::{START, TestShard, message, with_dead_letter_queue};
 
-fn peek(test: &TestGroup, queue: QueueId, state: PeekState) -> Vec<(String, Option<TimestampMs>)> {
+fn peek(test: &TestShard, queue: QueueId, state: PeekState) -> Vec<(String, Option<TimestampMs>)> {
     let peeked = test.peek(queue, state);
     peeked.into_iter().map(|peeked| (test.body(peeked.message.id), peeked.until)).collect()
 }
 
-fn bodies(test: &TestGroup, queue: QueueId, state: PeekState) -> Vec<String> {
+fn bodies(test: &TestShard, queue: QueueId, state: PeekState) -> Vec<String> {
     peek(test, queue, state).into_iter().map(|(body, _)| body).collect()
 }
 
 #[test]
 fn queue_names_are_sorted_and_a_search_ignores_case() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     for name in ["Orders-eu", "orders-us", "mails", "OrderBook"] {
         test.create(name, Attributes::default());
     }
@@ -41,7 +41,7 @@ fn queue_names_are_sorted_and_a_search_ignores_case() {
 
 #[test]
 fn peek_lists_messages_by_state() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(
         queue,
         &[("a", 0), ("b", 0), ("c", 0), ("d", 0), ("e", 0), ("late", 90_000), ("soon", 10_000)],
@@ -61,7 +61,7 @@ fn peek_lists_messages_by_state() {
 
 #[test]
 fn bodies_of_a_receive_can_be_read() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let headers = vec![Header { name: "trace".to_owned(), value: "7".to_owned() }];
     let new = NewMessage {
         body: Bytes::from_static(b"body"),
@@ -85,8 +85,8 @@ fn bodies_of_a_receive_can_be_read() {
 
 #[test]
 fn oldest_visible_message_shows_the_lag() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    let oldest = |test: &TestGroup| {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    let oldest = |test: &TestShard| {
         test.machine().oldest_visible(&test.store, queue).expect("rows can be read")
     };
     assert_eq!(oldest(&test), None);
@@ -100,14 +100,14 @@ fn oldest_visible_message_shows_the_lag() {
 
 #[test]
 fn dead_letter_queue_lists_its_sources() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     test.create("dead", Attributes::default());
     let second = test.create("b", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let first = test.create("a", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
     assert_eq!(test.machine().dead_letter_sources("dead"), [first, second]);
     assert_eq!(test.machine().dead_letter_sources("a"), []);
     let remote_policy = tercet_queue_core::DeadLetterPolicy {
-        group: Some(tercet_machine::GroupId(8)),
+        shard: Some(tercet_machine::ShardId(8)),
         queue: "dead".to_owned(),
         count: DeadLetterCount::Failed,
         limit: 1,
@@ -120,7 +120,7 @@ fn dead_letter_queue_lists_its_sources() {
 #[test]
 fn search_returns_one_page() {
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { max_message_bytes: 1 << 20, ..Attributes::default() });
+        TestShard::with_queue(Attributes { max_message_bytes: 1 << 20, ..Attributes::default() });
     let large = NewMessage { body: Bytes::from(vec![b'x'; 1 << 20]), ..NewMessage::default() };
     for _ in 0..2 {
         test.run(&Command::Send { queue, messages: vec![large.clone(); 10] });
@@ -158,7 +158,7 @@ impl RowSource for RowsOnly<'_> {
 
 #[test]
 fn search_reads_bodies_without_the_state_machine() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.run(&Command::Send { queue, messages: vec![message("one", 0), message("two", 0)] });
     let filter =
         SearchFilter { body_contains: Some(Bytes::from_static(b"tw")), ..SearchFilter::default() };
@@ -172,7 +172,7 @@ fn search_reads_bodies_without_the_state_machine() {
 
 #[test]
 fn search_reads_in_steps_and_skips_nothing_if_entries_are_applied_between_them() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..11 {
         let mut messages = vec![message("hay", 0); 99];
         messages.push(message("needle", 0));
@@ -199,9 +199,9 @@ fn search_reads_in_steps_and_skips_nothing_if_entries_are_applied_between_them()
 /// Pages through a queue by 100 messages, and calls `between_pages` after each page. Returns the
 /// ids.
 fn peek_all(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     queue: QueueId,
-    mut between_pages: impl FnMut(&mut TestGroup),
+    mut between_pages: impl FnMut(&mut TestShard),
 ) -> Vec<MessageId> {
     let (mut seen_ids, mut after) = (Vec::new(), None);
     loop {
@@ -219,7 +219,7 @@ fn peek_all(
 
 #[test]
 fn paged_peek_ends_and_shows_every_remaining_message() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let mut ids = Vec::new();
     for _ in 0..103 {
         let messages = vec![message("x", 0); 100];

@@ -11,25 +11,25 @@ use tercet_queue_core::{
 };
 
 use crate::migrations::{REMOTE, run_until_idle};
-use crate::test_group::{START, TestGroup, message, with_dead_letter_queue};
+use crate::test_shard::{START, TestShard, message, with_dead_letter_queue};
 
 /// Options that move all messages to the queue `to`, or back to their origin if it is `None`.
 fn options_to(to: Option<&str>) -> RedriveOptions {
-    let to = to.map(|queue| QueueAddress { group: None, queue: queue.to_owned() });
+    let to = to.map(|queue| QueueAddress { shard: None, queue: queue.to_owned() });
     RedriveOptions { to, ..RedriveOptions::default() }
 }
 
-fn start_redrive(test: &mut TestGroup, queue: QueueId, options: RedriveOptions) {
+fn start_redrive(test: &mut TestShard, queue: QueueId, options: RedriveOptions) {
     assert_eq!(test.run_topic(TopicCommand::Redrive { queue, options }), Reply::Done);
 }
 
-fn job(test: &TestGroup, queue: QueueId) -> RedriveJob {
+fn job(test: &TestShard, queue: QueueId) -> RedriveJob {
     test.machine().redrives_of(queue).next().expect("a redrive exists").clone()
 }
 
 /// Two queues and their dead-letter queue, which contains a and b from `orders` and c from `mails`.
-fn dead_letter_queue() -> (TestGroup, [QueueId; 3]) {
-    let mut test = TestGroup::new();
+fn dead_letter_queue() -> (TestShard, [QueueId; 3]) {
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let orders = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let mails = test.create("mails", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
@@ -56,7 +56,7 @@ fn with_header(is: &str) -> RedriveFilter {
     RedriveFilter { header, ..RedriveFilter::default() }
 }
 
-fn bodies(test: &mut TestGroup, queue: QueueId) -> Vec<String> {
+fn bodies(test: &mut TestShard, queue: QueueId) -> Vec<String> {
     test.receive_bodies(queue, 128, 60_000)
 }
 
@@ -161,7 +161,7 @@ fn message_without_an_origin_is_not_redriven() {
 
 #[test]
 fn any_queue_can_be_redriven_to_another() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
     test.send(queue, &[("a", 0), ("leased", 0), ("delayed", 5_000)]);
     test.receive(queue, 1, 1_000);
@@ -183,7 +183,7 @@ fn any_queue_can_be_redriven_to_another() {
 
 #[test]
 fn redrive_keeps_its_rate_regardless_of_tick_timing() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
     test.run(&Command::Send { queue, messages: vec![message("x", 0); 100] });
     start_redrive(&mut test, queue, RedriveOptions { rate: Some(10), ..options_to(Some("other")) });
@@ -257,7 +257,7 @@ fn redrives_of_a_message_are_counted() {
 
 #[test]
 fn stopped_redrive_moves_nothing_and_another_can_start() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.create("other", Attributes::default());
     test.run(&Command::Send { queue, messages: vec![message("x", 0); 10] });
     start_redrive(&mut test, queue, RedriveOptions { rate: Some(4), ..options_to(Some("other")) });
@@ -361,7 +361,7 @@ fn full_target_blocks_the_redrive() {
 
 #[test]
 fn long_queue_is_redriven_in_steps() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.create("other", Attributes::default());
     let sends = MAX_REDRIVE_SCAN.div_ceil(MAX_BATCH) + 1;
     for _ in 0..sends {
@@ -438,13 +438,13 @@ fn queue_remembers_ten_redrives_by_their_ids() {
 
 #[test]
 fn redrive_fails_if_its_target_is_missing_and_it_must_not_wait() {
-    let remote = QueueAddress { group: Some(REMOTE), queue: "orders".to_owned() };
+    let remote = QueueAddress { shard: Some(REMOTE), queue: "orders".to_owned() };
     for to in [None, options_to(Some("orders")).to, Some(remote)] {
         let (mut test, [dead, ..]) = dead_letter_queue();
         let options = RedriveOptions { to, fail_if_target_missing: true, ..options_to(None) };
         start_redrive(&mut test, dead, options);
         test.run(&Command::DeleteQueue { name: "orders".into() });
-        run_until_idle(&mut test, &mut TestGroup::with_id(REMOTE));
+        run_until_idle(&mut test, &mut TestShard::with_id(REMOTE));
         let status = job(&test, dead);
         let expected = (RedriveState::Failed, Some(BlockedReason::QueueMissing), 3);
         assert_eq!(
@@ -457,7 +457,7 @@ fn redrive_fails_if_its_target_is_missing_and_it_must_not_wait() {
 
 #[test]
 fn origin_in_the_filter_is_limited() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for (bytes, expected) in [(162, Reply::Refused(Refusal::FilterUnusable)), (161, Reply::Done)] {
         let filter = RedriveFilter { origin: Some("a".repeat(bytes)), ..RedriveFilter::default() };
         let options = RedriveOptions { filter, ..RedriveOptions::default() };

@@ -2,8 +2,7 @@
 //! no ranges, pages or watermarks, so that it can be verified by reading.
 //!
 //! In the methods of `Model`, `at` is the index of a queue. In those of `Queue`, it is the index of
-//! a message. A *lane* holds the messages with the same priority, tenant and message group, and is
-//! identified by a `LaneKey`.
+//! a message.
 
 mod lanes;
 mod ticks;
@@ -18,7 +17,7 @@ use tercet_queue_core::{
     Settlement, TransactionCheck,
 };
 
-use crate::test_group::GROUP;
+use crate::test_shard::SHARD;
 use lanes::{LaneKey, Lanes, default_lane};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,11 +131,11 @@ fn visible_message(id: MessageId, seq: u64, lane_key: LaneKey, now: TimestampMs)
 }
 
 impl Queue {
-    fn assign_id(&mut self, group: u64) -> MessageId {
+    fn assign_id(&mut self, shard: u64) -> MessageId {
         self.sent += 1;
         self.totals.sent += 1;
         self.totals.sent_bytes += 1;
-        MessageId(group << 56 | u64::from(self.id.0) << 36 | self.sent)
+        MessageId(shard << 56 | u64::from(self.id.0) << 36 | self.sent)
     }
 
     /// Creates the lane of a message, after all others.
@@ -483,7 +482,7 @@ impl Model {
     /// Adds a new message. Returns its id and position, 0 if it has none yet.
     fn store(&mut self, at: usize, message: &NewMessage, now: TimestampMs) -> (MessageId, u64) {
         let queue = &mut self.queues[at];
-        let id = queue.assign_id(GROUP.0.into());
+        let id = queue.assign_id(SHARD.0.into());
         let lane_key = LaneKey {
             priority: message.priority,
             tenant: message.tenant.clone(),
@@ -876,7 +875,7 @@ impl Model {
     /// Adds a copy to the queue of a subscription.
     pub(crate) fn add_copy(&mut self, at: usize, now: TimestampMs) {
         let queue = &mut self.queues[at];
-        let (id, seq) = (queue.assign_id(GROUP.0.into()), queue.next_seq(&default_lane()));
+        let (id, seq) = (queue.assign_id(SHARD.0.into()), queue.next_seq(&default_lane()));
         queue.messages.push(visible_message(id, seq, default_lane(), now));
         let queue = queue.id;
         self.log(queue, id, &[EventKind::Sent]);

@@ -13,11 +13,11 @@ use tercet_queue_core::{
     TransactionPolicy,
 };
 
-use crate::test_group::{START, TestGroup, message, with_dead_letter_queue, with_number};
+use crate::test_shard::{START, TestShard, message, with_dead_letter_queue, with_number};
 
 const MISSING_QUEUE: QueueId = QueueId(99);
 
-fn assert_refused(test: &mut TestGroup, command: &Command, expected: Refusal) {
+fn assert_refused(test: &mut TestShard, command: &Command, expected: Refusal) {
     let before = test.machine().clone();
     assert_eq!(test.run(command), Reply::Refused(expected), "{command:?}");
     assert_eq!(test.machine(), &before, "a refused command changes nothing");
@@ -30,7 +30,7 @@ type Correction = fn(&mut Attributes);
 /// entry corrects one violation.
 fn invalid_attributes(own_name: &str) -> Vec<(Attributes, Refusal)> {
     let dead_letter_queue = |queue: &str, limit| DeadLetterPolicy {
-        group: None,
+        shard: None,
         queue: queue.to_owned(),
         count: DeadLetterCount::Failed,
         limit,
@@ -101,7 +101,7 @@ fn broken_transactions() -> [TransactionPolicy; 4] {
 
 #[test]
 fn create_refusals_are_checked_in_order() {
-    let (mut test, _) = TestGroup::with_queue(Attributes::default());
+    let (mut test, _) = TestShard::with_queue(Attributes::default());
     let create = |name: &str, attributes: Attributes| Command::CreateQueue {
         name: name.to_owned(),
         attributes,
@@ -121,7 +121,7 @@ fn create_refusals_are_checked_in_order() {
     let most_invalid =
         Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
 
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     for number in 0..MAX_QUEUES {
         test.run_without_reload(&create(&format!("q{number}"), Attributes::default()));
     }
@@ -133,7 +133,7 @@ fn create_refusals_are_checked_in_order() {
 
 #[test]
 fn set_attributes_and_delete_refusals_are_checked_in_order() {
-    let (mut test, _) = TestGroup::with_queue(Attributes::default());
+    let (mut test, _) = TestShard::with_queue(Attributes::default());
     let set = |name: &str, attributes| Command::SetQueueAttributes {
         name: name.to_owned(),
         changes: changes(attributes),
@@ -164,7 +164,7 @@ fn set_attributes_and_delete_refusals_are_checked_in_order() {
 fn send_refusals_are_checked_in_order() {
     let attributes =
         Attributes { max_messages: 2, max_message_bytes: 1_024, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let large = Bytes::from(vec![b'x'; 1_025]);
     let header =
         |name: &str, bytes: usize| Header { name: name.to_owned(), value: "v".repeat(bytes) };
@@ -205,7 +205,7 @@ fn send_refusals_are_checked_in_order() {
 #[test]
 fn send_is_refused_at_the_limits_of_large_queues() {
     let attributes = Attributes { max_message_bytes: 1_048_576, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes.clone());
+    let (mut test, queue) = TestShard::with_queue(attributes.clone());
     let body = Bytes::from(vec![b'x'; 1_048_576]);
     let megabyte = NewMessage { body, ..NewMessage::default() };
     let mut messages = vec![megabyte; 16];
@@ -226,7 +226,7 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     );
     test.send(queue, &[("x", 1)]);
 
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     test.change_number(&[0x12], &[1, 1], |_| (1 << MESSAGE_BITS) - 1);
     assert_refused(
         &mut test,
@@ -248,7 +248,7 @@ fn attempts_row(queue: QueueId) -> impl Fn(u64) -> (Vec<u8>, Vec<u8>) {
 
 #[test]
 fn receive_refusals_are_checked_in_order() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("x", 0)]);
     let receive =
         |queue, count, lease_ms| Command::Receive { queue, count, lease_ms: Some(lease_ms) };
@@ -264,7 +264,7 @@ fn receive_refusals_are_checked_in_order() {
     for (command, refusal) in table {
         assert_refused(&mut test, &command, refusal);
     }
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("x", 0)]);
     test.change_number(&[0x12], &[1, 2], |_| 1 << 44);
     assert_refused(&mut test, &receive(queue, 1, 1), Refusal::NumbersExhausted);
@@ -272,7 +272,7 @@ fn receive_refusals_are_checked_in_order() {
 
 #[test]
 fn redeliveries_are_possible_at_the_limit_of_unsettled_messages() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("tried", 0), ("fresh", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     test.release(queue, receipt, 0);
@@ -295,7 +295,7 @@ fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
     // The priorities of the new messages. They occupy fewer lanes than the redeliveries in the
     // first case, and more in the second.
     for new in [&[9][..], &[9, 8, 7, 6]] {
-        let mut test = TestGroup::new();
+        let mut test = TestShard::new();
         let queue = test.create("orders", Attributes::default());
         test.run(&Command::Send {
             queue,
@@ -326,7 +326,7 @@ fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
 
 #[test]
 fn redelivery_passes_new_messages_at_the_limit() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let queue = test.create("orders", Attributes { rewind_s: 60, ..Attributes::default() });
     test.send(queue, &[("acked", 0), ("tried", 0)]);
     let deliveries = test.receive(queue, 2, 1_000);
@@ -355,7 +355,7 @@ fn redelivery_passes_new_messages_at_the_limit() {
 
 #[test]
 fn receipt_refusals_are_checked_in_order() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let receipt = DeliveryNumber(5);
     let ack = |queue, count| Command::settle_each(queue, vec![receipt; count], SettleAction::Ack);
     let extend = |queue, count, lease_ms| {
@@ -412,7 +412,7 @@ fn receipt_refusals_are_checked_in_order() {
 fn half_message_refusals_are_checked_in_order() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let attributes = Attributes { max_messages: 200_000, ..Attributes::default() };
-    let (mut test, plain) = TestGroup::with_queue(attributes.clone());
+    let (mut test, plain) = TestShard::with_queue(attributes.clone());
     let transactional_queue = test.create("deals", Attributes { transaction, ..attributes });
     let half = |delay_ms| NewMessage { is_half: true, ..message("x", delay_ms) };
     let check_row = |seq: u64| {
@@ -448,7 +448,7 @@ fn half_message_refusals_are_checked_in_order() {
 
 #[test]
 fn rewind_refusals_are_checked_in_order() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let rewind = |queue, positions| Command::Rewind { queue, to: START, positions };
     assert_refused(
         &mut test,

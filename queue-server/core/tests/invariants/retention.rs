@@ -3,7 +3,7 @@
 use tercet_machine::Machine as _;
 use tercet_queue_core::{AttributeChanges, Attributes, Command, Reply};
 
-use crate::test_group::TestGroup;
+use crate::test_shard::TestShard;
 
 fn one_minute_retention() -> Attributes {
     Attributes { retention_s: 60, ..Attributes::default() }
@@ -11,7 +11,7 @@ fn one_minute_retention() -> Attributes {
 
 #[test]
 fn messages_expire_after_the_retention() {
-    let (mut test, queue) = TestGroup::with_queue(one_minute_retention());
+    let (mut test, queue) = TestShard::with_queue(one_minute_retention());
     for _ in 0..6 {
         test.send(queue, &[("a", 0), ("b", 0)]);
         test.advance_ms(10_000);
@@ -32,7 +32,7 @@ fn messages_expire_after_the_retention() {
 
 #[test]
 fn leased_message_does_not_expire() {
-    let (mut test, queue) = TestGroup::with_queue(one_minute_retention());
+    let (mut test, queue) = TestShard::with_queue(one_minute_retention());
     test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     let deliveries = test.receive(queue, 2, 100_000);
     test.advance_ms(60_000);
@@ -48,7 +48,7 @@ fn leased_message_does_not_expire() {
 #[test]
 fn released_message_expires() {
     for delay_ms in [0, 5_000] {
-        let (mut test, queue) = TestGroup::with_queue(one_minute_retention());
+        let (mut test, queue) = TestShard::with_queue(one_minute_retention());
         test.send(queue, &[("a", 0), ("b", 0)]);
         let receipt = test.receive(queue, 1, 100_000)[0].receipt;
         test.advance_ms(60_000);
@@ -60,7 +60,7 @@ fn released_message_expires() {
 
 #[test]
 fn returned_older_message_expires_in_time() {
-    let (mut test, queue) = TestGroup::with_queue(one_minute_retention());
+    let (mut test, queue) = TestShard::with_queue(one_minute_retention());
     test.send(queue, &[("old", 0)]);
     let receipt = test.receive(queue, 1, 200_000)[0].receipt;
     test.advance_ms(50_000);
@@ -77,7 +77,7 @@ fn returned_older_message_expires_in_time() {
 
 #[test]
 fn shorter_retention_applies_to_existing_messages() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0)]);
     test.advance_ms(60_000);
     assert_eq!(test.tick(), 0);
@@ -89,7 +89,7 @@ fn shorter_retention_applies_to_existing_messages() {
 
 #[test]
 fn expiry_checks_the_age_again() {
-    let (mut test, queue) = TestGroup::with_queue(one_minute_retention());
+    let (mut test, queue) = TestShard::with_queue(one_minute_retention());
     test.send(queue, &[("old", 0)]);
     let receipt = test.receive(queue, 1, 200_000)[0].receipt;
     test.advance_ms(50_000);

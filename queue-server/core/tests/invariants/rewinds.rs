@@ -5,22 +5,22 @@ use tercet_queue_core::{
     AttributeChanges, Attributes, Command, NewMessage, PeekState, QueueId, Refusal, Reply,
 };
 
-use crate::test_group::{START, TestGroup, message};
+use crate::test_shard::{START, TestShard, message};
 use tercet_machine::TimestampMs;
 
-fn queue_with_rewind(rewind_s: u32) -> (TestGroup, QueueId) {
-    TestGroup::with_queue(Attributes { rewind_s, ..Attributes::default() })
+fn queue_with_rewind(rewind_s: u32) -> (TestShard, QueueId) {
+    TestShard::with_queue(Attributes { rewind_s, ..Attributes::default() })
 }
 
 /// Sends a message every second.
-fn send_each_second(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) {
+fn send_each_second(test: &mut TestShard, queue: QueueId, bodies: &[&'static str]) {
     for body in bodies {
         test.send(queue, &[(body, 0)]);
         test.advance_ms(1_000);
     }
 }
 
-fn receive_and_ack(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<String> {
+fn receive_and_ack(test: &mut TestShard, queue: QueueId, count: u32) -> Vec<String> {
     let deliveries = test.receive(queue, count, 60_000);
     let receipts: Vec<_> = deliveries.iter().map(|delivery| delivery.receipt).collect();
     if !receipts.is_empty() {
@@ -29,7 +29,7 @@ fn receive_and_ack(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<Stri
     deliveries.iter().map(|delivery| test.body(delivery.id)).collect()
 }
 
-fn rewind_command(test: &TestGroup, queue: QueueId, to: TimestampMs) -> Command {
+fn rewind_command(test: &TestShard, queue: QueueId, to: TimestampMs) -> Command {
     let positions = test
         .machine()
         .rewind_positions(&test.store, queue, to, None)
@@ -38,7 +38,7 @@ fn rewind_command(test: &TestGroup, queue: QueueId, to: TimestampMs) -> Command 
     Command::Rewind { queue, to, positions }
 }
 
-fn rewind(test: &mut TestGroup, queue: QueueId, to: TimestampMs) -> u64 {
+fn rewind(test: &mut TestShard, queue: QueueId, to: TimestampMs) -> u64 {
     let command = rewind_command(test, queue, to);
     match test.run(&command) {
         Reply::Rewound { messages } => messages,
@@ -46,11 +46,11 @@ fn rewind(test: &mut TestGroup, queue: QueueId, to: TimestampMs) -> u64 {
     }
 }
 
-fn rewindable(test: &TestGroup, queue: QueueId) -> u64 {
+fn rewindable(test: &TestShard, queue: QueueId) -> u64 {
     test.status(queue).counts.rewindable
 }
 
-fn set_rewind_s(test: &mut TestGroup, rewind_s: u32) {
+fn set_rewind_s(test: &mut TestShard, rewind_s: u32) {
     let changes = AttributeChanges { rewind_s: Some(rewind_s), ..AttributeChanges::default() };
     assert_eq!(
         test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes }),
@@ -138,7 +138,7 @@ fn lookup_of_rewind_positions_starts_at_a_given_lane() {
         messages: vec![of_tenant("a"), of_tenant("b"), of_tenant("c")],
     });
     receive_and_ack(&mut test, queue, 9);
-    let positions = |test: &TestGroup, from| {
+    let positions = |test: &TestShard, from| {
         let positions = test.machine().rewind_positions(&test.store, queue, START, from);
         positions.expect("rows can be read").positions
     };
@@ -260,7 +260,7 @@ fn purge_drops_retained_messages() {
 
 #[test]
 fn rewound_message_expires_as_before() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes {
+    let (mut test, queue) = TestShard::with_queue(Attributes {
         rewind_s: 60,
         retention_s: 60,
         ..Attributes::default()
@@ -276,7 +276,7 @@ fn rewound_message_expires_as_before() {
 
 #[test]
 fn rewound_older_message_expires_in_time() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes {
+    let (mut test, queue) = TestShard::with_queue(Attributes {
         rewind_s: 60,
         retention_s: 60,
         ..Attributes::default()
@@ -308,7 +308,7 @@ fn deleted_queue_leaves_no_rows() {
 
 #[test]
 fn retained_messages_do_not_count_and_can_be_peeked() {
-    let (mut test, queue) = TestGroup::with_queue(Attributes {
+    let (mut test, queue) = TestShard::with_queue(Attributes {
         max_messages: 2,
         rewind_s: 60,
         ..Attributes::default()

@@ -9,10 +9,10 @@ use tercet_queue_core::{
 };
 
 use crate::migrations::{self, REMOTE, start_migration};
-use crate::test_group::{TestGroup, with_dead_letter_queue};
+use crate::test_shard::{TestShard, with_dead_letter_queue};
 
 pub(crate) fn settle(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     queue: QueueId,
     delivery: LeasedMessage,
     action: SettleAction,
@@ -28,21 +28,21 @@ pub(crate) fn settle(
 fn with_leased_message(
     attributes: Attributes,
     lease_ms: u64,
-) -> (TestGroup, QueueId, LeasedMessage) {
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+) -> (TestShard, QueueId, LeasedMessage) {
+    let (mut test, queue) = TestShard::with_queue(attributes);
     test.send(queue, &[("a", 0)]);
     let delivery = test.receive(queue, 1, lease_ms)[0];
     (test, queue, delivery)
 }
 
-fn expire_lease(test: &mut TestGroup) {
+fn expire_lease(test: &mut TestShard) {
     test.advance_ms(1_000);
     test.tick();
 }
 
 #[test]
 fn result_depends_on_what_happened_since_the_receive() {
-    type History = fn(&mut TestGroup, QueueId, LeasedMessage);
+    type History = fn(&mut TestShard, QueueId, LeasedMessage);
     let [expired, again, missing] =
         [Refusal::LeaseExpired, Refusal::ReceivedAgain, Refusal::MessageMissing].map(Some);
     // The results of `Ack`, `AckLate` and `SetLease`.
@@ -138,7 +138,7 @@ fn lease_ends_at_most_twelve_hours_after_the_receive() {
 
 #[test]
 fn zero_length_lease_counts_as_a_receive_and_leaves_the_message_visible() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
     let attributes = with_dead_letter_queue("dead", DeadLetterCount::Received, 2);
     let queue = test.create("orders", Attributes { visibility_timeout_s: 0, ..attributes });
@@ -163,7 +163,7 @@ fn zero_length_lease_counts_as_a_receive_and_leaves_the_message_visible() {
 #[test]
 fn late_ack_finds_its_message_after_a_migration() {
     let (mut local, _, delivery) = with_leased_message(Attributes::default(), 1_000);
-    let mut remote = TestGroup::with_id(REMOTE);
+    let mut remote = TestShard::with_id(REMOTE);
     expire_lease(&mut local);
     start_migration(&mut local, REMOTE);
     migrations::run_until_idle(&mut local, &mut remote);

@@ -2,7 +2,7 @@
 //! rules, which refusal it gets. Each case violates one rule fewer than the one before.
 
 use bytes::Bytes;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_queue_core::limits::{
     MAX_BATCH, MAX_PUBLISH_BYTES, MAX_REDRIVE_RATE, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TOPICS,
     MESSAGE_BITS,
@@ -14,10 +14,10 @@ use tercet_queue_core::{
     TopicId,
 };
 
-use crate::test_group::{TestGroup, message};
+use crate::test_shard::{TestShard, message};
 use crate::topics::{address, create_topic, publication, pushed, subscribe, with_tags};
 
-fn assert_refused(test: &mut TestGroup, command: TopicCommand, expected: Refusal) {
+fn assert_refused(test: &mut TestShard, command: TopicCommand, expected: Refusal) {
     let before = test.machine().clone();
     let command = Command::Topic(command);
     assert_eq!(test.run(&command), tercet_queue_core::Reply::Refused(expected), "{command:?}");
@@ -28,13 +28,13 @@ fn name(text: &str) -> String {
     text.to_owned()
 }
 
-fn in_directory_group(queue: &str) -> QueueAddress {
-    QueueAddress { group: Some(GroupId::DIRECTORY), queue: name(queue) }
+fn in_directory_shard(queue: &str) -> QueueAddress {
+    QueueAddress { shard: Some(ShardId::DIRECTORY), queue: name(queue) }
 }
 
 #[test]
 fn create_topic_refusals_are_checked_in_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     create_topic(&mut test, "news", TopicAttributes::default());
     let bad = TopicAttributes {
         max_message_bytes: 1_023,
@@ -58,7 +58,7 @@ fn create_topic_refusals_are_checked_in_order() {
 
 #[test]
 fn set_and_delete_topic_refusals_are_checked_in_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "s", pushed());
     let set = |text: &str, max_message_bytes, retention_s| TopicCommand::Set {
@@ -90,21 +90,21 @@ fn invalid_subscriptions(filter: FilterKind) -> Vec<(SubscriptionAttributes, Ref
         FilterKind::Routing => (".".repeat(16), Refusal::BindingKeysOutOfRange),
     };
     let most_invalid = SubscriptionAttributes {
-        endpoint: SubscriptionEndpoint::Queue(in_directory_group("not a name")),
+        endpoint: SubscriptionEndpoint::Queue(in_directory_shard("not a name")),
         filters: vec![bad_filter],
         dead_letter: Some(address("nobody")),
         ..pushed()
     };
     let dead_letter_queue = SubscriptionAttributes {
-        dead_letter: Some(in_directory_group("dead")),
+        dead_letter: Some(in_directory_shard("dead")),
         ..most_invalid.clone()
     };
-    let groups = SubscriptionAttributes {
+    let shards = SubscriptionAttributes {
         endpoint: SubscriptionEndpoint::Queue(address("not a name")),
         dead_letter: Some(address("dead")),
         ..dead_letter_queue.clone()
     };
-    let filters = SubscriptionAttributes { filters: vec![name("x")], ..groups.clone() };
+    let filters = SubscriptionAttributes { filters: vec![name("x")], ..shards.clone() };
     let url = |url: &str| SubscriptionAttributes {
         endpoint: SubscriptionEndpoint::Http { url: name(url) },
         ..filters.clone()
@@ -115,8 +115,8 @@ fn invalid_subscriptions(filter: FilterKind) -> Vec<(SubscriptionAttributes, Ref
     };
     vec![
         (most_invalid, Refusal::DeadLetterQueueMissing),
-        (dead_letter_queue, Refusal::GroupOutOfRange),
-        (groups, refusal),
+        (dead_letter_queue, Refusal::ShardOutOfRange),
+        (shards, refusal),
         (filters.clone(), Refusal::EndpointInvalid),
         (url("http://"), Refusal::EndpointInvalid),
         (url("ftp://host"), Refusal::EndpointInvalid),
@@ -129,7 +129,7 @@ fn invalid_subscriptions(filter: FilterKind) -> Vec<(SubscriptionAttributes, Ref
 #[test]
 fn subscribe_refusals_are_checked_in_order() {
     for filter in [FilterKind::Tags, FilterKind::Routing] {
-        let mut test = TestGroup::new();
+        let mut test = TestShard::new();
         test.create("dead", Attributes::default());
         create_topic(&mut test, "news", TopicAttributes { filter, ..TopicAttributes::default() });
         subscribe(&mut test, "news", "first", pushed());
@@ -141,7 +141,7 @@ fn subscribe_refusals_are_checked_in_order() {
             }
         };
         let cases = invalid_subscriptions(filter);
-        let (most_invalid, groups, good_groups) = (&cases[0].0, &cases[1].0, &cases[2].0);
+        let (most_invalid, shards, good_shards) = (&cases[0].0, &cases[1].0, &cases[2].0);
         assert_refused(&mut test, command("a b", "s", most_invalid), Refusal::NameInvalid);
         assert_refused(&mut test, command("nobody", "a b", most_invalid), Refusal::NameInvalid);
         assert_refused(
@@ -149,11 +149,11 @@ fn subscribe_refusals_are_checked_in_order() {
             command("nobody", "s", most_invalid),
             Refusal::DeadLetterQueueMissing,
         );
-        assert_refused(&mut test, command("nobody", "s", groups), Refusal::GroupOutOfRange);
-        assert_refused(&mut test, command("nobody", "s", good_groups), Refusal::TopicMissing);
+        assert_refused(&mut test, command("nobody", "s", shards), Refusal::ShardOutOfRange);
+        assert_refused(&mut test, command("nobody", "s", good_shards), Refusal::TopicMissing);
         assert_refused(
             &mut test,
-            command("news", "first", good_groups),
+            command("news", "first", good_shards),
             Refusal::SubscriptionExists,
         );
         for (attributes, refusal) in &cases {
@@ -173,7 +173,7 @@ fn subscribe_refusals_are_checked_in_order() {
 
 #[test]
 fn set_subscription_and_unsubscribe_refusals_are_checked_in_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     test.create("dead", Attributes::default());
     create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "s", pushed());
@@ -192,7 +192,7 @@ fn set_subscription_and_unsubscribe_refusals_are_checked_in_order() {
     let cases = invalid_subscriptions(FilterKind::Tags);
     assert_refused(&mut test, set("", "s", &cases[0].0), Refusal::NameInvalid);
     assert_refused(&mut test, set("nobody", "s", &cases[0].0), Refusal::DeadLetterQueueMissing);
-    assert_refused(&mut test, set("nobody", "s", &cases[1].0), Refusal::GroupOutOfRange);
+    assert_refused(&mut test, set("nobody", "s", &cases[1].0), Refusal::ShardOutOfRange);
     assert_refused(&mut test, set("nobody", "s", &cases[2].0), Refusal::TopicMissing);
     assert_refused(&mut test, set("news", "x", &cases[2].0), Refusal::SubscriptionMissing);
     for (attributes, refusal) in &cases {
@@ -209,7 +209,7 @@ fn set_subscription_and_unsubscribe_refusals_are_checked_in_order() {
 
 #[test]
 fn publish_refusals_are_checked_in_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let small = TopicAttributes { max_message_bytes: 1_024, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", small);
     let missing_topic = TopicId(99);
@@ -272,7 +272,7 @@ fn publish_refusals_are_checked_in_order() {
 
 #[test]
 fn publish_is_refused_if_it_would_write_too_much() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let attributes = TopicAttributes { max_message_bytes: 1_048_576, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", attributes);
     let large = Publication { body: Bytes::from(vec![b'x'; 1_048_576]), ..publication("", &[]) };
@@ -292,7 +292,7 @@ fn publish_is_refused_if_it_would_write_too_much() {
 
 #[test]
 fn clients_cannot_send_to_the_queue_of_a_subscription() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     create_topic(&mut test, "news", TopicAttributes::default());
     let queue = subscribe(&mut test, "news", "s", pushed());
     let reply = test.run(&Command::Send { queue, messages: vec![message("x", 0)] });
@@ -303,7 +303,7 @@ fn clients_cannot_send_to_the_queue_of_a_subscription() {
 
 #[test]
 fn redrive_and_stop_refusals_are_checked_in_order() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let queue = test.create("orders", Attributes::default());
     let header = |text: &str| Some(Header { name: name(text), value: String::new() });
     let redrive_options = |header, to: QueueAddress, rate| RedriveOptions {
@@ -317,18 +317,18 @@ fn redrive_and_stop_refusals_are_checked_in_order() {
     let stop = |queue| TopicCommand::StopRedrive { queue, id: String::new() };
     assert_refused(
         &mut test,
-        redrive(QueueId(99), redrive_options(header(""), in_directory_group("orders"), 0)),
+        redrive(QueueId(99), redrive_options(header(""), in_directory_shard("orders"), 0)),
         Refusal::QueueMissing,
     );
     assert_refused(
         &mut test,
-        redrive(queue, redrive_options(header(""), in_directory_group("orders"), 0)),
+        redrive(queue, redrive_options(header(""), in_directory_shard("orders"), 0)),
         Refusal::HeadersOutOfRange,
     );
     assert_refused(
         &mut test,
-        redrive(queue, redrive_options(header("h"), in_directory_group("orders"), 0)),
-        Refusal::GroupOutOfRange,
+        redrive(queue, redrive_options(header("h"), in_directory_shard("orders"), 0)),
+        Refusal::ShardOutOfRange,
     );
     assert_refused(
         &mut test,
@@ -350,7 +350,7 @@ fn redrive_and_stop_refusals_are_checked_in_order() {
         redrive(queue, redrive_options(None, address("nobody"), 1)),
         Refusal::RedriveTargetMissing,
     );
-    let far = QueueAddress { group: Some(GroupId(3)), queue: name("not a name") };
+    let far = QueueAddress { shard: Some(ShardId(3)), queue: name("not a name") };
     assert_refused(
         &mut test,
         redrive(queue, redrive_options(None, far, 1)),
@@ -368,11 +368,11 @@ fn redrive_and_stop_refusals_are_checked_in_order() {
 }
 
 #[test]
-fn dead_letter_group_must_be_able_to_hold_queues() {
-    let mut test = TestGroup::new();
-    let with = |group, queue: &str| Attributes {
+fn dead_letter_shard_must_be_able_to_hold_queues() {
+    let mut test = TestShard::new();
+    let with = |shard, queue: &str| Attributes {
         dead_letter: Some(DeadLetterPolicy {
-            group: Some(GroupId(group)),
+            shard: Some(ShardId(shard)),
             queue: name(queue),
             count: DeadLetterCount::Failed,
             limit: 1,
@@ -380,8 +380,8 @@ fn dead_letter_group_must_be_able_to_hold_queues() {
         ..Attributes::default()
     };
     let table = [
-        (with(0, "dead"), Some(Refusal::GroupOutOfRange)),
-        (with(256, "dead"), Some(Refusal::GroupOutOfRange)),
+        (with(0, "dead"), Some(Refusal::ShardOutOfRange)),
+        (with(256, "dead"), Some(Refusal::ShardOutOfRange)),
         (with(0, "not a name"), Some(Refusal::DeadLetterQueueMissing)),
         (with(7, "dead"), Some(Refusal::DeadLetterQueueMissing)),
         (with(7, "orders"), Some(Refusal::DeadLetterQueueIsItself)),

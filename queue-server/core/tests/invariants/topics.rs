@@ -14,10 +14,10 @@ use tercet_queue_core::{
     TopicChanges, TopicCommand, TopicId,
 };
 
-use crate::test_group::{GROUP, START, TestGroup};
+use crate::test_shard::{SHARD, START, TestShard};
 
 pub(crate) fn address(queue: &str) -> QueueAddress {
-    QueueAddress { group: None, queue: queue.to_owned() }
+    QueueAddress { shard: None, queue: queue.to_owned() }
 }
 
 pub(crate) fn to_queue(queue: &str) -> SubscriptionAttributes {
@@ -51,7 +51,7 @@ pub(crate) fn publication(body: &'static str, tags: &[&str]) -> Publication {
 }
 
 pub(crate) fn create_topic(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     name: &str,
     attributes: TopicAttributes,
 ) -> TopicId {
@@ -62,7 +62,7 @@ pub(crate) fn create_topic(
 }
 
 pub(crate) fn subscribe(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     topic: &str,
     name: &str,
     attributes: SubscriptionAttributes,
@@ -75,7 +75,7 @@ pub(crate) fn subscribe(
 }
 
 pub(crate) fn publish(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     topic: TopicId,
     messages: &[(&'static str, &[&str])],
 ) -> Reply {
@@ -83,14 +83,14 @@ pub(crate) fn publish(
     test.run_topic(TopicCommand::Publish { topic, messages })
 }
 
-fn set_subscription(test: &mut TestGroup, name: &str, changes: SubscriptionChanges) {
+fn set_subscription(test: &mut TestShard, name: &str, changes: SubscriptionChanges) {
     let command =
         TopicCommand::SetSubscription { topic: "news".to_owned(), name: name.to_owned(), changes };
     assert_eq!(test.run_topic(command), Reply::Done);
 }
 
-fn with_topic() -> (TestGroup, TopicId) {
-    let mut test = TestGroup::new();
+fn with_topic() -> (TestShard, TopicId) {
+    let mut test = TestShard::new();
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     (test, topic)
 }
@@ -124,7 +124,7 @@ fn each_matching_subscription_gets_a_copy() {
 
 #[test]
 fn routing_topic_matches_binding_keys() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let attributes = TopicAttributes { filter: FilterKind::Routing, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", attributes);
     let star = subscribe(&mut test, "news", "star", with_tags(&["a.*"], pushed()));
@@ -148,8 +148,8 @@ fn ids_of_topics_queues_and_copies_are_distinct() {
     };
     let sent = test.send(queue, &[("b", 0)]);
     let copy = test.receive(copies, 1, 1_000)[0].id;
-    let group = u64::from(GROUP.0) << 56;
-    assert_eq!([ids[0].0, sent[0].0, copy.0], [1, 2, 3].map(|id: u64| group | id << 36 | 1));
+    let shard = u64::from(SHARD.0) << 56;
+    assert_eq!([ids[0].0, sent[0].0, copy.0], [1, 2, 3].map(|id: u64| shard | id << 36 | 1));
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn failed_push_becomes_a_dead_letter_or_is_dropped() {
 
 #[test]
 fn push_that_never_completes_becomes_a_dead_letter() {
-    let mut test = TestGroup::new();
+    let mut test = TestShard::new();
     let attributes = TopicAttributes { retention_s: 60, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", attributes);
     let dead = test.create("dead", Attributes::default());
@@ -333,7 +333,7 @@ fn successful_push_clears_the_failure() {
     test.receive(copies, 1, 1_000);
     test.advance_ms(1_000);
     test.tick();
-    let failing = |test: &TestGroup| {
+    let failing = |test: &TestShard| {
         test.machine().subscription_status(copies).and_then(|status| status.failing)
     };
     assert_eq!(
@@ -350,7 +350,7 @@ fn successful_push_clears_the_failure() {
 fn former_secret_is_valid_for_a_day() {
     let (mut test, _) = with_topic();
     let copies = subscribe(&mut test, "news", "web", pushed());
-    let secrets = |test: &TestGroup| {
+    let secrets = |test: &TestShard| {
         let status = test.machine().subscription_status(copies).expect("it exists");
         (status.attributes.secret, status.former_secret)
     };
@@ -378,7 +378,7 @@ fn new_endpoint_receives_waiting_messages() {
     publish(&mut test, topic, &[("a", &["t"]), ("b", &["t"])]);
     let receipt = test.receive(copies, 1, 1_000)[0].receipt;
     let endpoint = Some(SubscriptionEndpoint::Queue(QueueAddress {
-        group: Some(GROUP),
+        shard: Some(SHARD),
         queue: "orders".to_owned(),
     }));
     set_subscription(

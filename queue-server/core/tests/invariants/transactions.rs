@@ -10,19 +10,19 @@ use tercet_queue_core::{
     Reply, TransactionCheck, TransactionPolicy,
 };
 
-use crate::test_group::{START, TestGroup, message};
+use crate::test_shard::{START, TestShard, message};
 
 /// The values of `is_commit`.
 const COMMIT: bool = true;
 const ROLL_BACK: bool = false;
 
-fn transactional_queue(first_check_s: u32, max_checks: u32) -> (TestGroup, QueueId) {
+fn transactional_queue(first_check_s: u32, max_checks: u32) -> (TestShard, QueueId) {
     let transaction = Some(TransactionPolicy { first_check_s, max_checks });
-    TestGroup::with_queue(Attributes { transaction, ..Attributes::default() })
+    TestShard::with_queue(Attributes { transaction, ..Attributes::default() })
 }
 
 fn send_half_messages(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     queue: QueueId,
     bodies: &[&'static str],
 ) -> Vec<MessageId> {
@@ -36,7 +36,7 @@ fn send_half_messages(
 }
 
 fn confirm(
-    test: &mut TestGroup,
+    test: &mut TestShard,
     queue: QueueId,
     ids: &[MessageId],
     is_commit: bool,
@@ -46,7 +46,7 @@ fn confirm(
     results
 }
 
-fn take_checks(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<TransactionCheck> {
+fn take_checks(test: &mut TestShard, queue: QueueId, count: u32) -> Vec<TransactionCheck> {
     match test.run(&Command::TakeTransactionChecks { queue, count }) {
         Reply::TransactionChecks { checks } => checks,
         Reply::Empty => Vec::new(),
@@ -197,7 +197,7 @@ fn interval_between_transaction_checks_is_limited() {
 fn retention_purge_and_deletion_drop_half_messages() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let attributes = Attributes { transaction, retention_s: 60, ..Attributes::default() };
-    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let (mut test, queue) = TestShard::with_queue(attributes);
     let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     test.advance_ms(59_999);
     assert_eq!((test.machine().next_due(), test.tick()), (Some(START.plus(60_000)), 0));
@@ -220,7 +220,7 @@ fn retention_purge_and_deletion_drop_half_messages() {
 fn half_messages_count_as_messages() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let (mut test, queue) =
-        TestGroup::with_queue(Attributes { max_messages: 2, transaction, ..Attributes::default() });
+        TestShard::with_queue(Attributes { max_messages: 2, transaction, ..Attributes::default() });
     let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     let another_send = Command::Send { queue, messages: vec![message("c", 0)] };
     assert_eq!(test.run(&another_send), Reply::Refused(Refusal::QueueFull));

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_machine::{
-    Answer, EntryWriter, GroupId, Host, Layout, LogIndex, MemoryStore, RequestId, TimestampMs,
+    Answer, EntryWriter, Host, Layout, LogIndex, MemoryStore, RequestId, ShardId, TimestampMs,
 };
 use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, Header, NewMessage, QueueId, QueueMachine, Reply,
@@ -23,7 +23,7 @@ use tercet_queue_core::{
 const QUEUE: QueueId = QueueId(1);
 const ROUNDS: usize = 4_000;
 
-struct BenchGroup {
+struct BenchShard {
     store: MemoryStore,
     host: Host<QueueMachine>,
     index: u64,
@@ -38,18 +38,18 @@ struct Cost {
     row_bytes: usize,
 }
 
-impl BenchGroup {
+impl BenchShard {
     fn new() -> Self {
         let store = MemoryStore::default();
-        let host = store.host(GroupId(1)).expect("empty store");
-        let mut group = Self { store, host, index: 0 };
+        let host = store.host(ShardId(1)).expect("empty store");
+        let mut shard = Self { store, host, index: 0 };
         let create = Command::CreateQueue {
             name: "q".to_owned(),
             attributes: Attributes::default(),
             token: 0,
         };
-        group.apply(&create, &mut Cost::default());
-        group
+        shard.apply(&create, &mut Cost::default());
+        shard
     }
 
     fn apply(&mut self, command: &Command, cost: &mut Cost) -> Reply {
@@ -106,7 +106,7 @@ fn measure(name: &str, batch: usize, waiting: usize, message: &NewMessage) {
     if !words.iter().all(|word| name.contains(word)) {
         return;
     }
-    let mut group = BenchGroup::new();
+    let mut shard = BenchShard::new();
     let send = Command::Send { queue: QUEUE, messages: vec![message.clone(); batch] };
     let receive = Command::Receive {
         queue: QUEUE,
@@ -114,14 +114,14 @@ fn measure(name: &str, batch: usize, waiting: usize, message: &NewMessage) {
         lease_ms: None,
     };
     for _ in 0..waiting {
-        group.apply(&send, &mut Cost::default());
+        shard.apply(&send, &mut Cost::default());
     }
     let (mut sending, mut receiving, mut acking) =
         (Cost::default(), Cost::default(), Cost::default());
     for _ in 0..ROUNDS {
-        group.apply(&send, &mut sending);
-        let receipts = receipts(group.apply(&receive, &mut receiving));
-        group.apply(&Command::settle_each(QUEUE, receipts, SettleAction::Ack), &mut acking);
+        shard.apply(&send, &mut sending);
+        let receipts = receipts(shard.apply(&receive, &mut receiving));
+        shard.apply(&Command::settle_each(QUEUE, receipts, SettleAction::Ack), &mut acking);
     }
     sending.print(&format!("{name}: send"), batch);
     receiving.print(&format!("{name}: receive"), batch);

@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn only_an_unknown_outcome_has_the_code_6000() {
-        let moved = ServiceError::Migrated { group: None };
+        let moved = ServiceError::Migrated { shard: None };
         for (error, kind, expected) in [
             (Refusal::QueueFull.into(), NameKind::Queue, codes::QUEUE_FULL.into()),
             (ServiceRefusal::QueueNotFound.into(), NameKind::Queue, codes::QUEUE_MISSING.into()),

@@ -1,8 +1,7 @@
 //! What the two protocols of CMQ (Tencent's Cloud Message Queue), HTTP and TCP, have in common: the
 //! actions on messages, the errors and the limits.
 //!
-//! A *half message* is sent in a transaction, and stays invisible until its producer commits it. If
-//! the producer neither commits nor rolls back, the server requests the decision with a
+//! If the producer neither commits nor rolls back, the server requests the decision with a
 //! *transaction check*.
 
 mod error_map;

@@ -42,7 +42,7 @@ impl ActionCall<'_> {
             ..CreateQueueRequest::default()
         };
         let created = self.call(NameKind::Queue, call).await?;
-        let id = responses::id("queue", created.group, created.queue_id);
+        let id = responses::id("queue", created.shard, created.queue_id);
         Ok(Fields::from_iter([("queueId".to_owned(), id.into())]))
     }
 
@@ -196,7 +196,7 @@ impl ActionCall<'_> {
 }
 
 fn queue_item(queue: QueueName) -> ListItem {
-    (responses::id("queue", queue.group, queue.queue_id), queue.queue, Fields::new())
+    (responses::id("queue", queue.shard, queue.queue_id), queue.queue, Fields::new())
 }
 
 pub(super) fn select_page(items: Vec<ListItem>, page: &PageParameters) -> Vec<ListItem> {

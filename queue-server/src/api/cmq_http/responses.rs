@@ -42,15 +42,15 @@ const fn seconds(ms: u64) -> u64 {
 }
 
 /// The id that clients see. `kind` is `queue`, `topic` or `subsc`.
-pub(super) fn id(kind: &str, group: u32, number: u32) -> String {
-    format!("{kind}-{group:02x}{number:05x}")
+pub(super) fn id(kind: &str, shard: u32, number: u32) -> String {
+    format!("{kind}-{shard:02x}{number:05x}")
 }
 
 pub(super) fn queue(queue: &GetQueueReply) -> Fields {
     let attributes = queue.attributes.clone().unwrap_or_default();
     let counters = queue.counters.unwrap_or_default();
     let mut fields = object(json!({
-        "queueId": id("queue", queue.group, queue.queue_id),
+        "queueId": id("queue", queue.shard, queue.queue_id),
         "queueName": queue.queue,
         "maxMsgHeapNum": attributes.max_messages(),
         "pollingWaitSeconds": attributes.poll_wait_s(),
@@ -148,7 +148,7 @@ pub(super) fn batch_failure(error: &CmqError, key: &str, errors: &[(u64, CmqErro
 pub(super) fn topic(topic: &GetTopicReply) -> Fields {
     let attributes = topic.attributes.unwrap_or_default();
     object(json!({
-        "topicId": id("topic", topic.group, topic.topic_id),
+        "topicId": id("topic", topic.shard, topic.topic_id),
         "topicName": topic.topic,
         "msgCount": topic.waiting,
         "maxMsgSize": attributes.max_message_bytes(),
@@ -187,7 +187,7 @@ pub(super) fn subscription(
         FilterKind::Tags | FilterKind::Unspecified => (subscription.filters.clone(), Vec::new()),
     };
     object(json!({
-        "subscriptionId": id("subsc", topic.group, reply.subscription_id),
+        "subscriptionId": id("subsc", topic.shard, reply.subscription_id),
         "subscriptionName": name,
         "endpoint": endpoint,
         "protocol": protocol,

@@ -61,7 +61,7 @@ impl ActionCall<'_> {
         let attributes = Some(self.topic_attributes()?);
         let call = CreateTopicRequest { request: None, topic, attributes, filter: filter.into() };
         let created = self.call(NameKind::Topic, call).await?;
-        let id = responses::id("topic", created.group, created.topic_id);
+        let id = responses::id("topic", created.shard, created.topic_id);
         Ok(Fields::from_iter([("topicId".to_owned(), id.into())]))
     }
 
@@ -79,7 +79,7 @@ impl ActionCall<'_> {
             let call = ListTopicsRequest { search, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Topic, call).await?;
             items.extend(reply.topics.into_iter().map(|topic| -> ListItem {
-                let id = responses::id("topic", topic.group, topic.topic_id);
+                let id = responses::id("topic", topic.shard, topic.topic_id);
                 (id, topic.topic, Fields::new())
             }));
             total = reply.total.max(total);
@@ -142,7 +142,7 @@ impl ActionCall<'_> {
         let subscription = Some(subscription);
         let call = SubscribeRequest { request: None, topic, name, subscription };
         let created = self.call(NameKind::Topic, call).await?;
-        let id = responses::id("subsc", topic_reply.group, created.subscription_id);
+        let id = responses::id("subsc", topic_reply.shard, created.subscription_id);
         Ok(Fields::from_iter([("subscriptionId".to_owned(), id.into())]))
     }
 
@@ -191,7 +191,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn list_subscription_by_topic(&self) -> CmqResult<Fields> {
         let (topic, page) = (self.topic()?, self.params.page()?);
-        let group = self.get_topic(topic.clone()).await?.group;
+        let shard = self.get_topic(topic.clone()).await?.shard;
         let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
         loop {
             let (topic, search) = (topic.clone(), page.search.clone());
@@ -202,7 +202,7 @@ impl ActionCall<'_> {
                 let (protocol, endpoint) = responses::endpoint(&subscription);
                 let fields = [("protocol", protocol), ("endpoint", endpoint)];
                 let fields = fields.map(|(name, value)| (name.to_owned(), value.into()));
-                let id = responses::id("subsc", group, entry.subscription_id);
+                let id = responses::id("subsc", shard, entry.subscription_id);
                 (id, entry.name, Fields::from_iter(fields))
             }));
             total = reply.total.max(total);

@@ -1,19 +1,19 @@
-//! The console's audit page. It checks whether the replicas of every group have the same content.
+//! The console's audit page. It checks whether the replicas of every shard have the same content.
 
 use std::collections::BTreeMap;
 
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::backup::to_hex;
-use tercet_admin::replica_check::{self, GroupHashes, ReplicaHash};
+use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
 
 use super::error::ConsoleError;
 use super::limits::AUDIT_TIMEOUT;
 use super::request::{Authenticated, ConsoleRequest, JsonResult};
 
-/// Summarizes the comparison of one group. It is incomplete if a replica is missing, or if there
+/// Summarizes the comparison of one shard. It is incomplete if a replica is missing, or if there
 /// are fewer than two.
-fn comparison_result(hashes: &GroupHashes) -> &'static str {
+fn comparison_result(hashes: &ShardHashes) -> &'static str {
     if hashes.difference().is_some() {
         "different"
     } else if hashes.missing().is_none() && hashes.replicas.len() > 1 {
@@ -28,11 +28,11 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
         .audit
         .try_lock()
         .map_err(|_| ConsoleError::unavailable("an audit is running; try again later"))?;
-    let groups = compare_replicas(&console).await;
-    Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "groups": groups})))
+    let shards = compare_replicas(&console).await;
+    Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "shards": shards})))
 }
 
-/// Compares the replicas of every Raft group by their hashes. The result is empty if the comparison
+/// Compares the replicas of every shard by their hashes. The result is empty if the comparison
 /// fails.
 async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
     let members = console.service.node().replica().nodes().into_iter();
@@ -42,14 +42,14 @@ async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
         Some((node.to_string(), channel))
     });
     let nodes: replica_check::Nodes = nodes.collect();
-    let groups = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
+    let shards = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
         tracing::warn!(error, "cannot compare the replicas");
         BTreeMap::new()
     });
-    groups.iter().map(|(group, hashes)| group_json(*group, hashes)).collect()
+    shards.iter().map(|(shard, hashes)| shard_json(*shard, hashes)).collect()
 }
 
-fn group_json(group: u32, hashes: &GroupHashes) -> Value {
+fn shard_json(shard: u32, hashes: &ShardHashes) -> Value {
     let replica = |(node, answer): (&String, &ReplicaHash)| match answer {
         ReplicaHash::Hash(hash) => {
             json!({"node": node, "index": hashes.index, "hash": to_hex(hash)})
@@ -59,7 +59,7 @@ fn group_json(group: u32, hashes: &GroupHashes) -> Value {
         }
     };
     let replicas: Vec<Value> = hashes.replicas.iter().map(replica).collect();
-    json!({"group": group, "result": comparison_result(hashes), "replicas": replicas})
+    json!({"shard": shard, "result": comparison_result(hashes), "replicas": replicas})
 }
 
 #[cfg(test)]
@@ -80,8 +80,8 @@ mod tests {
         ];
         for (answers, expected) in table {
             let answers = (1..).map(|node: u32| node.to_string()).zip(answers).collect();
-            let json = group_json(3, &GroupHashes { index: 7, replicas: answers });
-            assert_eq!((&json["group"], &json["result"]), (&json!(3), &json!(expected)), "{json}");
+            let json = shard_json(3, &ShardHashes { index: 7, replicas: answers });
+            assert_eq!((&json["shard"], &json["result"]), (&json!(3), &json!(expected)), "{json}");
         }
     }
 }

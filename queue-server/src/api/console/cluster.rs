@@ -1,5 +1,5 @@
 //! The state of the cluster, which the console's page polls several times a second: the nodes, the
-//! Raft groups, and the outbox backlogs (records that one group has yet to deliver to another).
+//! shards, and the outbox backlogs (records that one shard has yet to deliver to another).
 
 use std::time::Instant;
 
@@ -24,7 +24,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     }
     let views = node_view::poll_nodes(&console.service, PEER_TIMEOUT).await;
     let health = node_view::health_report(&views);
-    let groups = node_view::groups(&views);
+    let shards = node_view::shards(&views);
     let (_, outbox) = console.service.overview(PEER_TIMEOUT).await;
     let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
@@ -35,14 +35,14 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
         "reasons": health.reasons,
         "warnings": health.warnings,
         "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
-        "groups": groups.into_iter().map(|id| group_json(&views, id)).collect::<Vec<_>>(),
+        "shards": shards.into_iter().map(|id| shard_json(&views, id)).collect::<Vec<_>>(),
         "outbox": backlogs,
     });
     *cached = Some((Instant::now(), snapshot.clone()));
     Json(snapshot)
 }
 
-/// The current time of the directory group, or the wall clock if the directory cannot be read.
+/// The current time of the directory shard, or the wall clock if the directory cannot be read.
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     let now = directory.and_then(|directory| directory.current_time().ok());
@@ -72,7 +72,7 @@ fn node_json(view: &NodeView) -> Value {
     node
 }
 
-fn group_json(views: &[NodeView], id: u32) -> Value {
+fn shard_json(views: &[NodeView], id: u32) -> Value {
     let leader = node_view::leader(views, id);
     let committed = leader.map_or(0, |(_, replica)| replica.committed_index);
     let any_replica = views.iter().find_map(|view| view.replica(id));
@@ -90,7 +90,7 @@ fn group_json(views: &[NodeView], id: u32) -> Value {
         }))
     };
     json!({
-        "group": id,
+        "shard": id,
         "kind": any_replica.map_or("", |replica| kind_name(replica.kind())),
         "leader": leader.map(|(node, _)| node.to_string()),
         "term": leader.map_or(0, |(_, replica)| replica.term),

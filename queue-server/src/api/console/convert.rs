@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use tercet_admin::backup::to_hex;
-use tercet_proto::admin::v1::{GroupKind, QueueOverview, Role};
+use tercet_proto::admin::v1::{QueueOverview, Role, ShardKind};
 use tercet_proto::queue::v1::{
     DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
     MessageState, Origin, PeekedMessage, QueueAttributes, QueueCounters, TopicName,
@@ -22,13 +22,13 @@ pub(super) const fn role_name(role: Role) -> &'static str {
     }
 }
 
-pub(super) const fn kind_name(kind: GroupKind) -> &'static str {
+pub(super) const fn kind_name(kind: ShardKind) -> &'static str {
     match kind {
-        GroupKind::Directory => "directory",
-        GroupKind::Queue => "queues",
-        GroupKind::Ledger => "ledger",
-        GroupKind::Packets => "packets",
-        GroupKind::Unspecified => "",
+        ShardKind::Directory => "directory",
+        ShardKind::Queue => "queues",
+        ShardKind::Ledger => "ledger",
+        ShardKind::Packets => "packets",
+        ShardKind::Unspecified => "",
     }
 }
 
@@ -139,7 +139,7 @@ fn mask_digits(digits: &str) -> String {
 pub(super) fn overview(queue: &QueueOverview) -> Value {
     json!({
         "queue": queue.queue,
-        "group": queue.group,
+        "shard": queue.shard,
         "visible": queue.visible,
         "leased": queue.leased,
         "delayed": queue.delayed,
@@ -155,7 +155,7 @@ pub(super) fn overview(queue: &QueueOverview) -> Value {
 pub(super) fn topic(topic: &TopicName) -> Value {
     json!({
         "topic": topic.topic,
-        "group": topic.group,
+        "shard": topic.shard,
         "published": topic.published,
         "waiting": topic.waiting,
         "subscriptions": topic.subscriptions,
@@ -213,7 +213,7 @@ fn counters(counters: &QueueCounters) -> Value {
 pub(super) fn queue(reply: &GetQueueReply) -> Value {
     json!({
         "queue": reply.queue,
-        "group": reply.group,
+        "shard": reply.shard,
         "attributes": reply.attributes.as_ref().map(attributes),
         "counters": reply.counters.as_ref().map(counters),
         "created_ms": reply.created_ms,
@@ -222,7 +222,7 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
         "dead_letter_blocked": reply.dead_letter_blocked,
         "dead_letters_waiting": reply.dead_letters_waiting,
         "partitions": reply.partitions.iter().map(|partition| json!({
-            "group": partition.group, "counters": partition.counters.as_ref().map(counters),
+            "shard": partition.shard, "counters": partition.counters.as_ref().map(counters),
         })).collect::<Vec<_>>(),
     })
 }

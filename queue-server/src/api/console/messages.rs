@@ -169,7 +169,7 @@ pub(super) struct ReceiptForm {
 
 impl ReceiptForm {
     fn receipts(&self) -> Result<Vec<u64>, ConsoleError> {
-        let invalid = |_| ConsoleError::invalid("the receipt is not a number");
+        let invalid = |_| ConsoleError::invalid("the receipt handle is not a number");
         Ok(vec![self.receipt.parse().map_err(invalid)?])
     }
 }

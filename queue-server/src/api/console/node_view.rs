@@ -1,11 +1,11 @@
 //! Combines the status replies of all nodes for the console: the leader and the members of each
-//! Raft group, and the cluster's health by the rules of `tercet cluster status`.
+//! shard, and the cluster's health by the rules of `tercet cluster status`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tercet_admin::health::{self, HealthReport};
-use tercet_proto::admin::v1::{GroupStatus, StatusReply};
+use tercet_proto::admin::v1::{ShardStatus, StatusReply};
 
 use crate::service::QueueService;
 
@@ -17,9 +17,9 @@ pub(super) struct NodeView {
 }
 
 impl NodeView {
-    /// The node's replica of a group.
-    pub(super) fn replica(&self, group: u32) -> Option<&GroupStatus> {
-        self.status.as_ref().ok()?.groups.iter().find(|replica| replica.group == group)
+    /// The node's replica of a shard.
+    pub(super) fn replica(&self, shard: u32) -> Option<&ShardStatus> {
+        self.status.as_ref().ok()?.shards.iter().find(|replica| replica.shard == shard)
     }
 }
 
@@ -36,27 +36,27 @@ pub(crate) async fn cluster_health(service: &QueueService) -> HealthReport {
     health_report(&poll_nodes(service, tercet_proto::limits::HEALTH_STATUS_TIMEOUT).await)
 }
 
-/// The groups of which at least one node has a replica.
-pub(super) fn groups(views: &[NodeView]) -> BTreeSet<u32> {
+/// The shards of which at least one node has a replica.
+pub(super) fn shards(views: &[NodeView]) -> BTreeSet<u32> {
     let statuses = views.iter().filter_map(|view| view.status.as_ref().ok());
-    statuses.flat_map(|status| &status.groups).map(|replica| replica.group).collect()
+    statuses.flat_map(|status| &status.shards).map(|replica| replica.shard).collect()
 }
 
-/// The leader of a group.
-pub(super) fn leader(views: &[NodeView], group: u32) -> Option<(u64, &GroupStatus)> {
-    health::leader(views.iter().filter_map(|view| Some((view.node, view.replica(group)?))))
+/// The leader of a shard.
+pub(super) fn leader(views: &[NodeView], shard: u32) -> Option<(u64, &ShardStatus)> {
+    health::leader(views.iter().filter_map(|view| Some((view.node, view.replica(shard)?))))
 }
 
-/// The best source for a group's status: its leader, or else any node with a replica.
-fn authoritative_node(views: &[NodeView], group: u32) -> Option<&NodeView> {
-    let leader = leader(views, group).map(|(node, _)| node);
-    let any_node = || views.iter().find(|view| view.replica(group).is_some());
+/// The best source for a shard's status: its leader, or else any node with a replica.
+fn authoritative_node(views: &[NodeView], shard: u32) -> Option<&NodeView> {
+    let leader = leader(views, shard).map(|(node, _)| node);
+    let any_node = || views.iter().find(|view| view.replica(shard).is_some());
     views.iter().find(|view| Some(view.node) == leader).or_else(any_node)
 }
 
-/// The members of a group, whether they respond or not.
-pub(super) fn members(views: &[NodeView], group: u32) -> BTreeSet<u64> {
-    let replica = authoritative_node(views, group).and_then(|view| view.replica(group));
+/// The members of a shard, whether they respond or not.
+pub(super) fn members(views: &[NodeView], shard: u32) -> BTreeSet<u64> {
+    let replica = authoritative_node(views, shard).and_then(|view| view.replica(shard));
     let members = replica.into_iter().flat_map(|replica| &replica.members);
     members.filter_map(|member| member.node.parse().ok()).collect()
 }
@@ -76,23 +76,23 @@ mod tests {
     use super::*;
     use tercet_proto::admin::v1::{Member, Role};
 
-    fn replica(role: Role, term: u64, leader: &str, index: u64) -> GroupStatus {
+    fn replica(role: Role, term: u64, leader: &str, index: u64) -> ShardStatus {
         let member =
             |node: &str| Member { node: node.to_owned(), is_voter: true, ..Member::default() };
-        GroupStatus {
-            group: 1,
+        ShardStatus {
+            shard: 1,
             role: role.into(),
             term,
             leader: leader.to_owned(),
             committed_index: index,
             applied_index: index,
             members: ["1", "2", "3"].map(member).to_vec(),
-            ..GroupStatus::default()
+            ..ShardStatus::default()
         }
     }
 
-    fn view(node: u64, status: Result<GroupStatus, &str>) -> NodeView {
-        let reply = |replica| StatusReply { groups: vec![replica], ..StatusReply::default() };
+    fn view(node: u64, status: Result<ShardStatus, &str>) -> NodeView {
+        let reply = |replica| StatusReply { shards: vec![replica], ..StatusReply::default() };
         NodeView { node, grpc: String::new(), status: status.map(reply).map_err(str::to_owned) }
     }
 
@@ -116,47 +116,47 @@ mod tests {
         check(
             &[leader_view(), follower_view(2), view(3, Ok(replica(Role::Follower, 3, "1", 743)))],
             "degraded",
-            &["group 1: node 3 is more than 256 entries behind"],
+            &["shard 1: node 3 is more than 256 entries behind"],
         );
         check(
             &[leader_view(), view(2, Ok(replica(Role::Candidate, 4, "", 1000)))],
             "degraded",
-            &["group 1: node 2 does not follow the leader"],
+            &["shard 1: node 2 does not follow the leader"],
         );
         check(
             &[leader_view(), view(2, Ok(replica(Role::Leader, 3, "1", 1000)))],
             "degraded",
-            &["group 1: two leaders in term 3: nodes 1, 2"],
+            &["shard 1: two leaders in term 3: nodes 1, 2"],
         );
         let halted =
-            GroupStatus { halted: "entry 7".to_owned(), ..replica(Role::Stopped, 3, "1", 1000) };
+            ShardStatus { halted: "entry 7".to_owned(), ..replica(Role::Stopped, 3, "1", 1000) };
         check(
             &[leader_view(), view(2, Ok(halted))],
             "degraded",
-            &["group 1: node 2 has halted: entry 7", "group 1: node 2 has stopped"],
+            &["shard 1: node 2 has halted: entry 7", "shard 1: node 2 has stopped"],
         );
         let empty = NodeView { node: 2, grpc: String::new(), status: Ok(StatusReply::default()) };
-        check(&[leader_view(), empty], "degraded", &["group 1: node 2 has no replica"]);
+        check(&[leader_view(), empty], "degraded", &["shard 1: node 2 has no replica"]);
         let spare = NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
         check(&[leader_view(), follower_view(2), spare], "healthy", &[]);
     }
 
     #[test]
-    fn a_group_without_a_leader_makes_the_cluster_unavailable() {
+    fn a_shard_without_a_leader_makes_the_cluster_unavailable() {
         check(
             &[view(1, Err("refused")), view(2, Ok(replica(Role::Candidate, 4, "", 10)))],
             "unavailable",
-            &["node 1 is down: refused", "group 1: no leader"],
+            &["node 1 is down: refused", "shard 1: no leader"],
         );
         check(
             &[view(1, Err("refused"))],
             "unavailable",
-            &["node 1 is down: refused", "no node has a group"],
+            &["node 1 is down: refused", "no node has a shard"],
         );
     }
 
     #[test]
-    fn the_members_of_a_group_come_from_its_leader_or_any_replica() {
+    fn the_members_of_a_shard_come_from_its_leader_or_any_replica() {
         let leader_view = || view(1, Ok(replica(Role::Leader, 3, "1", 10)));
         let non_member =
             || NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
@@ -176,6 +176,6 @@ mod tests {
         let new = view(2, Ok(replica(Role::Leader, 4, "2", 11)));
         let views = [old, new];
         assert_eq!(leader(&views, 1).map(|(node, _)| node), Some(2));
-        check(&views, "degraded", &["group 1: node 1 does not follow the leader"]);
+        check(&views, "degraded", &["shard 1: node 1 does not follow the leader"]);
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn show(
         Some(convert::subscription(&subscription.name, &reply.ok()?))
     });
     Ok(Json(json!({
-        "group": status.group,
+        "shard": status.shard,
         "published": status.published,
         "waiting": status.waiting,
         "subscriptions_total": page.total,

@@ -44,7 +44,7 @@ struct Consumer {
 }
 
 /// Opens the stream. Errors: the first request is missing, or grants too many credits, or this node
-/// does not lead the queue's group.
+/// does not lead the queue's shard.
 pub(super) async fn consume(
     service: QueueService,
     caller: Caller,

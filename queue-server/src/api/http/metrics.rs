@@ -2,14 +2,14 @@
 //!
 //! The number of series is bounded by the limits on queues and topics.
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_queue_core::limits::MAX_NAMES;
 use tercet_queue_core::{
     DirectoryMachine, QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus,
     split_partition_name,
 };
-use tercet_replica::Group;
-use tercet_telemetry::{Labels, MetricsPage, group_label, seconds};
+use tercet_replica::RaftGroup;
+use tercet_telemetry::{Labels, MetricsPage, seconds, shard_label};
 
 use crate::api::console::cluster_health;
 use crate::node::Node;
@@ -37,27 +37,27 @@ pub(super) async fn render(service: &QueueService) -> String {
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
     let names =
-        node.directory().and_then(|group| group.with_machine(DirectoryMachine::name_count).ok());
+        node.directory().and_then(|shard| shard.with_machine(DirectoryMachine::name_count).ok());
     page.gauge("names", "Names of queues, partitions and topics in use", names.unwrap_or(0) as u64);
     page.gauge("names_limit", "The most names that a cluster can have", MAX_NAMES as u64);
-    let groups = node.groups();
-    let queues: Vec<_> = groups.iter().flat_map(|group| read_queues(node, group)).collect();
-    let topics: Vec<_> = groups.iter().flat_map(|group| read_topics(node, group)).collect();
+    let shards = node.shards();
+    let queues: Vec<_> = shards.iter().flat_map(|shard| read_queues(node, shard)).collect();
+    let topics: Vec<_> = shards.iter().flat_map(|shard| read_topics(node, shard)).collect();
     add_queues(&mut page, &queues);
     add_topics(&mut page, &topics);
-    add_blocked(&mut page, &groups);
+    add_blocked(&mut page, &shards);
     page.encode()
 }
 
-fn read_queues(node: &Node, group: &Group<QueueMachine>) -> Vec<QueueSample> {
-    let queues = group.read_stale(|view| {
+fn read_queues(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<QueueSample> {
+    let queues = shard.read_stale(|view| {
         let sample = |(queue, name): (QueueId, &str)| {
             let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
             let age_ms = oldest.map_or(0, |oldest| view.now.since(oldest));
             Some(Sample {
-                labels: queue_labels(name, group.id()),
+                labels: queue_labels(name, shard.id()),
                 status: (view.machine.status(queue)?, age_ms),
-                requests: node.request_counters().of(group.id(), queue.0),
+                requests: node.request_counters().of(shard.id(), queue.0),
             })
         };
         view.machine.queue_names().filter_map(sample).collect()
@@ -65,13 +65,13 @@ fn read_queues(node: &Node, group: &Group<QueueMachine>) -> Vec<QueueSample> {
     queues.unwrap_or_default()
 }
 
-fn read_topics(node: &Node, group: &Group<QueueMachine>) -> Vec<Sample<TopicStatus>> {
-    let topics = group.read_stale(|view| {
+fn read_topics(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<Sample<TopicStatus>> {
+    let topics = shard.read_stale(|view| {
         let sample = |(topic, name): (TopicId, &str)| {
             Some(Sample {
-                labels: [vec![("topic", name.to_owned())], group_label(group.id())].concat(),
+                labels: [vec![("topic", name.to_owned())], shard_label(shard.id())].concat(),
                 status: view.machine.topic_status(topic)?,
-                requests: node.request_counters().of(group.id(), topic.0),
+                requests: node.request_counters().of(shard.id(), topic.0),
             })
         };
         view.machine.topic_names().filter_map(sample).collect()
@@ -80,11 +80,11 @@ fn read_topics(node: &Node, group: &Group<QueueMachine>) -> Vec<Sample<TopicStat
 }
 
 /// All partitions of a queue have the same label `queue`, so that queries can add them up.
-fn queue_labels(name: &str, group: GroupId) -> Labels {
+fn queue_labels(name: &str, shard: ShardId) -> Labels {
     let (queue, partition) = split_partition_name(name);
     let mut labels = vec![("queue", queue.to_owned())];
     labels.extend(partition.map(|partition| ("partition", partition.to_string())));
-    labels.extend(group_label(group));
+    labels.extend(shard_label(shard));
     labels
 }
 
@@ -97,7 +97,11 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
         page.gauges(name, help, series(queues, |(status, _)| value(status)));
     };
     gauge("queue_messages_visible", "Messages that can be received", |queue| queue.counts.visible);
-    gauge("queue_messages_leased", "Messages leased to consumers", |queue| queue.counts.leased);
+    gauge(
+        "queue_messages_in_flight",
+        "Messages that were received and are not deleted yet",
+        |queue| queue.counts.leased,
+    );
     gauge("queue_messages_delayed", "Messages that wait for a delay", |queue| queue.counts.delayed);
     gauge("queue_messages_half", "Half messages that wait for a commit", |queue| queue.counts.half);
     gauge("queue_messages_rewindable", "Messages kept for a rewind", |queue| {
@@ -146,18 +150,18 @@ fn add_requests<S>(page: &mut MetricsPage, prefix: &str, samples: &[Sample<S>]) 
 }
 
 /// Adds the messages that wait because their target queue is missing or full.
-fn add_blocked(page: &mut MetricsPage, groups: &[Group<QueueMachine>]) {
+fn add_blocked(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
     let (mut counts, mut ages) = (Vec::new(), Vec::new());
-    for group in groups {
-        let blocked = group.read_stale(|view| (view.now, view.machine.blocked()));
+    for shard in shards {
+        let blocked = shard.read_stale(|view| (view.now, view.machine.blocked()));
         let Ok((now, sources)) = blocked else { continue };
         for source in sources {
             let labels = match source.topic {
                 Some(topic) => {
                     let names = vec![("topic", topic), ("subscription", source.name)];
-                    [names, group_label(group.id())].concat()
+                    [names, shard_label(shard.id())].concat()
                 }
-                None => queue_labels(&source.name, group.id()),
+                None => queue_labels(&source.name, shard.id()),
             };
             counts.push((labels.clone(), source.waiting));
             ages.push((labels, seconds(now.since(source.since))));
@@ -222,7 +226,7 @@ mod tests {
 
         let deadline = Instant::now() + Duration::from_secs(20);
         for (labels, waiting) in
-            [(r#"queue="q",group="1""#, 1), (r#"topic="t",subscription="s",group="1""#, 2)]
+            [(r#"queue="q",shard="1""#, 1), (r#"topic="t",subscription="s",shard="1""#, 2)]
         {
             let page = loop {
                 let page = render(&node.service).await;

@@ -49,7 +49,7 @@ async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
     }
     let reasons = node.not_ready_reasons();
     if reasons.is_empty() {
-        let lines = std::iter::once("ready".to_owned()).chain(node.halted_groups());
+        let lines = std::iter::once("ready".to_owned()).chain(node.halted_shards());
         return (StatusCode::OK, lines.map(|line| line + "\n").collect());
     }
     (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reasons.join("\n")))

@@ -238,11 +238,11 @@ impl Sqs {
         }
     }
 
-    /// Waits until the node's groups are open. A node accepts connections before that, and failing
+    /// Waits until the node's shards are open. A node accepts connections before that, and failing
     /// at once would use up the three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
         let (node, deadline) = (self.service.node(), Instant::now() + CALL_TIMEOUT);
-        let is_open = || node.group_ids().into_iter().all(|id| node.group(id).is_some());
+        let is_open = || node.shard_ids().into_iter().all(|id| node.shard(id).is_some());
         while !is_open() && Instant::now() < deadline {
             sleep(START_POLL_INTERVAL).await;
         }

@@ -423,13 +423,13 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     assert!(api.ok("ReceiveMessage", receive).await["Messages"][0].is_object());
 }
 
-/// Rejects all commands of the node's only queue group once the topic `t` has no subscription.
+/// Rejects all commands of the node's only queue shard once the topic `t` has no subscription.
 struct RejectAfterUnsubscribe(Weak<Node>);
 
 impl AdmissionController for RejectAfterUnsubscribe {
     fn admit(&self, _: u64) -> bool {
         let Some(node) = self.0.upgrade() else { return false };
-        let has_subscription = node.groups()[0].with_machine(|machine| {
+        let has_subscription = node.shards()[0].with_machine(|machine| {
             machine.topic_id("t").is_some_and(|id| machine.subscription_names(id).count() > 0)
         });
         has_subscription.unwrap_or(false)
@@ -459,7 +459,7 @@ async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
     }
     let node = api.node.service.node();
     let controller = RejectAfterUnsubscribe(Arc::downgrade(node));
-    node.groups()[0].set_admission_controller(Arc::new(controller));
+    node.shards()[0].set_admission_controller(Arc::new(controller));
     // The first attempt removes the subscription. The second one changes nothing.
     for status in [500, 503] {
         let response = api.send(sns(&format!("DeleteTopic&{topic}"))).await;

@@ -1,7 +1,7 @@
 //! The calls that create, list, rotate and revoke key pairs, and set their permissions.
 //!
 //! A key pair is an id and a secret with which a client authenticates. Key pairs are stored in the
-//! directory, the Raft group that every node has a copy of.
+//! directory, the shard that every node has a copy of.
 //!
 //! A secret is returned only once, in the reply to the call that generated it.
 

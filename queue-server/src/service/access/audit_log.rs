@@ -5,7 +5,7 @@
 //! |---|---|
 //! | caller | id of the key pair; or `certificate` and the certificate's name; or `loopback` |
 //! | operation | the rpc, or the action of SQS or CMQ |
-//! | subject | name of the queue, topic or key, or the numbers of the Raft group and the node |
+//! | subject | name of the queue, topic or key, or the numbers of the shard and the node |
 //! | outcome | `done`, `refused`, `not-applied`, `unknown` |
 //! | error | text of the failure |
 //!

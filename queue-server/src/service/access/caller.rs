@@ -77,7 +77,7 @@ impl Caller {
         key.keys.authorize(&key.credentials, needed)
     }
 
-    /// The number that a Raft group stores as the owner of this caller's sessions. Only the owner
+    /// The number that a shard stores as the owner of this caller's sessions. Only the owner
     /// of a session can send requests in it.
     pub(in crate::service) fn session_owner(&self) -> u64 {
         self.key.as_ref().map_or(KEYLESS_OWNER, |key| key_hash(key.credentials.id().as_bytes()))

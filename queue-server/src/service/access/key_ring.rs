@@ -1,4 +1,4 @@
-//! The key pairs that authenticate callers: the pairs stored in the directory (the Raft group that
+//! The key pairs that authenticate callers: the pairs stored in the directory (the shard that
 //! every node has a copy of), the operator's pair from a file, and the well-known pair for local
 //! clusters.
 
@@ -186,7 +186,7 @@ mod tests {
         let keys = KeyRing::new(Arc::clone(node), None, false, 0);
         let check = || keys.authorize(&Credentials::new("AKIDx", "s"), &RequiredPermission::AnyKey);
         assert!(matches!(check(), Err(ServiceError::NotApplied { .. })), "{:?}", check());
-        node.open_groups(&config).await.expect("the groups open");
+        node.open_shards(&config).await.expect("the shards open");
         assert_eq!(check(), Err(ServiceRefusal::KeyWrong.into()));
     }
 

@@ -140,7 +140,7 @@ impl ServiceRequest for BackupRequest {
 
     /// A comparison of replicas is not a backup, so it is not audited.
     fn audit_subject(&self) -> Option<String> {
-        (!self.hash_only).then(|| format!("group {}", self.group))
+        (!self.hash_only).then(|| format!("shard {}", self.shard))
     }
 }
 
@@ -244,7 +244,7 @@ mod tests {
             dry_run,
             ..StartRedriveRequest::default()
         };
-        let backup = |hash_only| BackupRequest { group: 2, hash_only, ..BackupRequest::default() };
+        let backup = |hash_only| BackupRequest { shard: 2, hash_only, ..BackupRequest::default() };
         let table = [
             (PurgeQueueRequest { queue: name(), request: None }.audit_subject(), Some("orders")),
             (GetQueueRequest { queue: name() }.audit_subject(), None),
@@ -253,7 +253,7 @@ mod tests {
             (subscribe.audit_subject(), Some("all of news")),
             (redrive(false).audit_subject(), Some("orders to their sources")),
             (redrive(true).audit_subject(), None),
-            (backup(false).audit_subject(), Some("group 2")),
+            (backup(false).audit_subject(), Some("shard 2")),
             (backup(true).audit_subject(), None),
         ];
         for (subject, expected) in table {

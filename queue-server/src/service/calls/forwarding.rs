@@ -1,4 +1,4 @@
-//! Runs each call at the leader of the Raft group that holds its queue or topic. Any other node
+//! Runs each call at the leader of the shard that holds its queue or topic. Any other node
 //! forwards the request to that leader.
 //!
 //! ```text
@@ -8,12 +8,12 @@
 //! ```
 //!
 //! Nodes authenticate each other by their certificates. The forwarding node has already authorized
-//! the caller, and the request id identifies the caller to the group.
+//! the caller, and the request id identifies the caller to the shard.
 //!
 //! A forwarded call is given up as soon as another leader is known. Its answer is then *lost*: the
 //! old leader may have applied it.
 //!
-//! Invariant: after a lost answer only a repeatable call is sent again, only to the same group, and
+//! Invariant: after a lost answer only a repeatable call is sent again, only to the same shard, and
 //! any failure of it has an unknown outcome.
 
 use std::sync::Weak;
@@ -22,13 +22,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::{Outcome, failure_of, outcome_of, status_of};
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_proto::{Message, traces};
 use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
-use tercet_replica::{Applied, ForwardedCallHandler, Group, GroupError, Leader, TransportError};
+use tercet_replica::{
+    Applied, ForwardedCallHandler, Leader, RaftGroup, ShardError, TransportError,
+};
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
@@ -51,7 +53,7 @@ pub(in crate::service) const REWIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A membership change takes two log entries, and the leader must first contact the new member.
 pub(in crate::service) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(9);
 
-/// A request that runs at the leader of a group.
+/// A request that runs at the leader of a shard.
 pub(crate) trait LeaderCall: Message + Default + Clone {
     type Reply: Message + Default;
 
@@ -77,7 +79,7 @@ pub(crate) trait LeaderCall: Message + Default + Clone {
     fn run_at_leader(
         self,
         service: &QueueService,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
     ) -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
 }
 
@@ -87,86 +89,86 @@ pub(crate) trait NamedCall: LeaderCall {
 }
 
 impl QueueService {
-    /// Runs a call at the leader of the group that its queue or topic is in.
+    /// Runs a call at the leader of the shard that its queue or topic is in.
     pub(in crate::service) async fn at_leader<C: NamedCall>(
         &self,
         mut call: C,
     ) -> ServiceResult<C::Reply> {
         let mut retries = Retries::new();
-        let mut group = self.group_of(&call).await?;
+        let mut shard = self.shard_of(&call).await?;
         loop {
             let began = Instant::now();
-            let mut failure = match self.attempt(&group, &call).await {
+            let mut failure = match self.attempt(&shard, &call).await {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
             if failure.error.is_missing() {
-                failure.error = self.confirm_missing(group.id(), &call, failure.error).await;
+                failure.error = self.confirm_missing(shard.id(), &call, failure.error).await;
             }
             let migrated_to =
-                if let ServiceError::Migrated { group } = failure.error { group } else { None };
+                if let ServiceError::Migrated { shard } = failure.error { shard } else { None };
             let is_misrouted = is_misrouted(&failure.error, call.request_id());
             let pause = retries.next_pause(failure, is_misrouted, &mut call, began)?;
-            back_off(&group, pause).await;
+            back_off(&shard, pause).await;
             if !retries.is_in_doubt {
-                group = match migrated_to {
-                    Some(group) => self.router().group(GroupId(group))?,
-                    None => self.group_of(&call).await?,
+                shard = match migrated_to {
+                    Some(shard) => self.router().shard(ShardId(shard))?,
+                    None => self.shard_of(&call).await?,
                 };
             }
         }
     }
 
-    /// Runs a call at the leader of this group.
-    pub(in crate::service) async fn in_group<C: LeaderCall>(
+    /// Runs a call at the leader of this shard.
+    pub(in crate::service) async fn in_shard<C: LeaderCall>(
         &self,
-        group: GroupId,
+        shard: ShardId,
         call: &C,
     ) -> ServiceResult<C::Reply> {
-        let (group, mut call) = (self.router().group(group)?, call.clone());
+        let (shard, mut call) = (self.router().shard(shard)?, call.clone());
         let mut retries = Retries::new();
         loop {
             let began = Instant::now();
-            let failure = match self.attempt(&group, &call).await {
+            let failure = match self.attempt(&shard, &call).await {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
             let pause = retries.next_pause(failure, false, &mut call, began)?;
-            back_off(&group, pause).await;
+            back_off(&shard, pause).await;
         }
     }
 
-    /// Runs a call once, at the last known leader of a group. Unlike [`Self::in_group`], it does
+    /// Runs a call once, at the last known leader of a shard. Unlike [`Self::in_shard`], it does
     /// not retry.
     pub(in crate::service) async fn at_leader_of<C: LeaderCall>(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: &C,
     ) -> ServiceResult<C::Reply> {
-        self.attempt(group, call).await.map_err(|failure| failure.error)
+        self.attempt(shard, call).await.map_err(|failure| failure.error)
     }
 
     async fn attempt<C: LeaderCall>(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: &C,
     ) -> Result<C::Reply, FailedAttempt> {
-        if group.is_leader() {
-            let answer = call.clone().run_at_leader(self, group).boxed().await;
-            return answer.map_err(|error| FailedAttempt::answered(error, !group.is_leader()));
+        if shard.is_leader() {
+            let answer = call.clone().run_at_leader(self, shard).boxed().await;
+            return answer.map_err(|error| FailedAttempt::answered(error, !shard.is_leader()));
         }
         let no_leader = || FailedAttempt::answered(ServiceError::NotLeader { leader: None }, false);
-        let leader = group.leader().ok_or_else(no_leader)?;
+        let leader = shard.leader().ok_or_else(no_leader)?;
         let forwarded = ForwardedCall {
             name: C::NAME.to_owned(),
-            group: group.id().0,
+            shard: shard.id().0,
             request: call.encode_to_vec().into(),
             traceparent: traces::traceparent().unwrap_or_default(),
         };
         let answer = self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).boxed();
-        match group.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).boxed().await {
+        match shard.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).boxed().await {
             Some(Ok(answer)) => answer.map_err(|error| {
-                let is_deposed = group.leader().is_none_or(|now| now.node != leader.node);
+                let is_deposed = shard.leader().is_none_or(|now| now.node != leader.node);
                 FailedAttempt::answered(error, is_deposed)
             }),
             Some(Err(broken)) => Err(FailedAttempt::lost(broken)),
@@ -174,44 +176,44 @@ impl QueueService {
         }
     }
 
-    /// The group for a call. If the queue has migrated, a retry still goes to the group of its
-    /// request id, because only that group has the result of the earlier attempt.
-    async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
+    /// The shard for a call. If the queue has migrated, a retry still goes to the shard of its
+    /// request id, because only that shard has the result of the earlier attempt.
+    async fn shard_of<C: NamedCall>(&self, call: &C) -> ServiceResult<RaftGroup<QueueMachine>> {
         let (kind, name) = call.target();
-        let request_group = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
-            let group = self.node().group(GroupId(id.group))?;
-            // A node without a replica cannot check for a migration. The group's leader does.
+        let request_shard = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
+            let shard = self.node().shard(ShardId(id.shard))?;
+            // A node without a replica cannot check for a migration. The shard's leader does.
             let has_migrated =
-                group.with_machine(|machine| machine.migrated_queue_id(name).is_some());
-            has_migrated.unwrap_or(true).then_some(group)
+                shard.with_machine(|machine| machine.migrated_queue_id(name).is_some());
+            has_migrated.unwrap_or(true).then_some(shard)
         });
-        match request_group {
-            Some(group) => Ok(group),
-            None => Ok(self.router().resolve(kind, name).await?.group),
+        match request_shard {
+            Some(shard) => Ok(shard),
+            None => Ok(self.router().resolve(kind, name).await?.shard),
         }
     }
 
-    /// The fast path for clients that connect to leaders directly. Returns the call's group if this
+    /// The fast path for clients that connect to leaders directly. Returns the call's shard if this
     /// node leads it, and fails with `NotLeader` otherwise. Returns `None` if the call needs the
     /// usual routing, for example because its queue is partitioned.
-    pub(in crate::service) fn locally_led_group<C: NamedCall>(
+    pub(in crate::service) fn locally_led_shard<C: NamedCall>(
         &self,
         call: &C,
-    ) -> ServiceResult<Option<Group<QueueMachine>>> {
+    ) -> ServiceResult<Option<RaftGroup<QueueMachine>>> {
         let (kind, name) = call.target();
         let Some(route) = self.router().resolve_locally(kind, name)? else { return Ok(None) };
         if route.partitions > 1 {
             return Ok(None);
         }
-        let is_group_of_request = call.request_id().is_none_or(|id| id.group == route.group.id().0);
-        if !is_group_of_request {
-            // The call is routed to the group of its request id.
+        let is_shard_of_request = call.request_id().is_none_or(|id| id.shard == route.shard.id().0);
+        if !is_shard_of_request {
+            // The call is routed to the shard of its request id.
             return Ok(None);
         }
-        if route.group.is_leader() {
-            Ok(Some(route.group))
+        if route.shard.is_leader() {
+            Ok(Some(route.shard))
         } else {
-            Err(route.group.leader().into())
+            Err(route.shard.leader().into())
         }
     }
 
@@ -251,7 +253,7 @@ impl QueueService {
 
 /// Whether a call was not applied and should be retried elsewhere. The state machine's refusal
 /// `QueueMigrated` is retried only for a call without a request id. A caller with a request id gets
-/// the refusal, because it needs a session in the new group.
+/// the refusal, because it needs a session in the new shard.
 fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
     match error {
         ServiceError::NotLeader { .. } | ServiceError::Migrated { .. } => true,
@@ -294,7 +296,7 @@ impl Retries {
     }
 
     /// Returns the pause before the next attempt, or the error with which the call ends. The failed
-    /// attempt `began` at that time. If it `is_misrouted`, the next may go to another group.
+    /// attempt `began` at that time. If it `is_misrouted`, the next may go to another shard.
     fn next_pause(
         &mut self,
         FailedAttempt { error, is_lost }: FailedAttempt,
@@ -327,34 +329,34 @@ impl Retries {
     }
 }
 
-/// Starts a new lookup of the group's leader and sleeps for `pause`.
-async fn back_off(group: &Group<QueueMachine>, pause: Duration) {
-    group.refresh_leader();
+/// Starts a new lookup of the shard's leader and sleeps for `pause`.
+async fn back_off(shard: &RaftGroup<QueueMachine>, pause: Duration) {
+    shard.refresh_leader();
     sleep(pause).await;
 }
 
-/// Converts a request id to the state machine's form. Fails if the id belongs to another group.
+/// Converts a request id to the state machine's form. Fails if the id belongs to another shard.
 pub(in crate::service) fn request_id(
     request: Option<wire::RequestId>,
-    group: GroupId,
+    shard: ShardId,
 ) -> ServiceResult<RequestId> {
     match request.filter(|id| id.session != 0) {
         None => Ok(RequestId::NONE),
-        Some(id) if id.group != group.0 => Err(ServiceError::other_group(group.0)),
+        Some(id) if id.shard != shard.0 => Err(ServiceError::other_shard(shard.0)),
         Some(wire::RequestId { session, sequence, owner, digest, .. }) => {
             Ok(RequestId { session, sequence, owner, digest })
         }
     }
 }
 
-/// Proposes a command to a group that this node leads. A refusal of the state machine becomes an
+/// Proposes a command to a shard that this node leads. A refusal of the state machine becomes an
 /// error.
 pub(in crate::service) async fn propose(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     request: RequestId,
     command: &Command,
 ) -> ServiceResult<Applied<Reply>> {
-    check_refusal(group.propose(request, command).await?)
+    check_refusal(shard.propose(request, command).await?)
 }
 
 /// Turns a refusal by the state machine into an error.
@@ -367,78 +369,78 @@ pub(in crate::service) fn check_refusal(applied: Applied<Reply>) -> ServiceResul
 
 /// As [`propose`], for commands with an empty reply.
 pub(in crate::service) async fn propose_change(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     request: RequestId,
     command: &Command,
 ) -> ServiceResult<()> {
-    match propose(group, request, command).await?.reply {
+    match propose(shard, request, command).await?.reply {
         Reply::Done => Ok(()),
         other => Err(other.into()),
     }
 }
 
 impl QueueService {
-    /// Looks up a queue's id in a group that this node leads, and converts the call's request id to
+    /// Looks up a queue's id in a shard that this node leads, and converts the call's request id to
     /// the state machine's form.
     ///
     /// Refuses: `QueueNotFound`, after a linearizable read.
     pub(in crate::service) async fn resolve_ids(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         name: &str,
         request: Option<wire::RequestId>,
     ) -> ServiceResult<(QueueId, RequestId)> {
-        let request = request_id(request, group.id())?;
+        let request = request_id(request, shard.id())?;
         let find = |machine: &QueueMachine| {
             let migrated_id =
                 || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
             machine.queue_id(name).or_else(migrated_id)
         };
-        if let Some(queue) = group.with_machine(find)? {
+        if let Some(queue) = shard.with_machine(find)? {
             return Ok((queue, request));
         }
         // A new leader may not have applied the creation of the queue yet.
-        match group.read(|view| find(view.machine)).await? {
+        match shard.read(|view| find(view.machine)).await? {
             Some(queue) => Ok((queue, request)),
-            None => Err(self.missing_queue_error(group, name, request).await),
+            None => Err(self.missing_queue_error(shard, name, request).await),
         }
     }
 
-    /// The error for a queue that is not in this group: it has moved or does not exist.
+    /// The error for a queue that is not in this shard: it has moved or does not exist.
     pub(in crate::service) async fn missing_queue_error(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         name: &str,
         request: RequestId,
     ) -> ServiceError {
-        let migration = group.with_machine(|machine| {
+        let migration = shard.with_machine(|machine| {
             (machine.migrated_to(name), machine.incoming_queue_id(name).is_some())
         });
         match migration {
             Err(error) => return error.into(),
-            Ok((Some(to), _)) => return ServiceError::Migrated { group: Some(to.0) },
-            Ok((None, true)) => return ServiceError::Migrated { group: None },
+            Ok((Some(to), _)) => return ServiceError::Migrated { shard: Some(to.0) },
+            Ok((None, true)) => return ServiceError::Migrated { shard: None },
             Ok((None, false)) => {}
         }
         match self.router().resolve_fresh(NameKind::Queue, name).await {
-            Ok(route) if route.group.id() == group.id() => ServiceRefusal::QueueNotFound.into(),
-            Ok(route) => moved_to(route.group.id(), request != RequestId::NONE),
+            Ok(route) if route.shard.id() == shard.id() => ServiceRefusal::QueueNotFound.into(),
+            Ok(route) => moved_to(route.shard.id(), request != RequestId::NONE),
             Err(error) => error,
         }
     }
 
-    /// Returns `missing`, the refusal of a call by `group`, unless the route was stale: the name
-    /// was freed, and belongs to another group now.
+    /// Returns `missing`, the refusal of a call by `shard`, unless the route was stale: the name
+    /// was freed, and belongs to another shard now.
     pub(in crate::service) async fn confirm_missing(
         &self,
-        group: GroupId,
+        shard: ShardId,
         call: &impl NamedCall,
         missing: ServiceError,
     ) -> ServiceError {
         let (kind, name) = call.target();
         match self.router().resolve_fresh(kind, name).await {
-            Ok(route) if route.group.id() != group => {
-                moved_to(route.group.id(), call.request_id().is_some())
+            Ok(route) if route.shard.id() != shard => {
+                moved_to(route.shard.id(), call.request_id().is_some())
             }
             Err(error) if !error.is_missing() => error,
             Ok(_) | Err(_) => missing,
@@ -446,16 +448,16 @@ impl QueueService {
     }
 }
 
-/// The error for a call that belongs in `group`. A call with a request id needs a new id there.
-fn moved_to(group: GroupId, has_request_id: bool) -> ServiceError {
+/// The error for a call that belongs in `shard`. A call with a request id needs a new id there.
+fn moved_to(shard: ShardId, has_request_id: bool) -> ServiceError {
     if has_request_id {
-        ServiceError::other_group(group.0)
+        ServiceError::other_shard(shard.0)
     } else {
-        ServiceError::Migrated { group: Some(group.0) }
+        ServiceError::Migrated { shard: Some(shard.0) }
     }
 }
 
-/// The only forwarded call that is for a node and not for a group.
+/// The only forwarded call that is for a node and not for a shard.
 pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
 
 /// A request that is forwarded to the leader.
@@ -465,7 +467,7 @@ pub(in crate::service) struct ForwardedCall {
     #[prost(string, tag = "1")]
     pub(in crate::service) name: String,
     #[prost(uint32, tag = "2")]
-    group: u32,
+    shard: u32,
     #[prost(bytes = "bytes", tag = "3")]
     request: Bytes,
     /// The W3C trace context. It is empty if the call is not traced.
@@ -494,7 +496,7 @@ impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
             Ok(reply) => return Self { reply: reply.into(), ..Self::default() },
             Err(error) => error,
         };
-        let migrated_to = if let ServiceError::Migrated { group } = error { group } else { None };
+        let migrated_to = if let ServiceError::Migrated { shard } = error { shard } else { None };
         Self {
             is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
             has_migrated: matches!(error, ServiceError::Migrated { .. }),
@@ -514,7 +516,7 @@ impl ForwardedReply {
                 ServiceError::NotLeader { leader: hint.leader }
             }
             Outcome::NotApplied(_) if self.has_migrated => {
-                ServiceError::Migrated { group: self.migrated_to }
+                ServiceError::Migrated { shard: self.migrated_to }
             }
             Outcome::Refused { number } => ServiceError::Refused { number, text },
             Outcome::NotApplied(hint) => ServiceError::NotApplied { text, hint },
@@ -528,11 +530,11 @@ pub(in crate::service) async fn decode_and_run<C: LeaderCall>(
     call: &ForwardedCall,
 ) -> ServiceResult<Vec<u8>> {
     let request = C::decode(call.request.clone()).map_err(ServiceError::not_applied)?;
-    let group = service.router().group(GroupId(call.group))?;
-    if !group.is_leader() {
-        return Err(group.leader().into());
+    let shard = service.router().shard(ShardId(call.shard))?;
+    if !shard.is_leader() {
+        return Err(shard.leader().into());
     }
-    Ok(request.run_at_leader(service, &group).boxed().await?.encode_to_vec())
+    Ok(request.run_at_leader(service, &shard).boxed().await?.encode_to_vec())
 }
 
 /// Runs the calls that other nodes forward to this one. A call is cancelled when its caller is
@@ -556,7 +558,7 @@ impl ForwardedCalls {
 }
 
 impl ForwardedCallHandler for ForwardedCalls {
-    fn run(&self, call: Bytes) -> BoxFuture<'_, Result<Bytes, GroupError>> {
+    fn run(&self, call: Bytes) -> BoxFuture<'_, Result<Bytes, ShardError>> {
         Box::pin(
             async move { Ok(ForwardedReply::from(self.reply(call).await).encode_to_vec().into()) },
         )
@@ -571,15 +573,15 @@ mod tests {
 
     #[test]
     fn the_answer_of_a_leader_reaches_the_caller_unchanged() {
-        let hint = Hint { group: Some(3), ..Hint::default() };
+        let hint = Hint { shard: Some(3), ..Hint::default() };
         let leader = Some("b:1".to_owned());
         for error in [
             ServiceError::from(Refusal::QueueFull),
             ServiceRefusal::QueueNotFound.into(),
             ServiceError::NotLeader { leader },
             ServiceError::NotLeader { leader: None },
-            ServiceError::Migrated { group: None },
-            ServiceError::Migrated { group: Some(2) },
+            ServiceError::Migrated { shard: None },
+            ServiceError::Migrated { shard: Some(2) },
             ServiceError::NotApplied { text: "busy".to_owned(), hint },
             ServiceError::unknown("no answer"),
         ] {
@@ -614,7 +616,7 @@ mod tests {
         for error in [
             ServiceError::from(Refusal::QueueFull),
             ServiceError::from(Refusal::QueueMigrated),
-            ServiceError::Migrated { group: Some(2) },
+            ServiceError::Migrated { shard: Some(2) },
             ServiceError::not_applied("busy"),
             ServiceError::NotLeader { leader: None },
         ] {
@@ -653,7 +655,7 @@ mod tests {
             (ServiceError::from(Refusal::QueueFull), [false, false]),
             (ServiceError::from(Refusal::QueueMigrated), [true, false]),
             (ServiceError::NotLeader { leader: None }, [true, true]),
-            (ServiceError::Migrated { group: None }, [true, true]),
+            (ServiceError::Migrated { shard: None }, [true, true]),
         ] {
             assert_eq!([None, request].map(|id| is_misrouted(&error, id)), expected, "{error}");
         }

@@ -18,7 +18,7 @@ macro_rules! implement_calls {
 }
 
 /// Implements [`ServiceOperation`]. A line reads `Request -> Reply: method of the service`. The
-/// method `at_leader` passes the request unchanged to the leader of its Raft group.
+/// method `at_leader` passes the request unchanged to the leader of its shard.
 macro_rules! operations {
     ($($request:ident -> $reply:ty: $method:ident;)*) => {$(
         impl ServiceOperation for $request {
@@ -128,9 +128,9 @@ macro_rules! leader_calls {
             async fn run_at_leader(
                 self,
                 service: &QueueService,
-                group: &Group<QueueMachine>,
+                shard: &RaftGroup<QueueMachine>,
             ) -> ServiceResult<$reply> {
-                service.$method(group, self).await
+                service.$method(shard, self).await
             }
         }
 

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 use futures::stream::BoxStream;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, Permission};
@@ -85,8 +85,8 @@ impl QueueService {
     {
         let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
         let admitted = Self::admit(caller, &mut operation);
-        let result = match admitted.and_then(|()| self.locally_led_group(&operation)) {
-            Ok(Some(group)) => operation.run_at_leader(self, &group).boxed().await,
+        let result = match admitted.and_then(|()| self.locally_led_shard(&operation)) {
+            Ok(Some(shard)) => operation.run_at_leader(self, &shard).boxed().await,
             Ok(None) => operation.run(self).boxed().await,
             Err(error) => Err(error),
         };
@@ -104,29 +104,29 @@ impl QueueService {
         self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
     }
 
-    /// Fails with `NotLeader` unless this node leads the queue's group. A partitioned queue always
+    /// Fails with `NotLeader` unless this node leads the queue's shard. A partitioned queue always
     /// passes, because calls about it are forwarded.
     pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
         let route = self.router().resolve(NameKind::Queue, queue).await?;
-        let is_served_here = route.partitions > 1 || route.group.is_leader();
-        if is_served_here { Ok(()) } else { Err(route.group.leader().into()) }
+        let is_served_here = route.partitions > 1 || route.shard.is_leader();
+        if is_served_here { Ok(()) } else { Err(route.shard.leader().into()) }
     }
 
-    /// Opens a session for the caller in a Raft group. The group uses the session to recognise
+    /// Opens a session for the caller in a shard. The shard uses the session to recognise
     /// retried requests. Any key suffices, because a session gives no access to a queue.
     ///
     /// Errors: `NotLeader`.
     pub(crate) async fn open_session(
         &self,
         caller: &Caller,
-        OpenSessionRequest { group }: OpenSessionRequest,
+        OpenSessionRequest { shard }: OpenSessionRequest,
     ) -> ServiceResult<OpenSessionReply> {
-        let (id, owner) = (GroupId(group), caller.session_owner());
-        let session = if id == GroupId::DIRECTORY {
+        let (id, owner) = (ShardId(shard), caller.session_owner());
+        let session = if id == ShardId::DIRECTORY {
             self.router().directory()?.open_session(owner).await
         } else {
-            self.router().group(id)?.open_session(owner).await
+            self.router().shard(id)?.open_session(owner).await
         };
-        Ok(OpenSessionReply { session: session?, group })
+        Ok(OpenSessionReply { session: session?, shard })
     }
 }

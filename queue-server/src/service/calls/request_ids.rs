@@ -1,7 +1,7 @@
 //! A client identifies a request by a session and a sequence number, so that a retry is applied
 //! only once. The server adds an owner (the caller) and a digest of the request to this request id.
 //!
-//! The Raft group checks both. The owner ensures that only the caller that opened a session can use
+//! The shard checks both. The owner ensures that only the caller that opened a session can use
 //! it. The digest ensures that a retry under the same id equals the first attempt. The digest
 //! leaves out what may differ between two attempts of one call: the request id itself, how long the
 //! call waits, and its trace.
@@ -54,7 +54,7 @@ mod tests {
 
     use crate::service::access::permissions::ServiceRequest as _;
 
-    const ID: RequestId = RequestId { session: 5, sequence: 6, group: 1, owner: 1, digest: 1 };
+    const ID: RequestId = RequestId { session: 5, sequence: 6, shard: 1, owner: 1, digest: 1 };
 
     /// Returns the digest that the server computes, and checks that it changes only the request id.
     macro_rules! digest {

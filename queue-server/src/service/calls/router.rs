@@ -1,19 +1,19 @@
-//! The router: which group a queue or topic is in, and into how many partitions a queue is divided.
+//! The router: which shard a queue or topic is in, and into how many partitions a queue is divided.
 //!
-//! The directory is the Raft group that maps names to groups. Every node has a copy of it, so
+//! The directory is the shard that maps names to shards. Every node has a copy of it, so
 //! routing is a local lookup. The directory is updated last when a queue migrates; until then the
-//! old group redirects to the new one. A name that was freed may be assigned to another group, so
+//! old shard redirects to the new one. A name that was freed may be assigned to another shard, so
 //! only a fresh lookup can show that a queue does not exist.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_queue_core::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind,
     QueueLocation, QueueMachine, SetPartitions, partition_name,
 };
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use crate::node::Node;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
@@ -26,7 +26,7 @@ const MAX_REDIRECTS: usize = 8;
 /// Where the calls about a queue or topic go.
 #[derive(Clone)]
 pub(in crate::service) struct Route {
-    pub(in crate::service) group: Group<QueueMachine>,
+    pub(in crate::service) shard: RaftGroup<QueueMachine>,
     /// Grows with each migration of the queue.
     pub(in crate::service) revision: u64,
     /// The number of partitions. It is 1 for an ordinary queue, a single partition or a topic.
@@ -93,42 +93,45 @@ impl Router {
         (mut location, partitions): (QueueLocation, u32),
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
-            let group = self.group(location.group)?;
+            let shard = self.shard(location.shard)?;
             // A migration with an earlier revision is that of an earlier queue with this name.
-            let redirect = group.with_machine(|machine| {
+            let redirect = shard.with_machine(|machine| {
                 let revision = machine.outgoing_migration(name)?.revision;
                 let next = QueueLocation {
-                    group: machine.migrated_to(name)?,
+                    shard: machine.migrated_to(name)?,
                     revision: revision.saturating_add(1),
                 };
                 (kind == NameKind::Queue && revision >= location.revision).then_some(next)
             });
             match redirect.ok().flatten() {
                 Some(next) => location = next,
-                None => return Ok(Route { group, revision: location.revision, partitions }),
+                None => return Ok(Route { shard, revision: location.revision, partitions }),
             }
         }
-        Err(ServiceError::Migrated { group: None })
+        Err(ServiceError::Migrated { shard: None })
     }
 
-    /// Refuses: `GroupNotFound`. Fails with `NotLeader` if the group exists but this node is
+    /// Refuses: `ShardNotFound`. Fails with `NotLeader` if the shard exists but this node is
     /// starting and has not opened it yet.
-    pub(in crate::service) fn group(&self, group: GroupId) -> ServiceResult<Group<QueueMachine>> {
-        self.0.group(group).ok_or_else(|| {
-            if self.0.group_ids().contains(&group) {
+    pub(in crate::service) fn shard(
+        &self,
+        shard: ShardId,
+    ) -> ServiceResult<RaftGroup<QueueMachine>> {
+        self.0.shard(shard).ok_or_else(|| {
+            if self.0.shard_ids().contains(&shard) {
                 ServiceError::NotLeader { leader: None }
             } else {
-                ServiceRefusal::GroupNotFound.into()
+                ServiceRefusal::ShardNotFound.into()
             }
         })
     }
 
-    pub(in crate::service) fn directory(&self) -> ServiceResult<&Group<DirectoryMachine>> {
+    pub(in crate::service) fn directory(&self) -> ServiceResult<&RaftGroup<DirectoryMachine>> {
         self.0.directory().ok_or_else(|| ServiceError::not_applied("the node is starting"))
     }
 
-    /// Assigns a group to a new queue or topic, or returns the group that the name already has.
-    /// If `colocate_with` names a queue, the group of that queue is preferred.
+    /// Assigns a shard to a new queue or topic, or returns the shard that the name already has.
+    /// If `colocate_with` names a queue, the shard of that queue is preferred.
     pub(in crate::service) async fn place(
         &self,
         kind: NameKind,
@@ -136,24 +139,24 @@ impl Router {
         colocate_with: &str,
     ) -> ServiceResult<Assignment> {
         let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
-        self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), colocate_with }).await
+        self.assign(AssignLocation { kind, name, shards: self.0.shard_ids(), colocate_with }).await
     }
 
-    /// Assigns a partition to a group with the fewest other partitions. `others` has the group of
+    /// Assigns a partition to a shard with the fewest other partitions. `others` has the shard of
     /// each other partition.
     pub(in crate::service) async fn place_partition(
         &self,
         queue: &str,
         partition: u32,
-        others: &[GroupId],
+        others: &[ShardId],
     ) -> ServiceResult<Assignment> {
-        let partitions_in = |group: &GroupId| others.iter().filter(|other| *other == group).count();
-        let mut groups = self.0.group_ids();
-        let fewest = groups.iter().map(partitions_in).min().unwrap_or(0);
-        groups.retain(|group| partitions_in(group) == fewest);
+        let partitions_in = |shard: &ShardId| others.iter().filter(|other| *other == shard).count();
+        let mut shards = self.0.shard_ids();
+        let fewest = shards.iter().map(partitions_in).min().unwrap_or(0);
+        shards.retain(|shard| partitions_in(shard) == fewest);
         let name = partition_name(queue, partition);
         let colocate_with = String::new();
-        self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
+        self.assign(AssignLocation { kind: NameKind::Queue, name, shards, colocate_with }).await
     }
 
     async fn assign(&self, command: AssignLocation) -> ServiceResult<Assignment> {
@@ -212,10 +215,10 @@ mod tests {
     use crate::service::test_node::TestNode;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_starting_node_refuses_only_groups_that_do_not_exist() {
+    async fn a_starting_node_refuses_only_shards_that_do_not_exist() {
         let (node, _) = TestNode::starting();
-        let error = |group| node.service.router().group(GroupId(group)).err();
+        let error = |shard| node.service.router().shard(ShardId(shard)).err();
         assert_eq!(error(1), Some(ServiceError::NotLeader { leader: None }));
-        assert_eq!(error(2), Some(ServiceRefusal::GroupNotFound.into()));
+        assert_eq!(error(2), Some(ServiceRefusal::ShardNotFound.into()));
     }
 }

@@ -19,7 +19,7 @@ use tercet_proto::queue::v1::{self as wire, *};
 use tercet_proto::traces::TRACEPARENT;
 use tercet_queue_core::Permission::{Manage, Receive, Send};
 use tercet_queue_core::{NameKind, QueueMachine};
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use super::forwarding::{
     ForwardedCall, LEADER_TIMEOUT, LeaderCall, MEMBER_CHANGE_TIMEOUT, NODE_STATUS, NamedCall,
@@ -240,7 +240,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
 
     Migrations {
         migrate_queue(MigrateQueueRequest) -> MigrateQueueReply {
-            needs(Manage on queue, audit "{} to group {}" queue group, id all)
+            needs(Manage on queue, audit "{} to shard {}" queue shard, id all)
             run(migrate_queue)
             leader(migrate_queue_in on Queue queue, id request)
         }
@@ -292,7 +292,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
     Admin {
         status(StatusRequest) -> StatusReply {}
         transfer_leader(TransferLeaderRequest) -> TransferLeaderReply {
-            needs(Manage on, audit "group {} to {}" group to)
+            needs(Manage on, audit "shard {} to {}" shard to)
             run(transfer_leader)
         }
         state_hash(StateHashRequest) -> StateHashReply {
@@ -313,17 +313,17 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
 
     Members {
         add_member(AddMemberRequest) -> AddMemberReply {
-            needs(Manage on, audit "group {} node {} at {}" group node grpc)
+            needs(Manage on, audit "shard {} node {} at {}" shard node grpc)
             run(add_member)
             leader(add_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
         }
         promote_member(PromoteMemberRequest) -> PromoteMemberReply {
-            needs(Manage on, audit "group {} node {}" group node)
+            needs(Manage on, audit "shard {} node {}" shard node)
             run(promote_member)
             leader(promote_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
         }
         remove_member(RemoveMemberRequest) -> RemoveMemberReply {
-            needs(Manage on, audit "group {} node {}" group node)
+            needs(Manage on, audit "shard {} node {}" shard node)
             run(remove_member)
             leader(remove_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
         }
@@ -335,11 +335,11 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
 
     Backups {
         pause_writes(PauseWritesRequest) -> PauseWritesReply {
-            needs(Manage on, audit "group {}" group)
+            needs(Manage on, audit "shard {}" shard)
             run(pause_writes)
         }
         resume_writes(ResumeWritesRequest) -> ResumeWritesReply {
-            needs(Manage on, audit "group {}" group)
+            needs(Manage on, audit "shard {}" shard)
             run(resume_writes)
         }
         backup(BackupRequest) -> BackupPart in BackupStream by backup_stream {}

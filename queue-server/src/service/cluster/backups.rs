@@ -1,12 +1,12 @@
-//! The calls that a backup tool makes. `Backup` streams the files of one Raft group. `PauseWrites`
-//! and `ResumeWrites` stop writes briefly, so that all groups can be copied at the same point in
+//! The calls that a backup tool makes. `Backup` streams the files of one shard. `PauseWrites`
+//! and `ResumeWrites` stop writes briefly, so that all shards can be copied at the same point in
 //! time.
 
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_replica::ExportPart;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,8 +19,8 @@ impl QueueService {
         &self,
         call: BackupRequest,
     ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
-        let BackupRequest { group, index, known: known_chunks, hash_only } = call;
-        let (id, replica) = (GroupId(group), self.node().replica());
+        let BackupRequest { shard, index, known: known_chunks, hash_only } = call;
+        let (id, replica) = (ShardId(shard), self.node().replica());
         // On the wire, index 0 means that any log index will do.
         let at_index = (index > 0).then_some(index);
         let parts = if hash_only {
@@ -37,7 +37,7 @@ impl QueueService {
         call: PauseWritesRequest,
     ) -> ServiceResult<PauseWritesReply> {
         let max_pause = Duration::from_millis(call.timeout_ms);
-        let last_index = self.node().replica().pause_writes(GroupId(call.group), max_pause).await;
+        let last_index = self.node().replica().pause_writes(ShardId(call.shard), max_pause).await;
         Ok(PauseWritesReply { index: last_index.map_err(ServiceError::not_applied)? })
     }
 
@@ -45,7 +45,7 @@ impl QueueService {
         &self,
         call: ResumeWritesRequest,
     ) -> ServiceResult<ResumeWritesReply> {
-        let resumed = self.node().replica().resume_writes(GroupId(call.group)).await;
+        let resumed = self.node().replica().resume_writes(ShardId(call.shard)).await;
         Ok(ResumeWritesReply { index: resumed.map_err(ServiceError::not_applied)? })
     }
 }

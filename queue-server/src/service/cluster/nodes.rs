@@ -1,8 +1,8 @@
-//! The operators' calls about nodes and Raft groups. They report status, transfer leadership and
-//! change the members of a group.
+//! The operators' calls about nodes and shards. They report status, transfer leadership and
+//! change the members of a shard.
 //!
-//! A method with the suffix `_in` runs on the leader of one group (see `forwarding.rs`). An outbox
-//! backlog consists of the records that one group has yet to deliver to another.
+//! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`). An outbox
+//! backlog consists of the records that one shard has yet to deliver to another.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tercet_admin::health::UNREACHABLE;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::Hint;
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
-use tercet_replica::{Group, GroupError, Leader, MemberChange, MemberError};
+use tercet_replica::{Leader, MemberChange, MemberError, RaftGroup, ShardError};
 use tokio::time::timeout;
 
 use crate::service::QueueService;
 use crate::service::cluster::overview;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
-/// A group, as reported by its leader.
+/// A shard, as reported by its leader.
 #[derive(Clone, Debug)]
-pub(crate) struct LedGroup {
-    pub(crate) group: u32,
+pub(crate) struct LedShard {
+    pub(crate) shard: u32,
     pub(crate) term: u64,
     pub(crate) leader: u64,
     pub(crate) voters: BTreeSet<u64>,
@@ -34,12 +34,12 @@ pub(crate) struct LedGroup {
 impl QueueService {
     pub(in crate::service) fn status(&self) -> StatusReply {
         let node = self.node();
-        let kind = |group| match group {
-            GroupId::DIRECTORY => GroupKind::Directory,
-            _ => GroupKind::Queue,
+        let kind = |shard| match shard {
+            ShardId::DIRECTORY => ShardKind::Directory,
+            _ => ShardKind::Queue,
         };
         let identity = &node.tls_listeners().identity;
-        let is_full = node.directory().map(|group| group.with_machine(DirectoryMachine::is_full));
+        let is_full = node.directory().map(|shard| shard.with_machine(DirectoryMachine::is_full));
         StatusReply {
             node_replacement: node.replacement_status(),
             blocked: overview::blocked(node),
@@ -64,26 +64,26 @@ impl QueueService {
         .await
     }
 
-    /// The groups that `node` leads, or `None` if that node does not respond in time.
-    pub(crate) async fn groups_led_by(
+    /// The shards that `node` leads, or `None` if that node does not respond in time.
+    pub(crate) async fn shards_led_by(
         &self,
         node: &Leader,
         time_limit: Duration,
-    ) -> Option<Vec<LedGroup>> {
+    ) -> Option<Vec<LedShard>> {
         let status = self.status_of(node, time_limit).await.ok()?;
-        let led_groups = status.groups.iter().filter(|status| status.role() == Role::Leader);
-        let node_ids = |status: &GroupStatus, is_wanted: fn(&Member) -> bool| {
+        let led_shards = status.shards.iter().filter(|status| status.role() == Role::Leader);
+        let node_ids = |status: &ShardStatus, is_wanted: fn(&Member) -> bool| {
             let members = status.members.iter().filter(|member| is_wanted(member));
             members.filter_map(|member| member.node.parse().ok()).collect()
         };
-        let led_groups = led_groups.map(|status| LedGroup {
-            group: status.group,
+        let led_shards = led_shards.map(|status| LedShard {
+            shard: status.shard,
             term: status.term,
             leader: status.leader.parse().unwrap_or(0),
             voters: node_ids(status, |member| member.is_voter),
             learners: node_ids(status, |member| !member.is_voter),
         });
-        Some(led_groups.collect())
+        Some(led_shards.collect())
     }
 
     pub(in crate::service) async fn transfer_leader(
@@ -92,9 +92,9 @@ impl QueueService {
     ) -> ServiceResult<TransferLeaderReply> {
         let to =
             Some(call.to.as_str()).filter(|to| !to.is_empty()).map(parse_node_id).transpose()?;
-        let (group, replica) = (GroupId(call.group), self.node().replica());
-        replica.transfer_leader(group, to).await.map_err(ServiceError::not_applied)?;
-        let status = replica.status().into_iter().find(|status| status.group == group);
+        let (shard, replica) = (ShardId(call.shard), self.node().replica());
+        replica.transfer_leader(shard, to).await.map_err(ServiceError::not_applied)?;
+        let status = replica.status().into_iter().find(|status| status.shard == shard);
         let leader = status.and_then(|status| status.leader);
         Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
     }
@@ -103,23 +103,23 @@ impl QueueService {
         &self,
         call: StateHashRequest,
     ) -> ServiceResult<StateHashReply> {
-        let mut groups = call.groups;
-        if groups.is_empty() {
-            let local_groups = self.node().replica().status().into_iter();
-            let local_groups = local_groups.filter(|status| !status.is_non_member);
-            groups = local_groups.map(|status| status.group.0).collect();
+        let mut shards = call.shards;
+        if shards.is_empty() {
+            let local_shards = self.node().replica().status().into_iter();
+            let local_shards = local_shards.filter(|status| !status.is_non_member);
+            shards = local_shards.map(|status| status.shard.0).collect();
         }
         let node = Arc::clone(self.node());
         // Hashing reads every row, which would delay other calls on this thread.
         let hashes = tokio::task::spawn_blocking(move || {
-            let hash = |group: u32| {
-                let (index, hash) = node.replica().state_hash(GroupId(group))?;
-                Ok(GroupHash { group, index, hash })
+            let hash = |shard: u32| {
+                let (index, hash) = node.replica().state_hash(ShardId(shard))?;
+                Ok(ShardHash { shard, index, hash })
             };
-            groups.into_iter().map(hash).collect::<Result<Vec<_>, GroupError>>()
+            shards.into_iter().map(hash).collect::<Result<Vec<_>, ShardError>>()
         });
         let hashes = hashes.await.map_err(ServiceError::unknown)?;
-        let hashes = hashes.map_err(|reason| ServiceRefusal::GroupNotFound.because(reason))?;
+        let hashes = hashes.map_err(|reason| ServiceRefusal::ShardNotFound.because(reason))?;
         Ok(StateHashReply { hashes })
     }
 
@@ -128,16 +128,16 @@ impl QueueService {
         &self,
         _: OutboxStatusRequest,
     ) -> ServiceResult<OutboxStatusReply> {
-        let groups = self.node().groups();
-        Ok(OutboxStatusReply { pairs: groups.iter().flat_map(outbox_backlogs).collect() })
+        let shards = self.node().shards();
+        Ok(OutboxStatusReply { pairs: shards.iter().flat_map(outbox_backlogs).collect() })
     }
 
     pub(in crate::service) async fn outbox_status_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         _: OutboxStatusRequest,
     ) -> ServiceResult<OutboxStatusReply> {
-        Ok(OutboxStatusReply { pairs: outbox_backlogs(group) })
+        Ok(OutboxStatusReply { pairs: outbox_backlogs(shard) })
     }
 
     /// The queues, from this node's replicas.
@@ -145,34 +145,34 @@ impl QueueService {
         &self,
         _: QueuesRequest,
     ) -> ServiceResult<QueuesReply> {
-        let mut queues: Vec<_> = self.node().groups().iter().flat_map(overview::queues).collect();
+        let mut queues: Vec<_> = self.node().shards().iter().flat_map(overview::queues).collect();
         queues.sort_by(|a, b| a.queue.cmp(&b.queue));
         Ok(QueuesReply { queues })
     }
 
     pub(in crate::service) async fn queue_overview_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         _: QueuesRequest,
     ) -> ServiceResult<QueuesReply> {
-        Ok(QueuesReply { queues: overview::queues(group) })
+        Ok(QueuesReply { queues: overview::queues(shard) })
     }
 
-    /// All queues and outbox backlogs, from the leader of each group. If a leader does not respond
+    /// All queues and outbox backlogs, from the leader of each shard. If a leader does not respond
     /// in time, this node's replica is used.
     pub(crate) async fn overview(
         &self,
         time_limit: Duration,
     ) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
-        let groups = self.node().groups();
-        let reads = groups.iter().map(|group| async move {
-            let queues = timeout(time_limit, self.at_leader_of(group, &QueuesRequest {})).await;
+        let shards = self.node().shards();
+        let reads = shards.iter().map(|shard| async move {
+            let queues = timeout(time_limit, self.at_leader_of(shard, &QueuesRequest {})).await;
             let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
             let outbox_call = OutboxStatusRequest {};
-            let backlogs = timeout(time_limit, self.at_leader_of(group, &outbox_call)).await;
+            let backlogs = timeout(time_limit, self.at_leader_of(shard, &outbox_call)).await;
             let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
-            let queues = queues.unwrap_or_else(|| overview::queues(group));
-            (queues, backlogs.unwrap_or_else(|| outbox_backlogs(group)))
+            let queues = queues.unwrap_or_else(|| overview::queues(shard));
+            (queues, backlogs.unwrap_or_else(|| outbox_backlogs(shard)))
         });
         let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
         (queues.concat(), backlogs.concat())
@@ -183,13 +183,13 @@ impl QueueService {
         call: AddMemberRequest,
     ) -> ServiceResult<AddMemberReply> {
         let change = MemberChange::Add { node: parse_node_id(&call.node)?, address: call.grpc };
-        self.change_member_locally(call.group, change).await?;
+        self.change_member_locally(call.shard, change).await?;
         Ok(AddMemberReply {})
     }
 
     pub(in crate::service) async fn add_member_in(
         &self,
-        _: &Group<QueueMachine>,
+        _: &RaftGroup<QueueMachine>,
         call: AddMemberRequest,
     ) -> ServiceResult<AddMemberReply> {
         self.add_member(call).await
@@ -200,13 +200,13 @@ impl QueueService {
         call: PromoteMemberRequest,
     ) -> ServiceResult<PromoteMemberReply> {
         let change = MemberChange::Promote { node: parse_node_id(&call.node)? };
-        self.change_member_locally(call.group, change).await?;
+        self.change_member_locally(call.shard, change).await?;
         Ok(PromoteMemberReply {})
     }
 
     pub(in crate::service) async fn promote_member_in(
         &self,
-        _: &Group<QueueMachine>,
+        _: &RaftGroup<QueueMachine>,
         call: PromoteMemberRequest,
     ) -> ServiceResult<PromoteMemberReply> {
         self.promote_member(call).await
@@ -217,48 +217,48 @@ impl QueueService {
         call: RemoveMemberRequest,
     ) -> ServiceResult<RemoveMemberReply> {
         let change = MemberChange::Remove { node: parse_node_id(&call.node)? };
-        self.change_member_locally(call.group, change).await?;
+        self.change_member_locally(call.shard, change).await?;
         Ok(RemoveMemberReply {})
     }
 
     pub(in crate::service) async fn remove_member_in(
         &self,
-        _: &Group<QueueMachine>,
+        _: &RaftGroup<QueueMachine>,
         call: RemoveMemberRequest,
     ) -> ServiceResult<RemoveMemberReply> {
         self.remove_member(call).await
     }
 
-    /// Changes the members of a group that this node leads. Errors: `NotLeader`.
-    async fn change_member_locally(&self, group: u32, change: MemberChange) -> ServiceResult<()> {
-        let (group, replica) = (GroupId(group), self.node().replica());
-        let changed = replica.change_member(group, change).await;
-        changed.map_err(|error| self.member_error(group, &error))
+    /// Changes the members of a shard that this node leads. Errors: `NotLeader`.
+    async fn change_member_locally(&self, shard: u32, change: MemberChange) -> ServiceResult<()> {
+        let (shard, replica) = (ShardId(shard), self.node().replica());
+        let changed = replica.change_member(shard, change).await;
+        changed.map_err(|error| self.member_error(shard, &error))
     }
 
-    /// Changes the members of a group. A change of a queue group is forwarded to its leader.
+    /// Changes the members of a shard. A change of a queue shard is forwarded to its leader.
     /// Demotions and changes of the directory are not forwarded, so this node must be the leader.
     pub(crate) async fn change_member(
         &self,
-        group: GroupId,
+        shard: ShardId,
         change: MemberChange,
     ) -> ServiceResult<()> {
-        let id = group.0;
-        if group == GroupId::DIRECTORY {
+        let id = shard.0;
+        if shard == ShardId::DIRECTORY {
             return self.change_member_locally(id, change).await;
         }
         match change {
             MemberChange::Add { node, address } => {
-                let call = AddMemberRequest { group: id, node: node.to_string(), grpc: address };
-                self.in_group(group, &call).await.map(drop)
+                let call = AddMemberRequest { shard: id, node: node.to_string(), grpc: address };
+                self.in_shard(shard, &call).await.map(drop)
             }
             MemberChange::Promote { node } => {
-                let call = PromoteMemberRequest { group: id, node: node.to_string() };
-                self.in_group(group, &call).await.map(drop)
+                let call = PromoteMemberRequest { shard: id, node: node.to_string() };
+                self.in_shard(shard, &call).await.map(drop)
             }
             MemberChange::Remove { node } => {
-                let call = RemoveMemberRequest { group: id, node: node.to_string() };
-                self.in_group(group, &call).await.map(drop)
+                let call = RemoveMemberRequest { shard: id, node: node.to_string() };
+                self.in_shard(shard, &call).await.map(drop)
             }
             MemberChange::Demote { .. } => self.change_member_locally(id, change).await,
         }
@@ -269,11 +269,11 @@ impl QueueService {
         Ok(DrainReply {})
     }
 
-    fn member_error(&self, group: GroupId, error: &MemberError) -> ServiceError {
+    fn member_error(&self, shard: ShardId, error: &MemberError) -> ServiceError {
         let hint = Hint::default();
         match error {
             MemberError::NotLeader => {
-                ServiceError::NotLeader { leader: self.node().replica().leader_address(group) }
+                ServiceError::NotLeader { leader: self.node().replica().leader_address(shard) }
             }
             MemberError::InProgress
             | MemberError::Behind { .. }
@@ -294,11 +294,11 @@ fn parse_node_id(text: &str) -> ServiceResult<u64> {
     })
 }
 
-fn outbox_backlogs(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {
-    let source = group.id().0;
-    let backlogs = group.outbox_backlog().into_iter().map(|backlog| OutboxBacklog {
+fn outbox_backlogs(shard: &RaftGroup<QueueMachine>) -> Vec<OutboxBacklog> {
+    let source = shard.id().0;
+    let backlogs = shard.outbox_backlog().into_iter().map(|backlog| OutboxBacklog {
         source,
-        target: backlog.status.target.group.0,
+        target: backlog.status.target.shard.0,
         stream: backlog.status.target.stream.0.into(),
         waiting: backlog.status.waiting,
         first: backlog.status.first,

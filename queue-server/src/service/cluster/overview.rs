@@ -1,24 +1,24 @@
-//! The status of a group's queues and their blocked messages, for operators and metrics. It is read
+//! The status of a shard's queues and their blocked messages, for operators and metrics. It is read
 //! from this node's replica. Messages are blocked if they cannot move to their target queue, for
 //! example because their dead-letter queue is full.
 
 use tercet_proto::admin::v1::QueueOverview;
 use tercet_queue_core::{BlockedMessages, QueueId, QueueMachine};
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use crate::node::Node;
 
 /// The limit of lines in one reply.
 const MAX_BLOCKED_LINES: usize = 100;
 
-/// The blocked messages in the groups that this node leads, with one line for each queue or
+/// The blocked messages in the shards that this node leads, with one line for each queue or
 /// subscription. The longest blocked comes first.
 pub(crate) fn blocked(node: &Node) -> Vec<String> {
-    let led_groups = node.groups().into_iter().filter(Group::is_leader);
-    let read = |group: Group<QueueMachine>| {
-        group.read_stale(|view| (view.now, view.machine.blocked())).ok()
+    let led_shards = node.shards().into_iter().filter(RaftGroup::is_leader);
+    let read = |shard: RaftGroup<QueueMachine>| {
+        shard.read_stale(|view| (view.now, view.machine.blocked())).ok()
     };
-    let mut by_age: Vec<(u64, BlockedMessages)> = led_groups
+    let mut by_age: Vec<(u64, BlockedMessages)> = led_shards
         .filter_map(read)
         .flat_map(|(now, entries)| {
             entries.into_iter().map(move |entry| (now.since(entry.since), entry))
@@ -42,17 +42,17 @@ fn describe_blocked(age_ms: u64, blocked: &BlockedMessages) -> String {
     format!("{source}: {waiting} messages wait for queue {target} ({minutes} min so far): {reason}")
 }
 
-/// The queues of a group, from this node's replica. The list is empty if the replica cannot be
+/// The queues of a shard, from this node's replica. The list is empty if the replica cannot be
 /// read.
-pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
-    let id = group.id().0;
-    let read = group.read_stale(|view| {
+pub(crate) fn queues(shard: &RaftGroup<QueueMachine>) -> Vec<QueueOverview> {
+    let id = shard.id().0;
+    let read = shard.read_stale(|view| {
         let overview_of = |(queue, name): (QueueId, &str)| {
             let status = view.machine.status(queue)?;
             let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
             Some(QueueOverview {
                 queue: name.to_owned(),
-                group: id,
+                shard: id,
                 visible: status.counts.visible,
                 leased: status.counts.leased,
                 delayed: status.counts.delayed,

@@ -207,7 +207,7 @@ fn dead_letter_policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetter
         wire::DeadLetterCount::Unspecified => return Err(Refusal::DeadLetterLimitOutOfRange),
     };
     Ok(Some(DeadLetterPolicy {
-        group: None,
+        shard: None,
         queue: wire.queue.clone(),
         count,
         limit: wire.max_times,

@@ -1,6 +1,6 @@
 //! Converts topics and subscriptions between protobuf and the state machine's types.
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::queue::v1::subscription::Endpoint as WireEndpoint;
 use tercet_proto::queue::v1::{
     self as wire, ContentFormat, FilterKind as WireFilter, RetryStrategy as WireStrategy,
@@ -35,11 +35,11 @@ pub(crate) const fn topic_changes(wire: &wire::TopicAttributes) -> TopicChanges 
     }
 }
 
-pub(crate) fn topic(status: TopicStatus, group: GroupId) -> wire::GetTopicReply {
+pub(crate) fn topic(status: TopicStatus, shard: ShardId) -> wire::GetTopicReply {
     wire::GetTopicReply {
         topic: status.name,
         topic_id: status.topic.0,
-        group: group.0,
+        shard: shard.0,
         attributes: Some(wire::TopicAttributes {
             max_message_bytes: Some(status.attributes.max_message_bytes),
             retention_s: Some(status.attributes.retention_s),
@@ -55,10 +55,10 @@ pub(crate) fn topic(status: TopicStatus, group: GroupId) -> wire::GetTopicReply 
 }
 
 /// A topic in a list.
-pub(crate) fn topic_summary(status: TopicStatus, group: GroupId) -> wire::TopicName {
-    let wire::GetTopicReply { topic, topic_id, group, subscriptions, published, waiting, .. } =
-        topic(status, group);
-    wire::TopicName { topic, topic_id, group, subscriptions, published, waiting }
+pub(crate) fn topic_summary(status: TopicStatus, shard: ShardId) -> wire::TopicName {
+    let wire::GetTopicReply { topic, topic_id, shard, subscriptions, published, waiting, .. } =
+        topic(status, shard);
+    wire::TopicName { topic, topic_id, shard, subscriptions, published, waiting }
 }
 
 pub(crate) fn publication(message: wire::NewPublication) -> Publication {

@@ -10,7 +10,7 @@ use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck, partition_address,
 };
-use tercet_replica::{Group, View};
+use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
 
 use crate::service::QueueService;
@@ -35,13 +35,13 @@ impl QueueService {
 
     pub(in crate::service) async fn confirm_half_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ConfirmHalfRequest,
     ) -> ServiceResult<ConfirmHalfReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let ids = call.ids.iter().copied().map(MessageId).collect();
         let command = Command::Confirm { queue, ids, is_commit: call.commit };
-        let results = match propose(group, request, &command).await?.reply {
+        let results = match propose(shard, request, &command).await?.reply {
             Reply::Settled { results } => results,
             other => return Err(other.into()),
         };
@@ -91,15 +91,15 @@ impl QueueService {
 
     pub(in crate::service) async fn take_transaction_checks_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: TakeTransactionChecksRequest,
     ) -> ServiceResult<TakeTransactionChecksReply> {
         if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        let status = group.with_machine(|machine| machine.status(queue))?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
+        let status = shard.with_machine(|machine| machine.status(queue))?;
         // A check counts towards its message's `max_checks` as soon as it is taken, so only as many
         // are taken as fit into the reply.
         let messages_per_reply =
@@ -112,14 +112,14 @@ impl QueueService {
             // An earlier attempt with the same request id may be applied while this one waits, so
             // the cached reply is looked up at every poll.
             if request != RequestId::NONE
-                && let Some(Reply::TransactionChecks { checks }) = group.cached_reply(request)
+                && let Some(Reply::TransactionChecks { checks }) = shard.cached_reply(request)
             {
-                return read_half_messages(group, queue, &checks);
+                return read_half_messages(shard, queue, &checks);
             }
-            if !group.is_new(request) || is_worth_proposing(group, queue)? {
-                match propose(group, request, &command).await?.reply {
+            if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
+                match propose(shard, request, &command).await?.reply {
                     Reply::TransactionChecks { checks } => {
-                        return read_half_messages(group, queue, &checks);
+                        return read_half_messages(shard, queue, &checks);
                     }
                     // A call without a request id keeps waiting. A call with one ends here, because
                     // any reply uses up the id.
@@ -132,8 +132,8 @@ impl QueueService {
                 return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
-            if !group.is_leader() {
-                return Err(group.leader().into());
+            if !shard.is_leader() {
+                return Err(shard.leader().into());
             }
         }
     }
@@ -141,8 +141,8 @@ impl QueueService {
 
 /// Whether a check is due, or the queue is missing or not transactional. In the last two cases the
 /// command is proposed so that the caller gets the state machine's refusal.
-fn is_worth_proposing(group: &Group<QueueMachine>, queue: QueueId) -> ServiceResult<bool> {
-    let read = group.read_stale(|view| {
+fn is_worth_proposing(shard: &RaftGroup<QueueMachine>, queue: QueueId) -> ServiceResult<bool> {
+    let read = shard.read_stale(|view| {
         let has_policy = view.machine.status(queue)?.attributes.transaction.is_some();
         let is_due = view.machine.next_transaction_check(queue).is_some_and(|due| due <= view.now);
         Some(is_due || !has_policy)
@@ -153,7 +153,7 @@ fn is_worth_proposing(group: &Group<QueueMachine>, queue: QueueId) -> ServiceRes
 /// Reads the half messages of the given checks. Messages that were confirmed meanwhile are left
 /// out. A message that does not fit into the reply is returned when its next check is due.
 fn read_half_messages(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     checks: &[TransactionCheck],
 ) -> ServiceResult<TakeTransactionChecksReply> {
@@ -167,5 +167,5 @@ fn read_half_messages(
         }
         Ok(messages)
     };
-    Ok(TakeTransactionChecksReply { messages: read_after_change(group.read_stale(read))? })
+    Ok(TakeTransactionChecksReply { messages: read_after_change(shard.read_stale(read))? })
 }

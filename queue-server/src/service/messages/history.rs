@@ -5,7 +5,7 @@
 //! - A rewind makes acknowledged messages visible again.
 //! - A redrive moves messages out of a dead-letter queue.
 //!
-//! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`).
+//! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`).
 
 use bytes::Bytes;
 use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
@@ -14,7 +14,7 @@ use tercet_queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use tercet_queue_core::{
     Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
 };
-use tercet_replica::{Group, View};
+use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, timeout_at};
 
 use crate::service::calls::forwarding::{REWIND_TIMEOUT, propose, propose_change};
@@ -63,7 +63,7 @@ impl QueueService {
 
     pub(in crate::service) async fn search_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SearchRequest,
     ) -> ServiceResult<SearchReply> {
         let state = call.state();
@@ -71,7 +71,7 @@ impl QueueService {
         let limit = checked_limit(call.limit, DEFAULT_MESSAGES_PER_PAGE, MAX_MESSAGES_PER_PAGE)?;
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
-        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
         let scan_step = |view: &View<'_, QueueMachine>, earlier: &SearchCandidates| {
             let (selection, mut found) = ((peek_state, &filter), earlier.clone());
             let has_more =
@@ -80,12 +80,12 @@ impl QueueService {
         };
         // The scan runs in steps, so that it does not delay writes. Log entries can be applied
         // between two steps, and while the bodies are read.
-        let first_step = group.read(|view| scan_step(view, &SearchCandidates::default()));
+        let first_step = shard.read(|view| scan_step(view, &SearchCandidates::default()));
         let (mut candidates, mut has_more) = flatten(first_step.await)?;
         while has_more {
             tokio::task::yield_now().await;
             (candidates, has_more) =
-                flatten(group.read_stale(|view| scan_step(view, &candidates)))?;
+                flatten(shard.read_stale(|view| scan_step(view, &candidates)))?;
         }
         let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
             let page = candidates.search(rows, &filter, limit)?;
@@ -98,7 +98,7 @@ impl QueueService {
             let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
             Ok(SearchReply { messages, next })
         };
-        Ok(group.read_bodies(read_bodies)?)
+        Ok(shard.read_bodies(read_bodies)?)
     }
 
     /// Returns the reply of the partition that has a record of the message.
@@ -114,11 +114,11 @@ impl QueueService {
 
     pub(in crate::service) async fn explain_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ExplainRequest,
     ) -> ServiceResult<ExplainReply> {
-        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
-        let (id, location) = (MessageId(call.id), (group.id(), queue));
+        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
+        let (id, location) = (MessageId(call.id), (shard.id(), queue));
         let read = |view: &View<'_, QueueMachine>| -> Result<ExplainReply, StoreFailure> {
             let explained = view.machine.find_message(view.rows, id)?;
             let trace = view.machine.message_trace(view.rows, id)?;
@@ -137,7 +137,7 @@ impl QueueService {
             let events = trace.events.iter().map(|event| convert::event(view.machine, event));
             Ok(ExplainReply { message, events: events.collect(), complete })
         };
-        flatten(group.read(read).await)
+        flatten(shard.read(read).await)
     }
 
     pub(in crate::service) async fn list_events(
@@ -154,7 +154,7 @@ impl QueueService {
 
     pub(in crate::service) async fn list_events_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ListEventsRequest,
     ) -> ServiceResult<ListEventsReply> {
         let limit = checked_limit(call.limit, DEFAULT_EVENTS_PER_PAGE, MAX_EVENTS_PER_PAGE)?;
@@ -167,14 +167,14 @@ impl QueueService {
         };
         let until = TimestampMs(if call.until_ms == 0 { u64::MAX } else { call.until_ms });
         let time_range = (TimestampMs(call.from_ms), until);
-        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
         let read = |view: &View<'_, QueueMachine>| -> Result<ListEventsReply, StoreFailure> {
             let page = view.machine.events(view.rows, queue, time_range, after, limit)?;
             let events = page.events.iter().map(|event| convert::event(view.machine, event));
             let next = page.next.map_or_else(Bytes::new, |next| next.to_be_bytes().to_vec().into());
             Ok(ListEventsReply { events: events.collect(), next })
         };
-        flatten(group.read(read).await)
+        flatten(shard.read(read).await)
     }
 
     pub(in crate::service) async fn rewind(
@@ -190,14 +190,14 @@ impl QueueService {
     /// erased meanwhile.
     pub(in crate::service) async fn rewind_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: RewindRequest,
     ) -> ServiceResult<RewindReply> {
-        let (queue, mut request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, mut request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         // Only the last round carries the request id. So a cached reply means that the rewind is
         // complete, and the retry of an interrupted rewind continues it.
         if request != RequestId::NONE
-            && let Some(Reply::Rewound { messages }) = group.cached_reply(request)
+            && let Some(Reply::Rewound { messages }) = shard.cached_reply(request)
         {
             return Ok(RewindReply { messages });
         }
@@ -206,18 +206,18 @@ impl QueueService {
         let rounds = async {
             for _ in 0..MAX_REWIND_ROUNDS {
                 let RewindRound { positions, next } = flatten(
-                    group
+                    shard
                         .read(|view| view.machine.rewind_positions(view.rows, queue, to, from))
                         .await,
                 )?;
                 let is_last_round = next.is_none();
                 // An id that was used or has expired must be refused before anything is rewound.
-                let round_request = match is_last_round || !group.is_new(request) {
+                let round_request = match is_last_round || !shard.is_new(request) {
                     true => std::mem::replace(&mut request, RequestId::NONE),
                     false => RequestId::NONE,
                 };
                 let command = Command::Rewind { queue, to, positions };
-                match propose(group, round_request, &command).await.map(|applied| applied.reply) {
+                match propose(shard, round_request, &command).await.map(|applied| applied.reply) {
                     Ok(Reply::Rewound { messages: count }) => {
                         messages = messages.saturating_add(count);
                     }
@@ -254,14 +254,14 @@ impl QueueService {
 
     pub(in crate::service) async fn start_redrive_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: StartRedriveRequest,
     ) -> ServiceResult<StartRedriveReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let target = self.address_of(&call.target).await?;
         let options = convert::redrive_options(&call, target)?;
         let command = Command::Topic(TopicCommand::Redrive { queue, options });
-        propose_change(group, request, &command).await?;
+        propose_change(shard, request, &command).await?;
         Ok(StartRedriveReply {})
     }
 
@@ -286,12 +286,12 @@ impl QueueService {
 
     pub(in crate::service) async fn stop_redrive_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: StopRedriveRequest,
     ) -> ServiceResult<StopRedriveReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
-        propose_change(group, request, &command).await?;
+        propose_change(shard, request, &command).await?;
         Ok(StopRedriveReply {})
     }
 
@@ -304,11 +304,11 @@ impl QueueService {
 
     pub(in crate::service) async fn get_redrive_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: GetRedriveRequest,
     ) -> ServiceResult<GetRedriveReply> {
-        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
-        let jobs = group
+        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
+        let jobs = shard
             .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
         let mut jobs = jobs.await?.into_iter();
         Ok(match jobs.next() {

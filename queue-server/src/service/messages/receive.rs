@@ -1,6 +1,6 @@
 //! Receives. A receive leases messages to a consumer, and may wait for them in a long poll.
 //!
-//! A long poll waits at the leader of the queue's Raft group, because the leader sees new messages
+//! A long poll waits at the leader of the queue's shard, because the leader sees new messages
 //! first. A receive is a write, so one that would find nothing is not proposed to the log. A method
 //! with the suffix `_in` runs on the leader (see `forwarding.rs`).
 
@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use tercet_machine::{GroupId, RequestId, StoreFailure};
+use tercet_machine::{RequestId, ShardId, StoreFailure};
 use tercet_proto::limits::{
     MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
 };
@@ -20,7 +20,7 @@ use tercet_queue_core::{
     SettleAction, partition_address,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
-use tercet_replica::{Applied, Commit, Group, ProposeError, ReadError, View};
+use tercet_replica::{Applied, Commit, ProposeError, RaftGroup, ReadError, View};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -134,7 +134,7 @@ pub(in crate::service) struct FindReceiveRequest {
 
 /// The queue that a receive waits for.
 struct QueueSource<'a> {
-    group: &'a Group<QueueMachine>,
+    shard: &'a RaftGroup<QueueMachine>,
     queue: QueueId,
     request: RequestId,
     /// An invalid receive is proposed at once, so that the state machine refuses it.
@@ -146,17 +146,17 @@ struct QueueSource<'a> {
 
 impl MessageSource for QueueSource<'_> {
     fn ready(&self) -> ServiceResult<ReadyMessages> {
-        if !self.group.is_leader() {
-            return Err(self.group.leader().into());
+        if !self.shard.is_leader() {
+            return Err(self.shard.leader().into());
         }
         // An earlier attempt with the same request id may be applied while this one waits. The
         // messages that it leased are no longer ready, so this attempt must be proposed at once to
         // get the same reply.
-        if !self.is_valid || !self.group.is_new(self.request) {
+        if !self.is_valid || !self.shard.is_new(self.request) {
             return Ok(ReadyMessages::Propose);
         }
         // If the queue is gone, the state machine refuses the command under the request id.
-        let ready = self.group.with_machine(|machine| machine.ready(self.queue))?;
+        let ready = self.shard.with_machine(|machine| machine.ready(self.queue))?;
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
     }
 
@@ -169,11 +169,11 @@ impl MessageSource for QueueSource<'_> {
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
-        self.group.applied_index()
+        self.shard.applied_index()
     }
 
     async fn deposed(&self) {
-        self.group.wait_until_deposed().await;
+        self.shard.wait_until_deposed().await;
     }
 }
 
@@ -272,17 +272,17 @@ impl QueueService {
     }
 
     /// Receives from a partition if it has no local replica, so that busy local partitions do not
-    /// starve it. There is only one attempt, so that a group without a leader does not delay the
+    /// starve it. There is only one attempt, so that a shard without a leader does not delay the
     /// receive. Returns `None` if nothing was received.
     async fn receive_if_remote(
         &self,
         call: &ReceiveRequest,
     ) -> ServiceResult<Option<ReceiveReply>> {
-        let group = self.router().resolve(NameKind::Queue, &call.queue).await?.group;
-        if group.with_machine(|_| ()).is_ok() {
+        let shard = self.router().resolve(NameKind::Queue, &call.queue).await?.shard;
+        if shard.with_machine(|_| ()).is_ok() {
             return Ok(None);
         }
-        match self.at_leader_of(&group, call).await {
+        match self.at_leader_of(&shard, call).await {
             Ok(reply) => Ok((!reply.messages.is_empty()).then_some(reply)),
             // A receive with a key may get leases from only one partition. Without a key, any
             // leases that the remote partition has granted simply expire.
@@ -290,7 +290,7 @@ impl QueueService {
                 Err(error)
             }
             Err(_) => {
-                group.refresh_leader();
+                shard.refresh_leader();
                 Ok(None)
             }
         }
@@ -317,45 +317,45 @@ impl QueueService {
 
     pub(in crate::service) async fn find_receive_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         FindReceiveRequest { queue, key }: FindReceiveRequest,
     ) -> ServiceResult<bool> {
-        let (queue, _) = self.resolve_ids(group, &queue, None).await?;
-        is_repeated_receive(group, queue, &key).await
+        let (queue, _) = self.resolve_ids(shard, &queue, None).await?;
+        is_repeated_receive(shard, queue, &key).await
     }
 
     /// The partition for a request id. A retry goes to the partition that granted the leases. For a
-    /// new id, the partitions in the id's Raft group take turns.
+    /// new id, the partitions in the id's shard take turns.
     async fn partition_for_request_id(
         &self,
         queue: &str,
         request: wire::RequestId,
         partitions: u32,
     ) -> u32 {
-        let group = GroupId(request.group);
-        let cached = request_id(Some(request), group)
+        let shard = ShardId(request.shard);
+        let cached = request_id(Some(request), shard)
             .ok()
-            .and_then(|id| self.node().group(group)?.cached_reply(id));
+            .and_then(|id| self.node().shard(shard)?.cached_reply(id));
         if let Some(Reply::Received { deliveries }) = cached
             && let Some(first) = deliveries.first()
         {
             return partition_of_receipt(first.receipt.0, partitions);
         }
         let start = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
-        self.find_partition(queue, start, |group| group.id().0 == request.group).await.unwrap_or(0)
+        self.find_partition(queue, start, |shard| shard.id().0 == request.shard).await.unwrap_or(0)
     }
 
-    /// The first partition, starting at `first`, in a group that satisfies the predicate.
+    /// The first partition, starting at `first`, in a shard that satisfies the predicate.
     pub(in crate::service) async fn find_partition(
         &self,
         queue: &str,
         first: u32,
-        predicate: impl Fn(&Group<QueueMachine>) -> bool + Send + Sync,
+        predicate: impl Fn(&RaftGroup<QueueMachine>) -> bool + Send + Sync,
     ) -> Option<u32> {
         for partition in round_robin(self.partition_count(queue).ok()?, first) {
             let address = partition_address(queue, partition);
             let route = self.router().resolve(NameKind::Queue, &address).await.ok();
-            if route.is_some_and(|route| predicate(&route.group)) {
+            if route.is_some_and(|route| predicate(&route.shard)) {
                 return Some(partition);
             }
         }
@@ -366,11 +366,11 @@ impl QueueService {
     /// be busy with other calls.
     pub(in crate::service) async fn receive_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ReceiveRequest,
     ) -> ServiceResult<ReceiveReply> {
         let (mut reply, replied) = oneshot::channel();
-        let (service, group) = (self.clone(), group.clone());
+        let (service, shard) = (self.clone(), shard.clone());
         tokio::spawn(async move {
             let is_repeatable = call.request.is_some_and(|request| request.session != 0)
                 || !call.idempotency_key.is_empty();
@@ -382,7 +382,7 @@ impl QueueService {
                 if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
             });
             let is_poll = call.wait_ms != Some(0);
-            let received = match service.take_messages(&group, call, cancelled).await {
+            let received = match service.take_messages(&shard, call, cancelled).await {
                 // A stopping node has transferred its leadership.
                 Err(ServiceError::NotLeader { .. })
                     if is_poll && service.node().shutdown().is_announced() =>
@@ -407,26 +407,26 @@ impl QueueService {
     /// completes. That future may be polled again afterwards, and must then stay ready.
     async fn take_messages(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ReceiveRequest,
         mut cancelled: impl Future<Output = ()> + Send + Unpin,
     ) -> ServiceResult<Vec<Message>> {
         if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
         let count_request =
-            |request| self.node().request_counters().count(group.id(), queue.0, request);
+            |request| self.node().request_counters().count(shard.id(), queue.0, request);
         count_request(CountedRequest::receive(max_count));
         if request != RequestId::NONE
-            && let Some(Reply::Received { deliveries }) = group.cached_reply(request)
+            && let Some(Reply::Received { deliveries }) = shard.cached_reply(request)
         {
-            return read_messages(group, queue, &deliveries).await;
+            return read_messages(shard, queue, &deliveries).await;
         }
         // If the queue is gone, the state machine refuses the command.
         let attributes =
-            group.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
+            shard.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
         let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
         let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
         let is_valid =
@@ -435,13 +435,13 @@ impl QueueService {
         let until = Instant::now() + wait;
         // An invalid count is proposed unchanged, so that the state machine refuses it.
         let count = if is_valid {
-            messages_to_lease(group, queue, &attributes, call.max_messages)?
+            messages_to_lease(shard, queue, &attributes, call.max_messages)?
         } else {
             call.max_messages
         };
-        let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
+        let mut is_repeat = !key.is_empty() && is_repeated_receive(shard, queue, &key).await?;
         let source = QueueSource {
-            group,
+            shard,
             queue,
             request,
             is_valid,
@@ -454,8 +454,8 @@ impl QueueService {
         } else {
             Command::ReceiveWithKey { queue, key, count, lease_ms }
         };
-        self.waiters().listen_to(group);
-        let waiter = self.waiters().join(group.id(), queue);
+        self.waiters().listen_to(shard);
+        let waiter = self.waiters().join(shard.id(), queue);
         loop {
             // A repeated receive gets the messages of its first attempt again, so it does not wait
             // for ready messages.
@@ -469,15 +469,15 @@ impl QueueService {
                 WaitResult::Piggybacked(receives, reservation) => (receives, Some(reservation)),
                 WaitResult::Propose(reservation) => {
                     let began = std::time::Instant::now();
-                    let reply = group.start_proposal(request, &command)?;
+                    let reply = shard.start_proposal(request, &command)?;
                     (vec![ProposedReceive { reply, began }], reservation)
                 }
             };
-            let leases = collect_leases(group, receives).await;
+            let leases = collect_leases(shard, receives).await;
             drop(reservation);
             match leases? {
                 Some(GrantedLeases { deliveries, commit, began }) => {
-                    let messages = read_messages(group, queue, &deliveries).await?;
+                    let messages = read_messages(shard, queue, &deliveries).await?;
                     record_receives(self.node().replica(), &call.queue, &messages, commit, began);
                     return Ok(messages);
                 }
@@ -494,11 +494,11 @@ impl QueueService {
 
     pub(in crate::service) async fn return_messages_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         ReturnMessagesRequest { queue, receipts }: ReturnMessagesRequest,
     ) -> ServiceResult<()> {
-        let (queue, _) = self.resolve_ids(group, &queue, None).await?;
-        return_messages(group, queue, receipts.into_iter().map(DeliveryNumber)).await
+        let (queue, _) = self.resolve_ids(shard, &queue, None).await?;
+        return_messages(shard, queue, receipts.into_iter().map(DeliveryNumber)).await
     }
 }
 
@@ -514,12 +514,12 @@ struct GrantedLeases {
 /// Waits for the replies of receive commands. Returns `None` if none found a message. If any
 /// command has leased messages, they are returned, and the errors of the others are ignored.
 async fn collect_leases(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     receives: Vec<ProposedReceive>,
 ) -> ServiceResult<Option<GrantedLeases>> {
     let (mut leases, mut failure) = (None, None);
     for ProposedReceive { reply, began } in receives {
-        match group.wait_for_reply(reply).await {
+        match shard.wait_for_reply(reply).await {
             Ok(Applied { reply: Reply::Received { deliveries }, commit, .. }) => {
                 let first = GrantedLeases { deliveries: Vec::new(), commit, began };
                 leases.get_or_insert(first).deliveries.extend(deliveries);
@@ -538,20 +538,20 @@ async fn collect_leases(
 }
 
 async fn is_repeated_receive(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     key: &str,
 ) -> ServiceResult<bool> {
-    flatten(group.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await)
+    flatten(shard.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await)
 }
 
 async fn return_messages(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     receipts: impl Iterator<Item = DeliveryNumber>,
 ) -> ServiceResult<()> {
     let command = Command::settle_each(queue, receipts, SettleAction::Return);
-    propose(group, RequestId::NONE, &command).await.map(drop)
+    propose(shard, RequestId::NONE, &command).await.map(drop)
 }
 
 /// How many messages fit into a reply if all have the queue's maximum message size.
@@ -564,7 +564,7 @@ pub(in crate::service) fn messages_per_reply(attributes: &Attributes) -> u32 {
 /// How many messages a receive leases. If the requested number could exceed a reply, the mean size
 /// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
 fn messages_to_lease(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     attributes: &Attributes,
     requested: u32,
@@ -573,7 +573,7 @@ fn messages_to_lease(
     if requested <= guaranteed_count {
         return Ok(requested);
     }
-    let totals = group.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
+    let totals = shard.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
     let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));
     let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
@@ -583,16 +583,16 @@ fn messages_to_lease(
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
 /// Errors: always `Unknown`, because the messages are already leased.
 async fn read_messages(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     deliveries: &[LeasedMessage],
 ) -> ServiceResult<Vec<Message>> {
-    let read = group.read_stale(|view| read_rows(view, queue, deliveries));
+    let read = shard.read_stale(|view| read_rows(view, queue, deliveries));
     let (messages, read_count) = read_after_change(read)?;
     let excess = deliveries.get(read_count..).unwrap_or_default();
     if !excess.is_empty() {
         // If this fails they are received again when their leases end.
-        let _ = return_messages(group, queue, excess.iter().map(|delivery| delivery.receipt)).await;
+        let _ = return_messages(shard, queue, excess.iter().map(|delivery| delivery.receipt)).await;
     }
     Ok(messages)
 }

@@ -3,13 +3,13 @@
 //! A received message is leased to its consumer, and a receipt identifies the lease. To settle a
 //! message is to end or change its lease, with `Ack`, `Extend` or `Release`. The call `Settle` has
 //! a separate action for each message. A method with the suffix `_in` runs on the leader of one
-//! Raft group (see `forwarding.rs`).
+//! shard (see `forwarding.rs`).
 
 use tercet_machine::RequestId;
 use tercet_proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
-use tercet_replica::{Commit, Group};
+use tercet_replica::{Commit, RaftGroup};
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{NamedCall, check_refusal, propose};
@@ -23,7 +23,7 @@ trait SettleCall: NamedCall {
     fn receipts(&self) -> Vec<u64>;
 
     /// The call for one partition, with only the receipts at the given indexes. It has no request
-    /// id, because an id is valid in one group only.
+    /// id, because an id is valid in one shard only.
     fn for_partition(&self, queue: String, indexes: &[usize]) -> Self;
 
     fn results(reply: Self::Reply) -> Vec<ReceiptResult>;
@@ -84,17 +84,18 @@ impl QueueService {
         self.at_leader(SendRequest { queue, ..call }).await
     }
 
-    /// Chooses the partition for a send. A send with a request id goes to a partition in the Raft
-    /// group of that id. Otherwise the message groups, the deduplication ids or the idempotency key
+    /// Chooses the partition for a send. A send with a request id goes to a partition in the
+    /// shard of that id. Otherwise the message groups, the deduplication ids or the idempotency key
     /// decide. Without any of these, the partitions that have a leader take turns.
     ///
     /// Refuses: `SeveralPartitions`.
     async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {
         if let Some(request) = call.request.filter(|request| request.session != 0) {
-            let is_group_of_request = |group: &Group<QueueMachine>| group.id().0 == request.group;
-            return Ok(self.find_partition(&call.queue, 0, is_group_of_request).await.unwrap_or(0));
+            let is_shard_of_request =
+                |shard: &RaftGroup<QueueMachine>| shard.id().0 == request.shard;
+            return Ok(self.find_partition(&call.queue, 0, is_shard_of_request).await.unwrap_or(0));
         }
-        let has_leader = |group: &Group<QueueMachine>| group.leader().is_some();
+        let has_leader = |shard: &RaftGroup<QueueMachine>| shard.leader().is_some();
         let fallback = match call.idempotency_key.as_str() {
             "" => self.find_partition(&call.queue, self.next_partition(), has_leader).await,
             key => partition_of_key(key, partitions),
@@ -110,14 +111,14 @@ impl QueueService {
 
     pub(in crate::service) async fn send_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SendRequest,
     ) -> ServiceResult<SendReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        group.check_disk_space().map_err(ServiceError::not_applied)?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
+        shard.check_disk_space().map_err(ServiceError::not_applied)?;
         let message_count = call.messages.len();
         self.node().request_counters().count(
-            group.id(),
+            shard.id(),
             queue.0,
             CountedRequest::send(message_count),
         );
@@ -128,14 +129,14 @@ impl QueueService {
             key => Command::SendWithKey { queue, key, messages },
         };
         let applied = async {
-            let pending = group.start_proposal(request, &command)?;
-            self.waiters().piggyback_receive(group, queue, message_count);
-            check_refusal(group.wait_for_reply(pending).await?)
+            let pending = shard.start_proposal(request, &command)?;
+            self.waiters().piggyback_receive(shard, queue, message_count);
+            check_refusal(shard.wait_for_reply(pending).await?)
         };
         let applied = applied.await;
         spans.end(
             self.node().replica(),
-            group.id(),
+            shard.id(),
             applied.as_ref().ok().map(|applied| applied.commit),
         );
         let applied = applied?;
@@ -206,28 +207,28 @@ impl QueueService {
 
     pub(in crate::service) async fn ack_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: AckRequest,
     ) -> ServiceResult<AckReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
+        self.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
         let command = Command::settle_each(
             queue,
             delivery_numbers(&call.receipts),
             tercet_queue_core::SettleAction::Ack,
         );
-        Ok(AckReply { results: propose_settle(group, request, command, &call.receipts).await? })
+        Ok(AckReply { results: propose_settle(shard, request, command, &call.receipts).await? })
     }
 
     pub(in crate::service) async fn extend_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ExtendRequest,
     ) -> ServiceResult<ExtendReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let lease_ms = match call.lease_ms {
             0 => {
-                let status = group.with_machine(|machine| machine.status(queue))?;
+                let status = shard.with_machine(|machine| machine.status(queue))?;
                 // If the queue is gone, the state machine refuses the command.
                 let attributes = status.map(|status| status.attributes).unwrap_or_default();
                 u64::from(attributes.visibility_timeout_s) * 1_000
@@ -239,39 +240,39 @@ impl QueueService {
             delivery_numbers(&call.receipts),
             tercet_queue_core::SettleAction::Extend(lease_ms),
         );
-        Ok(ExtendReply { results: propose_settle(group, request, command, &call.receipts).await? })
+        Ok(ExtendReply { results: propose_settle(shard, request, command, &call.receipts).await? })
     }
 
     pub(in crate::service) async fn release_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ReleaseRequest,
     ) -> ServiceResult<ReleaseReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let (delay_ms, failed) = (call.delay_ms, call.failed);
         let command = Command::settle_each(
             queue,
             delivery_numbers(&call.receipts),
             tercet_queue_core::SettleAction::Release { delay_ms, failed },
         );
-        Ok(ReleaseReply { results: propose_settle(group, request, command, &call.receipts).await? })
+        Ok(ReleaseReply { results: propose_settle(shard, request, command, &call.receipts).await? })
     }
 
     /// Refuses: `ValueMissing` if a settlement has no action.
     pub(in crate::service) async fn settle_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SettleRequest,
     ) -> ServiceResult<SettleReply> {
         let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
         let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
-            self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
+            self.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
         }
         let command = Command::Settle { queue, settlements };
         Ok(SettleReply {
-            results: propose_settle(group, request, command, &call.receipts()).await?,
+            results: propose_settle(shard, request, command, &call.receipts()).await?,
         })
     }
 }
@@ -282,12 +283,12 @@ fn delivery_numbers(receipts: &[u64]) -> impl Iterator<Item = DeliveryNumber> {
 
 /// Proposes a command that settles messages, and returns a result for each receipt.
 async fn propose_settle(
-    group: &Group<QueueMachine>,
+    shard: &RaftGroup<QueueMachine>,
     request: RequestId,
     command: Command,
     receipts: &[u64],
 ) -> ServiceResult<Vec<ReceiptResult>> {
-    let (results, deadline_ms) = match propose(group, request, &command).await?.reply {
+    let (results, deadline_ms) = match propose(shard, request, &command).await?.reply {
         Reply::Settled { results } => (results, 0),
         Reply::Extended { deadline, results } => (results, deadline.0),
         other => return Err(other.into()),
@@ -301,7 +302,7 @@ async fn propose_settle(
 /// The proof that a command is on the disks of a majority.
 pub(in crate::service) fn durability(commit: Commit) -> Durability {
     Durability {
-        group: commit.group.0,
+        shard: commit.shard.0,
         term: commit.term,
         index: commit.index,
         replicas: commit.replicas,

@@ -10,7 +10,7 @@
 
 use std::time::Instant;
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::queue::v1::Message;
 use tercet_proto::traces::{self, TRACEPARENT};
 use tercet_proto::{remote_span, request_span};
@@ -68,12 +68,12 @@ impl SendSpans {
     pub(in crate::service) fn end(
         self,
         replica: &RaftNode,
-        group: GroupId,
+        shard: ShardId,
         commit: Option<Commit>,
     ) {
         let Some((began, spans)) = self.0 else { return };
         let index = commit.map(|commit| commit.index);
-        let proposal = Proposal { group, index, began, fsyncs: &replica.recent_fsyncs() };
+        let proposal = Proposal { shard, index, began, fsyncs: &replica.recent_fsyncs() };
         for span in spans {
             proposal.record_under(&span);
             if index.is_none() {
@@ -95,8 +95,8 @@ pub(in crate::service) fn record_receives(
     if !is_tracing() {
         return;
     }
-    let (group, index) = (commit.group, Some(commit.index));
-    let proposal = Proposal { group, index, began, fsyncs: &replica.recent_fsyncs() };
+    let (shard, index) = (commit.shard, Some(commit.index));
+    let proposal = Proposal { shard, index, began, fsyncs: &replica.recent_fsyncs() };
     for message in messages.iter().take(MAX_TRACED_MESSAGES) {
         if let Some(traceparent) = message.headers.get(TRACEPARENT) {
             proposal.record_receive(queue, traceparent);

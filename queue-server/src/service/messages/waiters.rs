@@ -1,4 +1,4 @@
-//! Long polls: the leader of a Raft group keeps a FIFO list of waiting receives for each queue.
+//! Long polls: the leader of a shard keeps a FIFO list of waiting receives for each queue.
 //!
 //! Only the first waiter checks for messages, after each entry that changes its queue. When it
 //! finds unreserved messages, it reserves them and proposes its command, and the next waiter
@@ -27,9 +27,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_queue_core::{Command, QueueId, QueueMachine, queue_of_key};
-use tercet_replica::{ChangeListener, Group, PendingReply};
+use tercet_replica::{ChangeListener, PendingReply, RaftGroup};
 use tokio::sync::{MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -62,7 +62,7 @@ pub(in crate::service) trait MessageSource {
     fn deposed(&self) -> impl Future<Output = ()> + Send;
 }
 
-type Key = (GroupId, QueueId);
+type Key = (ShardId, QueueId);
 
 /// The waiters of a node.
 #[derive(Default)]
@@ -90,16 +90,16 @@ struct QueueWaiters {
     first_for_any_partition: tokio::sync::Mutex<()>,
 }
 
-/// Tells the waiters of one group which of their queues have changed.
-struct GroupListener {
+/// Tells the waiters of one shard which of their queues have changed.
+struct ShardListener {
     waiters: Arc<Waiters>,
-    group: GroupId,
+    shard: ShardId,
 }
 
-impl ChangeListener for GroupListener {
+impl ChangeListener for ShardListener {
     fn on_row_change(&self, key: &[u8]) {
         if let Some(queue) = queue_of_key(key) {
-            self.waiters.notify_change(self.group, queue);
+            self.waiters.notify_change(self.shard, queue);
         }
     }
 
@@ -155,20 +155,20 @@ pub(in crate::service) struct Reservation<'a> {
 }
 
 impl Waiters {
-    /// Makes the changes of a group wake its waiters. Further calls for the group have no effect.
-    pub(in crate::service) fn listen_to(self: &Arc<Self>, group: &Group<QueueMachine>) {
-        let listener = GroupListener { waiters: Arc::clone(self), group: group.id() };
-        group.set_change_listener(Arc::new(listener));
+    /// Makes the changes of a shard wake its waiters. Further calls for the shard have no effect.
+    pub(in crate::service) fn listen_to(self: &Arc<Self>, shard: &RaftGroup<QueueMachine>) {
+        let listener = ShardListener { waiters: Arc::clone(self), shard: shard.id() };
+        shard.set_change_listener(Arc::new(listener));
     }
 
-    fn notify_change(&self, group: GroupId, queue: QueueId) {
-        if let Some(entry) = self.0.lock().get(&(group, queue)) {
+    fn notify_change(&self, shard: ShardId, queue: QueueId) {
+        if let Some(entry) = self.0.lock().get(&(shard, queue)) {
             entry.queue.changed.notify_one();
         }
     }
 
-    pub(in crate::service) fn join(&self, group: GroupId, queue: QueueId) -> Waiter<'_> {
-        let key = (group, queue);
+    pub(in crate::service) fn join(&self, shard: ShardId, queue: QueueId) -> Waiter<'_> {
+        let key = (shard, queue);
         let mut entries = self.0.lock();
         let entry = entries.entry(key).or_default();
         entry.waiter_count += 1;
@@ -179,11 +179,11 @@ impl Waiters {
     /// there is one. The caller has just proposed a send of that many messages.
     pub(in crate::service) fn piggyback_receive(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         queue: QueueId,
         message_count: usize,
     ) {
-        let key = (group.id(), queue);
+        let key = (shard.id(), queue);
         let Some(waiters) = self.0.lock().get(&key).map(|entry| Arc::clone(&entry.queue)) else {
             return;
         };
@@ -195,7 +195,7 @@ impl Waiters {
         }
         let command = Command::Receive { queue, count, lease_ms: Some(standing.lease_ms) };
         // If this fails, the waiter proposes its own receive after the send is applied.
-        let Ok(reply) = group.start_proposal(RequestId::NONE, &command) else { return };
+        let Ok(reply) = shard.start_proposal(RequestId::NONE, &command) else { return };
         standing.proposals.push(ProposedReceive { reply, began: std::time::Instant::now() });
         standing.remaining -= count;
         if standing.remaining == 0 {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 /// What a counter counts. Each kind has its own metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +66,8 @@ impl CountedRequest {
 /// The counts of one queue or topic, in the order of [`CountedRequest::ALL`].
 pub(crate) type RequestCounts = [u64; CountedRequest::ALL.len()];
 
-/// A group, and the id of a queue or a topic in it.
-type CounterKey = (GroupId, u32);
+/// A shard, and the id of a queue or a topic in it.
+type CounterKey = (ShardId, u32);
 
 /// The counters of a node.
 #[derive(Debug, Default)]
@@ -75,31 +75,31 @@ pub(crate) struct RequestCounters(Mutex<BTreeMap<CounterKey, RequestCounts>>);
 
 impl RequestCounters {
     /// Counts one request for the queue or topic with this `id`.
-    pub(crate) fn count(&self, group: GroupId, id: u32, request: CountedRequest) {
-        self.add(group, id, request, 1);
+    pub(crate) fn count(&self, shard: ShardId, id: u32, request: CountedRequest) {
+        self.add(shard, id, request, 1);
     }
 
     /// Adds `amount` to a counter of the queue or topic with this `id`.
-    pub(crate) fn add(&self, group: GroupId, id: u32, request: CountedRequest, amount: u64) {
+    pub(crate) fn add(&self, shard: ShardId, id: u32, request: CountedRequest, amount: u64) {
         let mut counts = self.0.lock();
-        let counts = counts.entry((group, id)).or_default();
+        let counts = counts.entry((shard, id)).or_default();
         if let Some(count) = counts.get_mut(request as usize) {
             *count = count.saturating_add(amount);
         }
     }
 
     /// Removes the counters of all queues and topics for which `exists` is false. It is called
-    /// without the lock, because readers of a group hold the group's lock while they take this one.
-    pub(crate) fn retain(&self, exists: impl Fn(GroupId, u32) -> bool) {
+    /// without the lock, because readers of a shard hold the shard's lock while they take this one.
+    pub(crate) fn retain(&self, exists: impl Fn(ShardId, u32) -> bool) {
         let keys: Vec<CounterKey> = self.0.lock().keys().copied().collect();
-        for key in keys.into_iter().filter(|(group, id)| !exists(*group, *id)) {
+        for key in keys.into_iter().filter(|(shard, id)| !exists(*shard, *id)) {
             self.0.lock().remove(&key);
         }
     }
 
     /// The counts of a queue or topic.
-    pub(crate) fn of(&self, group: GroupId, id: u32) -> RequestCounts {
-        self.0.lock().get(&(group, id)).copied().unwrap_or_default()
+    pub(crate) fn of(&self, shard: ShardId, id: u32) -> RequestCounts {
+        self.0.lock().get(&(shard, id)).copied().unwrap_or_default()
     }
 }
 
@@ -112,17 +112,17 @@ mod tests {
         let request_counters = RequestCounters::default();
         for (position, (request, name, _)) in CountedRequest::ALL.into_iter().enumerate() {
             assert_eq!(request as usize, position, "{name}");
-            request_counters.add(GroupId(1), 7, request, position as u64 + 1);
-            request_counters.count(GroupId(2), 7, request);
+            request_counters.add(ShardId(1), 7, request, position as u64 + 1);
+            request_counters.count(ShardId(2), 7, request);
         }
         assert_eq!(
-            request_counters.of(GroupId(1), 7),
+            request_counters.of(ShardId(1), 7),
             std::array::from_fn(|position| position as u64 + 1)
         );
-        assert_eq!(request_counters.of(GroupId(2), 7), [1; CountedRequest::ALL.len()]);
-        assert_eq!(request_counters.of(GroupId(3), 7), [0; CountedRequest::ALL.len()]);
-        request_counters.retain(|group, _| group == GroupId(2));
-        assert_eq!(request_counters.0.lock().keys().collect::<Vec<_>>(), [&(GroupId(2), 7)]);
+        assert_eq!(request_counters.of(ShardId(2), 7), [1; CountedRequest::ALL.len()]);
+        assert_eq!(request_counters.of(ShardId(3), 7), [0; CountedRequest::ALL.len()]);
+        request_counters.retain(|shard, _| shard == ShardId(2));
+        assert_eq!(request_counters.0.lock().keys().collect::<Vec<_>>(), [&(ShardId(2), 7)]);
         let mut names: Vec<_> = CountedRequest::ALL.iter().map(|(_, name, _)| name).collect();
         names.sort_unstable();
         names.dedup();

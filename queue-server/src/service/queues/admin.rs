@@ -1,15 +1,15 @@
 //! Queue management: create, locate, get, update, purge and delete.
 //!
-//! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`). The
+//! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`). The
 //! method without the suffix runs on any node, and calls the leaders of the queue's partitions.
 
-use tercet_machine::{GroupId, RequestId};
+use tercet_machine::{RequestId, ShardId};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
     Refusal, Reply, is_fifo, is_queue_name, split_partition_name, stored_name,
 };
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{propose, propose_change, request_id};
@@ -27,7 +27,7 @@ pub(in crate::service) struct GetAttributesRequest {
     pub(in crate::service) queue: String,
 }
 
-/// Creates a queue in the group that the directory has assigned. Only nodes send it.
+/// Creates a queue in the shard that the directory has assigned. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(in crate::service) struct FencedCreateQueue {
     #[prost(message, required, tag = "1")]
@@ -48,15 +48,15 @@ impl QueueService {
         };
         let route = self.router().resolve(kind, name).await?;
         Ok(LocateReply {
-            group: route.group.id().0,
+            shard: route.shard.id().0,
             revision: route.revision,
-            leader: route.group.leader().map(|leader| leader.address).unwrap_or_default(),
+            leader: route.shard.leader().map(|leader| leader.address).unwrap_or_default(),
             partitions: route.partitions,
         })
     }
 
-    /// First assigns the name to a group in the directory, and then creates the queue in that
-    /// group. If the creation fails, the directory frees the name again.
+    /// First assigns the name to a shard in the directory, and then creates the queue in that
+    /// shard. If the creation fails, the directory frees the name again.
     pub(in crate::service) async fn create_queue(
         &self,
         call: CreateQueueRequest,
@@ -74,9 +74,9 @@ impl QueueService {
         let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
         let Assignment { location, token } =
             self.router().place(NameKind::Queue, &queue, colocate_with).await?;
-        // Fails early if the request id belongs to another group.
-        request_id(call.request, location.group)?;
-        let created = self.in_group(location.group, &FencedCreateQueue { call, token }).await?;
+        // Fails early if the request id belongs to another shard.
+        request_id(call.request, location.shard)?;
+        let created = self.in_shard(location.shard, &FencedCreateQueue { call, token }).await?;
         if partitions > 1 {
             self.grow_partitions(&queue, partitions).await.map_err(ServiceError::after_change)?;
         } else {
@@ -87,22 +87,22 @@ impl QueueService {
 
     pub(in crate::service) async fn create_queue_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         FencedCreateQueue { call, token }: FencedCreateQueue,
     ) -> ServiceResult<CreateQueueReply> {
-        let request = request_id(call.request, group.id())?;
+        let request = request_id(call.request, shard.id())?;
         // The token is not valid at the target of a migration. The directory will soon name that.
         let has_migrated =
-            group.with_machine(|machine| machine.migrated_to(&call.queue).is_some())?;
-        if has_migrated && group.is_new(request) {
-            return Err(ServiceError::Migrated { group: None });
+            shard.with_machine(|machine| machine.migrated_to(&call.queue).is_some())?;
+        if has_migrated && shard.is_new(request) {
+            return Err(ServiceError::Migrated { shard: None });
         }
         let changes = self.attribute_changes(call.attributes.as_ref()).await?;
         let attributes = default_attributes(&call.queue).changed(changes);
         let command = Command::CreateQueue { name: call.queue, attributes, token };
-        match propose(group, request, &command).await?.reply {
+        match propose(shard, request, &command).await?.reply {
             Reply::Created { queue } => {
-                Ok(CreateQueueReply { queue_id: queue.0, group: group.id().0 })
+                Ok(CreateQueueReply { queue_id: queue.0, shard: shard.id().0 })
             }
             other => Err(other.into()),
         }
@@ -114,17 +114,17 @@ impl QueueService {
     ) -> ServiceResult<AttributeChanges> {
         let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
         if let Some(Some(policy)) = &mut changes.dead_letter {
-            policy.group = self.find_group(&policy.queue).await?;
+            policy.shard = self.find_shard(&policy.queue).await?;
         }
         Ok(changes)
     }
 
-    /// The group of a target queue, such as a dead-letter queue. Returns `None` if there is no such
+    /// The shard of a target queue, such as a dead-letter queue. Returns `None` if there is no such
     /// queue. That is not an error here: the state machine refuses the command, and may have a more
     /// important reason to report than the missing queue.
-    async fn find_group(&self, queue: &str) -> ServiceResult<Option<GroupId>> {
+    async fn find_shard(&self, queue: &str) -> ServiceResult<Option<ShardId>> {
         match self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await {
-            Ok(reply) => Ok(Some(GroupId(reply.group))),
+            Ok(reply) => Ok(Some(ShardId(reply.shard))),
             Err(error) if error.is(ServiceRefusal::QueueNotFound) => Ok(None),
             Err(error) => Err(error),
         }
@@ -138,8 +138,8 @@ impl QueueService {
         if queue.is_empty() {
             return Ok(None);
         }
-        let group = self.find_group(queue).await?;
-        Ok(Some(QueueAddress { group, queue: queue.to_owned() }))
+        let shard = self.find_shard(queue).await?;
+        Ok(Some(QueueAddress { shard, queue: queue.to_owned() }))
     }
 
     pub(in crate::service) async fn get_queue(
@@ -151,23 +151,23 @@ impl QueueService {
 
     pub(in crate::service) async fn get_queue_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         GetQueueRequest { queue: name }: GetQueueRequest,
     ) -> ServiceResult<GetQueueReply> {
-        let lookup = group.read(|view| {
+        let lookup = shard.read(|view| {
             let status = view.machine.status(view.machine.queue_id(&name)?)?;
             let oldest = view.machine.oldest_visible(view.rows, status.queue);
             let unconsumed = view.machine.oldest_unconsumed(view.rows, status.queue);
             Some((status, oldest.and_then(|oldest| Ok((oldest, unconsumed?)))))
         });
         let Some((status, oldest_times)) = lookup.await? else {
-            return Err(self.missing_queue_error(group, &name, RequestId::NONE).await);
+            return Err(self.missing_queue_error(shard, &name, RequestId::NONE).await);
         };
         let (visible, unconsumed) = oldest_times?;
         Ok(GetQueueReply {
             queue: status.name.clone(),
             queue_id: status.queue.0,
-            group: group.id().0,
+            shard: shard.id().0,
             attributes: Some(wire_attributes(&status.attributes)),
             counters: Some(counters(&status.counts, &status.totals)),
             created_ms: status.created.0,
@@ -193,13 +193,13 @@ impl QueueService {
 
     pub(in crate::service) async fn get_attributes_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         GetAttributesRequest { queue: name }: GetAttributesRequest,
     ) -> ServiceResult<QueueAttributes> {
-        let (queue, request) = self.resolve_ids(group, &name, None).await?;
-        match group.with_machine(|machine| machine.attributes(queue).cloned())? {
+        let (queue, request) = self.resolve_ids(shard, &name, None).await?;
+        match shard.with_machine(|machine| machine.attributes(queue).cloned())? {
             Some(attributes) => Ok(wire_attributes(&attributes)),
-            None => Err(self.missing_queue_error(group, &name, request).await),
+            None => Err(self.missing_queue_error(shard, &name, request).await),
         }
     }
 
@@ -213,10 +213,10 @@ impl QueueService {
 
     pub(in crate::service) async fn set_queue_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: SetQueueAttributesRequest,
     ) -> ServiceResult<SetQueueAttributesReply> {
-        let request = request_id(call.request, group.id())?;
+        let request = request_id(call.request, shard.id())?;
         let mut changes = self.attribute_changes(call.attributes.as_ref()).await?;
         changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
         // Only the first partition checks the expected metadata; the others follow its result.
@@ -224,8 +224,8 @@ impl QueueService {
             changes.expected_metadata = call.expected_metadata;
         }
         let name = stored_name(&call.queue).to_owned();
-        propose_change(group, request, &Command::SetQueueAttributes { name, changes }).await?;
-        let status = group.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
+        propose_change(shard, request, &Command::SetQueueAttributes { name, changes }).await?;
+        let status = shard.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
         let status = status.map_err(|error| ServiceError::from(error).after_change())?;
         // The change is applied, even if the queue has been deleted or has migrated since.
         let attributes = status.map(|status| wire_attributes(&status.attributes));
@@ -242,11 +242,11 @@ impl QueueService {
 
     pub(in crate::service) async fn purge_queue_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: PurgeQueueRequest,
     ) -> ServiceResult<PurgeQueueReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        match propose(group, request, &Command::Purge { queue }).await?.reply {
+        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
+        match propose(shard, request, &Command::Purge { queue }).await?.reply {
             Reply::Purged { messages } => Ok(PurgeQueueReply { purged: messages }),
             other => Err(other.into()),
         }
@@ -284,11 +284,11 @@ impl QueueService {
 
     pub(in crate::service) async fn delete_queue_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: DeleteQueueRequest,
     ) -> ServiceResult<DeleteQueueReply> {
-        let request = request_id(call.request, group.id())?;
-        propose_change(group, request, &Command::DeleteQueue { name: call.queue }).await?;
+        let request = request_id(call.request, shard.id())?;
+        propose_change(shard, request, &Command::DeleteQueue { name: call.queue }).await?;
         Ok(DeleteQueueReply {})
     }
 }

@@ -1,14 +1,14 @@
-//! The lists that span all Raft groups: queues, topics, and the queues that send their dead letters
+//! The lists that span all shards: queues, topics, and the queues that send their dead letters
 //! to a given queue.
 //!
 //! The cursor is the last name of the previous page, so creations and deletions between two pages
-//! skip no other name. Each group's leader returns one page, and these are merged.
+//! skip no other name. Each shard's leader returns one page, and these are merged.
 
 use futures::future::try_join_all;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, QueueId, QueueMachine, matches_search, split_partition_name};
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::LeaderCall;
@@ -42,7 +42,7 @@ pub(in crate::service) fn page<T>(
     (items, next.unwrap_or_default())
 }
 
-/// Merges the pages of all groups into one. A page is its items and the next cursor.
+/// Merges the pages of all shards into one. A page is its items and the next cursor.
 fn merge<T>(
     pages: Vec<(Vec<T>, String)>,
     name: impl Fn(&T) -> &str,
@@ -51,19 +51,19 @@ fn merge<T>(
     let has_more = pages.iter().any(|(_, next)| !next.is_empty());
     let items = pages.into_iter().flat_map(|(items, _)| items).collect();
     let (items, next) = page(items, &name, ("", limit));
-    // Even if all items fit into this page, a group may have more.
+    // Even if all items fit into this page, a shard may have more.
     let last =
         items.last().filter(|_| has_more && next.is_empty()).map(|last| name(last).to_owned());
     (items, last.unwrap_or(next))
 }
 
 impl QueueService {
-    /// Calls the leader of every group of queues. Fails if any of these calls fails.
-    pub(in crate::service) async fn in_all_groups<C: LeaderCall>(
+    /// Calls the leader of every shard of queues. Fails if any of these calls fails.
+    pub(in crate::service) async fn in_all_shards<C: LeaderCall>(
         &self,
         call: &C,
     ) -> ServiceResult<Vec<C::Reply>> {
-        try_join_all(self.node().group_ids().into_iter().map(|group| self.in_group(group, call)))
+        try_join_all(self.node().shard_ids().into_iter().map(|shard| self.in_shard(shard, call)))
             .await
     }
 
@@ -72,7 +72,7 @@ impl QueueService {
         call: ListQueuesRequest,
     ) -> ServiceResult<ListQueuesReply> {
         let limit = page_limit(call.limit)?;
-        let pages = self.in_all_groups(&call).await?;
+        let pages = self.in_all_shards(&call).await?;
         let total = pages.iter().map(|page| page.total).sum();
         let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
         let (mut queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
@@ -84,17 +84,17 @@ impl QueueService {
 
     pub(in crate::service) async fn list_queues_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ListQueuesRequest,
     ) -> ServiceResult<ListQueuesReply> {
         let limit = page_limit(call.limit)?;
-        let matching = group.read(|view| {
+        let matching = shard.read(|view| {
             let queues = view.machine.queue_names().filter(|(_, name)| {
                 name.starts_with(&call.prefix) && matches_search(name, &call.search)
             });
             queues.map(|(queue, name)| (queue, name.to_owned())).collect()
         });
-        let names = queue_names(group.id(), matching.await?);
+        let names = queue_names(shard.id(), matching.await?);
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
         let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
         Ok(ListQueuesReply { total, queues, next })
@@ -105,7 +105,7 @@ impl QueueService {
         call: ListDeadLetterSourcesRequest,
     ) -> ServiceResult<ListDeadLetterSourcesReply> {
         let limit = page_limit(call.limit)?;
-        let pages = self.in_all_groups(&call).await?.into_iter();
+        let pages = self.in_all_shards(&call).await?.into_iter();
         let pages = pages.map(|page| (page.queues, page.next)).collect();
         let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
         Ok(ListDeadLetterSourcesReply { queues, next })
@@ -113,17 +113,17 @@ impl QueueService {
 
     pub(in crate::service) async fn list_sources_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ListDeadLetterSourcesRequest,
     ) -> ServiceResult<ListDeadLetterSourcesReply> {
         let limit = page_limit(call.limit)?;
         self.router().resolve(NameKind::Queue, &call.queue).await?;
-        let read_sources = group.read(|view| {
+        let read_sources = shard.read(|view| {
             let sources = view.machine.dead_letter_sources(&call.queue);
             let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
             sources.into_iter().filter_map(with_name).collect()
         });
-        let names = queue_names(group.id(), read_sources.await?);
+        let names = queue_names(shard.id(), read_sources.await?);
         let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
         Ok(ListDeadLetterSourcesReply { queues, next })
     }
@@ -133,7 +133,7 @@ impl QueueService {
         call: ListTopicsRequest,
     ) -> ServiceResult<ListTopicsReply> {
         let limit = page_limit(call.limit)?;
-        let pages = self.in_all_groups(&call).await?;
+        let pages = self.in_all_shards(&call).await?;
         let total = pages.iter().map(|page| page.total).sum();
         let pages = pages.into_iter().map(|page| (page.topics, page.next)).collect();
         let (topics, next) = merge(pages, |topic: &TopicName| &topic.topic, limit);
@@ -142,17 +142,17 @@ impl QueueService {
 
     pub(in crate::service) async fn list_topics_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: ListTopicsRequest,
     ) -> ServiceResult<ListTopicsReply> {
         let limit = page_limit(call.limit)?;
-        let statuses = group.read(|view| {
+        let statuses = shard.read(|view| {
             let topics = view.machine.topic_names();
             let matching = topics.filter(|(_, name)| matches_search(name, &call.search));
             matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
         });
         let topics: Vec<TopicName> =
-            statuses.await?.into_iter().map(|topic| topic_summary(topic, group.id())).collect();
+            statuses.await?.into_iter().map(|topic| topic_summary(topic, shard.id())).collect();
         let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
         let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
         Ok(ListTopicsReply { total, topics, next })
@@ -160,12 +160,12 @@ impl QueueService {
 }
 
 /// A partitioned queue is listed once, by its first partition.
-fn queue_names(group: GroupId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {
+fn queue_names(shard: ShardId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {
     let is_first_partition = |(_, name): &(QueueId, String)| split_partition_name(name).1.is_none();
     let name = |(queue, name): (QueueId, String)| QueueName {
         queue: name,
         queue_id: queue.0,
-        group: group.0,
+        shard: shard.0,
         partitions: 0,
     };
     queues.into_iter().filter(is_first_partition).map(name).collect()
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn pages_over_all_groups_hold_each_name_once() {
-        let groups: [Vec<String>; 3] = [names(0..7), names(7..20), names(20..21)];
+    fn pages_over_all_shards_hold_each_name_once() {
+        let shards: [Vec<String>; 3] = [names(0..7), names(7..20), names(20..21)];
         for limit in [1, 5, 20, 21, 50] {
             let (mut after, mut listed) = (String::new(), Vec::new());
             loop {
                 let page_of =
-                    |group: &Vec<String>| page(group.clone(), |name| name, (&after, limit));
-                let (shown, next) = merge(groups.iter().map(page_of).collect(), |name| name, limit);
+                    |shard: &Vec<String>| page(shard.clone(), |name| name, (&after, limit));
+                let (shown, next) = merge(shards.iter().map(page_of).collect(), |name| name, limit);
                 assert!(shown.len() <= limit);
                 listed.extend(shown);
                 if next.is_empty() {

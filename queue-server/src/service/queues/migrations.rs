@@ -1,65 +1,65 @@
-//! The calls that start, cancel and report the migration of a queue to another Raft group. The
-//! state machines of the two groups transfer the messages themselves. A method with the suffix
-//! `_in` runs on the leader of one group (see `forwarding.rs`).
+//! The calls that start, cancel and report the migration of a queue to another shard. The
+//! state machines of the two shards transfer the messages themselves. A method with the suffix
+//! `_in` runs on the leader of one shard (see `forwarding.rs`).
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Command, OutgoingMigration, QueueMachine, stored_name};
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{propose_change, request_id};
 use crate::service::error::ServiceResult;
 
 impl QueueService {
-    /// Refuses: `GroupNotFound` if the target group does not exist.
+    /// Refuses: `ShardNotFound` if the target shard does not exist.
     pub(in crate::service) async fn migrate_queue(
         &self,
         call: MigrateQueueRequest,
     ) -> ServiceResult<MigrateQueueReply> {
-        self.router().group(GroupId(call.group))?;
+        self.router().shard(ShardId(call.shard))?;
         self.at_leader(call).await
     }
 
     pub(in crate::service) async fn migrate_queue_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: MigrateQueueRequest,
     ) -> ServiceResult<MigrateQueueReply> {
-        let request = request_id(call.request, group.id())?;
-        let (name, to) = (stored_name(&call.queue).to_owned(), GroupId(call.group));
-        propose_change(group, request, &Command::MigrateQueue { name, to }).await?;
+        let request = request_id(call.request, shard.id())?;
+        let (name, to) = (stored_name(&call.queue).to_owned(), ShardId(call.shard));
+        propose_change(shard, request, &Command::MigrateQueue { name, to }).await?;
         Ok(MigrateQueueReply {})
     }
 
     pub(in crate::service) async fn cancel_migration_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         call: CancelMigrationRequest,
     ) -> ServiceResult<CancelMigrationReply> {
-        let request = request_id(call.request, group.id())?;
+        let request = request_id(call.request, shard.id())?;
         let command = Command::CancelMigration { name: stored_name(&call.queue).to_owned() };
-        propose_change(group, request, &command).await?;
+        propose_change(shard, request, &command).await?;
         Ok(CancelMigrationReply {})
     }
 
-    /// Queries all groups and returns the latest migration of the queue.
+    /// Queries all shards and returns the latest migration of the queue.
     pub(in crate::service) async fn get_migration(
         &self,
         call: GetMigrationRequest,
     ) -> ServiceResult<GetMigrationReply> {
-        let migrations = self.in_all_groups(&call).await?;
+        let migrations = self.in_all_shards(&call).await?;
         Ok(migrations.into_iter().max_by_key(|migration| migration.started_ms).unwrap_or_default())
     }
 
-    /// The last migration out of this group.
+    /// The last migration out of this shard.
     pub(in crate::service) async fn get_migration_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         GetMigrationRequest { queue }: GetMigrationRequest,
     ) -> ServiceResult<GetMigrationReply> {
-        let from = group.id();
-        let progress = group.read(|view| {
+        let from = shard.id();
+        let progress = shard.read(|view| {
             let migration = view.machine.outgoing_migration(&queue)?;
             Some(progress_reply(from, migration, view.machine.messages_left_to_migrate(&queue)))
         });
@@ -68,7 +68,7 @@ impl QueueService {
 }
 
 fn progress_reply(
-    from: GroupId,
+    from: ShardId,
     migration: &OutgoingMigration,
     messages_left: u64,
 ) -> GetMigrationReply {

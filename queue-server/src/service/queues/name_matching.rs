@@ -48,7 +48,7 @@ impl QueueService {
             NameKind::Topic => machine.topic_id(name).is_some(),
         };
         let route = self.router().resolve_locally(kind, name)?;
-        Ok(route.is_some_and(|route| route.group.with_machine(exists).unwrap_or(false)))
+        Ok(route.is_some_and(|route| route.shard.with_machine(exists).unwrap_or(false)))
     }
 }
 

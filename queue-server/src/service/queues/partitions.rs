@@ -1,4 +1,4 @@
-//! Partitioned queues: one queue that is spread over several Raft groups. Each partition is an
+//! Partitioned queues: one queue that is spread over several shards. Each partition is an
 //! ordinary queue, and the first partition has the name of the whole queue.
 //!
 //! ```text
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Most calls reach the partitions in order, so nothing has changed if the first one refuses. A
-//! partition is counted in the directory (the Raft group that maps names to groups) only after it
+//! partition is counted in the directory (the shard that maps names to shards) only after it
 //! is created, and the first partition is deleted last. A retry therefore completes an interrupted
 //! change.
 //!
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select_all;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_PARTITIONS;
@@ -27,7 +27,7 @@ use tercet_queue_core::{
     Assignment, NameKind, QueueLocation, QueueMachine, Refusal, partition_address, partition_name,
     split_partition_name,
 };
-use tercet_replica::Group;
+use tercet_replica::RaftGroup;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -50,7 +50,7 @@ pub(in crate::service) trait QueueCall: NamedCall {
     const IS_WRITE: bool;
 
     /// The call for one partition. Only the first partition gets the request id, because an id is
-    /// valid in one group only.
+    /// valid in one shard only.
     fn for_partition(&self, partition: u32) -> Self;
 }
 
@@ -98,13 +98,13 @@ pub(in crate::service) struct IsRepeatRequest {
 struct LocalPartition {
     partition: u32,
     address: String,
-    group: Group<QueueMachine>,
+    shard: RaftGroup<QueueMachine>,
     applied: watch::Receiver<u64>,
 }
 
 impl LocalPartition {
     fn has_messages(&self) -> bool {
-        let read = self.group.with_machine(|machine| {
+        let read = self.shard.with_machine(|machine| {
             machine.queue_id(&self.address).is_some_and(|queue| machine.has_ready(queue))
         });
         read.unwrap_or(false)
@@ -143,7 +143,7 @@ impl QueueService {
     }
 
     /// Whether the first partition would answer the call from its session instead of applying it.
-    /// Fails if the request id belongs to another group.
+    /// Fails if the request id belongs to another shard.
     pub(in crate::service) async fn is_repeat<C: NamedCall>(
         &self,
         call: &C,
@@ -157,20 +157,20 @@ impl QueueService {
 
     pub(in crate::service) async fn is_repeat_in(
         &self,
-        group: &Group<QueueMachine>,
+        shard: &RaftGroup<QueueMachine>,
         IsRepeatRequest { queue, request }: IsRepeatRequest,
     ) -> ServiceResult<bool> {
-        let request = request_id(request, group.id())?;
+        let request = request_id(request, shard.id())?;
         // After this linearizable read, even a new leader has applied every completed attempt.
-        let has_queue = group.read(|view| view.machine.queue_id(&queue).is_some()).await?;
-        let is_repeat = !group.is_new(request);
+        let has_queue = shard.read(|view| view.machine.queue_id(&queue).is_some()).await?;
+        let is_repeat = !shard.is_new(request);
         if is_repeat || has_queue {
             Ok(is_repeat)
-        } else if group.with_machine(|machine| machine.migrated_queue_id(&queue).is_some())? {
+        } else if shard.with_machine(|machine| machine.migrated_queue_id(&queue).is_some())? {
             // The call itself would get this refusal, after which the client takes a new id.
             Err(Refusal::QueueMigrated.into())
         } else {
-            Err(self.missing_queue_error(group, &queue, request).await)
+            Err(self.missing_queue_error(shard, &queue, request).await)
         }
     }
 
@@ -246,10 +246,10 @@ impl QueueService {
         call: ScaleQueueRequest,
     ) -> ServiceResult<ScaleQueueReply> {
         check_partitions(call.partitions)?;
-        Ok(ScaleQueueReply { groups: self.grow_partitions(&call.queue, call.partitions).await? })
+        Ok(ScaleQueueReply { shards: self.grow_partitions(&call.queue, call.partitions).await? })
     }
 
-    /// Grows a queue to the given number of partitions; it never shrinks. Returns the Raft group of
+    /// Grows a queue to the given number of partitions; it never shrinks. Returns the shard of
     /// each partition.
     ///
     /// Refuses: `NameInvalid`, `QueueNotFound`, and the refusals of
@@ -267,9 +267,9 @@ impl QueueService {
         let get_first_partition = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
         let first_partition = get_first_partition().await?;
         let attributes = with_explicit_defaults(first_partition.attributes);
-        let mut groups = vec![GroupId(first_partition.group)];
+        let mut shards = vec![ShardId(first_partition.shard)];
         for partition in 1..partitions {
-            groups.push(self.create_partition(queue, partition, &groups, &attributes).await?);
+            shards.push(self.create_partition(queue, partition, &shards, &attributes).await?);
         }
         self.router().set_partitions(queue, partitions).await?;
         // The attributes may have changed while partitions were created.
@@ -279,7 +279,7 @@ impl QueueService {
                 self.set_partition_attributes(queue, partition, &latest_attributes).await?;
             }
         }
-        Ok(groups.into_iter().map(|group| group.0).collect())
+        Ok(shards.into_iter().map(|shard| shard.0).collect())
     }
 
     /// Creates a partition, or gives an existing one the queue's attributes.
@@ -287,24 +287,24 @@ impl QueueService {
         &self,
         queue: &str,
         partition: u32,
-        other_groups: &[GroupId],
+        other_shards: &[ShardId],
         attributes: &QueueAttributes,
-    ) -> ServiceResult<GroupId> {
-        let Assignment { location: QueueLocation { group, .. }, token } =
-            self.router().place_partition(queue, partition, other_groups).await?;
+    ) -> ServiceResult<ShardId> {
+        let Assignment { location: QueueLocation { shard, .. }, token } =
+            self.router().place_partition(queue, partition, other_shards).await?;
         let call = CreateQueueRequest {
             queue: partition_name(queue, partition),
             attributes: Some(attributes.clone()),
             ..CreateQueueRequest::default()
         };
-        match self.in_group(group, &FencedCreateQueue { call, token }).await {
+        match self.in_shard(shard, &FencedCreateQueue { call, token }).await {
             Ok(_) => {}
             Err(error) if error == Refusal::QueueExists.into() => {
                 self.set_partition_attributes(queue, partition, attributes).await?;
             }
             Err(error) => return Err(error),
         }
-        Ok(group)
+        Ok(shard)
     }
 
     async fn set_partition_attributes(
@@ -401,11 +401,11 @@ impl QueueService {
             } else {
                 partition_address(queue, partition)
             };
-            let group = self.router().resolve(NameKind::Queue, &address).await?.group;
-            let has_local_replica = group.with_machine(|_| ()).is_ok();
+            let shard = self.router().resolve(NameKind::Queue, &address).await?.shard;
+            let has_local_replica = shard.with_machine(|_| ()).is_ok();
             if has_local_replica {
-                let applied = group.applied_index();
-                local.push(LocalPartition { partition, address, group, applied });
+                let applied = shard.applied_index();
+                local.push(LocalPartition { partition, address, shard, applied });
             } else {
                 remote = remote.or(Some(partition));
             }
@@ -447,8 +447,8 @@ async fn wait_in_turn(
     }
     let waiter = local.first().and_then(|first| {
         let queue =
-            first.group.with_machine(|machine| machine.queue_id(&first.address)).ok().flatten()?;
-        Some(waiters.join(first.group.id(), queue))
+            first.shard.with_machine(|machine| machine.queue_id(&first.address)).ok().flatten()?;
+        Some(waiters.join(first.shard.id(), queue))
     });
     let _turn = match &waiter {
         Some(waiter) => Some(timeout_at(until, waiter.first_for_any_partition()).await.ok()?),
@@ -490,7 +490,7 @@ pub(in crate::service) fn merge_queue(mut partitions: Vec<GetQueueReply>) -> Get
     }
     let summaries = partitions
         .iter()
-        .map(|partition| QueuePartition { group: partition.group, counters: partition.counters });
+        .map(|partition| QueuePartition { shard: partition.shard, counters: partition.counters });
     let summaries = summaries.collect();
     let oldest = |time_of: fn(&GetQueueReply) -> u64| {
         partitions.iter().map(time_of).filter(|oldest| *oldest > 0).min().unwrap_or(0)
@@ -615,18 +615,18 @@ mod tests {
 
     #[test]
     fn the_counters_of_a_queue_are_the_sums_of_its_partitions() {
-        let partition = |group, visible, oldest_visible_ms| GetQueueReply {
+        let partition = |shard, visible, oldest_visible_ms| GetQueueReply {
             queue: "orders".to_owned(),
-            group,
+            shard,
             counters: Some(QueueCounters { visible, ..QueueCounters::default() }),
             oldest_visible_ms,
             ..GetQueueReply::default()
         };
         let queue = merge_queue(vec![partition(1, 2, 0), partition(2, 3, 9), partition(3, 0, 7)]);
         let visible = queue.counters.map(|counters| counters.visible);
-        assert_eq!((queue.group, queue.oldest_visible_ms, visible), (1, 7, Some(5)));
-        let groups: Vec<u32> = queue.partitions.iter().map(|partition| partition.group).collect();
-        assert_eq!(groups, [1, 2, 3]);
+        assert_eq!((queue.shard, queue.oldest_visible_ms, visible), (1, 7, Some(5)));
+        let shards: Vec<u32> = queue.partitions.iter().map(|partition| partition.shard).collect();
+        assert_eq!(shards, [1, 2, 3]);
         let single = partition(1, 2, 5);
         assert_eq!(
             merge_queue(vec![single.clone()]),

@@ -1,7 +1,7 @@
 //! `redpacket-app ledger`: runs the audit, and lists and retries credits in suspense.
 //!
 //! A credit is in suspense if it could not be booked, because the recipient's account is closed,
-//! unknown or at its maximum balance. The money waits in the suspense account of a Raft group until
+//! unknown or at its maximum balance. The money waits in the suspense account of a shard until
 //! an operator retries the credit.
 
 mod client;
@@ -13,7 +13,7 @@ use redpacket_proto::ledger::v1::{
     ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem,
 };
 use tercet_admin::backup::to_hex;
-use tercet_proto::admin::v1::GroupKind;
+use tercet_proto::admin::v1::ShardKind;
 
 pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, id_bytes};
 use crate::audit::{self, AuditArgs};
@@ -49,8 +49,8 @@ pub(crate) enum SuspenseCommand {
     /// Retry a credit, to its original account or to another one.
     #[command(after_help = "Example: redpacket-app ledger suspense retry 1 77")]
     Retry {
-        /// Group of the credit, as `list` shows it.
-        group: u32,
+        /// Shard of the credit, as `list` shows it.
+        shard: u32,
         /// Number of the credit, as `list` shows it.
         number: u64,
         /// Account that gets the credit [default: the one it was for].
@@ -68,8 +68,8 @@ pub(crate) async fn run(options: &CommonOptions, command: LedgerCommand) -> Resu
             options.output.list(&records);
             Ok(records.is_empty())
         }
-        LedgerCommand::Suspense(SuspenseCommand::Retry { group, number, account }) => {
-            retry(options, &retry_request(group, number, account)).await
+        LedgerCommand::Suspense(SuspenseCommand::Retry { shard, number, account }) => {
+            retry(options, &retry_request(shard, number, account)).await
         }
     }
 }
@@ -81,7 +81,7 @@ async fn retry(options: &CommonOptions, request: &RetrySuspenseItemRequest) -> R
         client.retry_suspense_item(request).await
     });
     let (text, is_booked) = match reply.await {
-        Ok(reply) if reply.in_transit => ("sent to the group of the account".to_owned(), true),
+        Ok(reply) if reply.in_transit => ("sent to the shard of the account".to_owned(), true),
         Ok(reply) => (format!("booked by posting {}", reply.journal), true),
         Err(LedgerError::Refused(reason)) => (format!("refused: {reason}"), false),
         Err(LedgerError::Failed(error)) => return Err(error),
@@ -93,14 +93,14 @@ async fn retry(options: &CommonOptions, request: &RetrySuspenseItemRequest) -> R
 
 /// The request that retries a credit. Its id is derived from the credit and the account, so that
 /// running the command twice books the credit once.
-fn retry_request(group: u32, number: u64, account: Option<u128>) -> RetrySuspenseItemRequest {
+fn retry_request(shard: u32, number: u64, account: Option<u128>) -> RetrySuspenseItemRequest {
     let account_bits =
         account.map_or(0, |account| (account >> 64) ^ (account & u128::from(u64::MAX)));
-    let credit_bits = (u128::from(group) << 64) | u128::from(number);
+    let credit_bits = (u128::from(shard) << 64) | u128::from(number);
     let id = RETRY_ID_PREFIX ^ credit_bits ^ (account_bits << 16);
     RetrySuspenseItemRequest {
         id: id_bytes(id),
-        group,
+        shard,
         number,
         account: account.map(id_bytes).unwrap_or_default(),
     }
@@ -109,45 +109,45 @@ fn retry_request(group: u32, number: u64, account: Option<u128>) -> RetrySuspens
 async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     let ledger = LedgerCalls::new(cluster)?;
     let mut records = Vec::new();
-    for group in ledger_groups(cluster).await? {
+    for shard in ledger_shards(cluster).await? {
         let mut after = 0;
         loop {
-            let request = ListSuspenseItemsRequest { group, after, limit: PAGE_SIZE };
+            let request = ListSuspenseItemsRequest { shard, after, limit: PAGE_SIZE };
             let page = ledger.call("suspense list", &request, |mut client, request| async move {
                 client.list_suspense_items(request).await
             });
             let page = page.await?.items;
             let Some(last) = page.last() else { break };
             after = last.number;
-            records.extend(page.iter().map(|credit| credit_record(group, credit)));
+            records.extend(page.iter().map(|credit| credit_record(shard, credit)));
         }
     }
     Ok(records)
 }
 
-/// The groups of the ledger. Fails if no app node responds.
-async fn ledger_groups(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
+/// The shards of the ledger. Fails if no app node responds.
+async fn ledger_shards(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
     let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
     let replicas =
-        views.iter().filter_map(|view| view.reply.as_ref().ok()).flat_map(|status| &status.groups);
-    let ledgers = replicas.filter(|replica| replica.kind() == GroupKind::Ledger);
-    let groups: BTreeSet<u32> = ledgers.map(|replica| replica.group).collect();
-    if groups.is_empty() {
+        views.iter().filter_map(|view| view.reply.as_ref().ok()).flat_map(|status| &status.shards);
+    let ledgers = replicas.filter(|replica| replica.kind() == ShardKind::Ledger);
+    let shards: BTreeSet<u32> = ledgers.map(|replica| replica.shard).collect();
+    if shards.is_empty() {
         return Err(Error::Other("no app node with accounts responds".to_owned()));
     }
-    Ok(groups)
+    Ok(shards)
 }
 
-fn credit_record(group: u32, credit: &SuspenseItem) -> Record {
+fn credit_record(shard: u32, credit: &SuspenseItem) -> Record {
     Record::default()
-        .with("group", group)
+        .with("shard", shard)
         .with("number", credit.number)
         .with_money("amount_fen", credit.amount_fen)
         .with("account", to_hex(&credit.account))
         .with("reason", credit.text.as_str())
         .with("refusal", credit.refusal)
         .wide()
-        .with("source_group", credit.source)
+        .with("source_shard", credit.source)
         .wide()
         .with("transfer", to_hex(&credit.transfer))
         .wide()

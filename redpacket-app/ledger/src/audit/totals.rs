@@ -82,7 +82,7 @@ impl Auditor<'_> {
             add(&mut totals.sums.entry(row.money.currency).or_default().held, row.money.amount);
             self.checksums.held.add(row.debit.0, row.money.amount.0);
             self.checksums.holds.add(row.debit.0, 1);
-            if let (None, AccountKey::Customer(credit)) = (row.to_group, row.credit_key()) {
+            if let (None, AccountKey::Customer(credit)) = (row.to_shard, row.credit_key()) {
                 self.checksums.incoming.add(credit.0, row.money.amount.0);
                 self.checksums.holds.add(credit.0, 1);
             }

@@ -13,7 +13,7 @@ use redpacket_ledger::{
     JournalNumber, LedgerRecord, Operation, PaymentId, PostHold, Refusal, StatementQuery,
     TransferId, VoidHold,
 };
-use tercet_machine::{DeliveryReply, GroupId, Layout, OutboxStream, SystemCommand};
+use tercet_machine::{DeliveryReply, Layout, OutboxStream, ShardId, SystemCommand};
 
 use crate::shard::{
     ANN, BEN, DAN, EVE, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, add_pending, booked,
@@ -22,29 +22,29 @@ use crate::shard::{
 };
 
 pub(crate) struct ShardPair {
-    pub(crate) shards: BTreeMap<GroupId, Shard>,
+    pub(crate) shards: BTreeMap<ShardId, Shard>,
 }
 
 impl ShardPair {
     /// Two shards. In each shard, Ann has paid 900 fen for a packet. The packet's id is the number
-    /// of the shard's group.
+    /// of the shard's shard.
     pub(crate) fn new() -> Self {
-        let shards = [HERE, THERE].map(|group| {
-            let mut shard = Shard::with_accounts(group);
-            shard.apply(pay(2, u128::from(group.0), ANN, 900)).expect("the packet is paid");
-            (group, shard)
+        let shards = [HERE, THERE].map(|shard_id| {
+            let mut shard = Shard::with_accounts(shard_id);
+            shard.apply(pay(2, u128::from(shard_id.0), ANN, 900)).expect("the packet is paid");
+            (shard_id, shard)
         });
         Self { shards: BTreeMap::from(shards) }
     }
 
-    pub(crate) fn at(&mut self, group: GroupId) -> &mut Shard {
-        self.shards.get_mut(&group).expect("the group is HERE or THERE")
+    pub(crate) fn at(&mut self, shard: ShardId) -> &mut Shard {
+        self.shards.get_mut(&shard).expect("the shard is HERE or THERE")
     }
 
     /// Pays share `number` of the packet in `source` to `account` in the other shard.
     fn send_share(
         &mut self,
-        source: GroupId,
+        source: ShardId,
         number: u32,
         account: u128,
         fen: i64,
@@ -60,7 +60,7 @@ impl ShardPair {
     }
 
     /// The records in the outbox of `source`, and the sequence number of the first one.
-    fn outbox(&mut self, source: GroupId) -> (u64, Vec<Bytes>) {
+    fn outbox(&mut self, source: ShardId) -> (u64, Vec<Bytes>) {
         let shard = self.at(source);
         let records =
             shard.host.outbox_records(other(source), 1 << 20, &shard.store).expect("records read");
@@ -68,7 +68,7 @@ impl ShardPair {
         (first, records.into_iter().map(|record| record.bytes).collect())
     }
 
-    fn deliver(&mut self, source: GroupId, first: u64, records: Vec<Bytes>) -> DeliveryReply {
+    fn deliver(&mut self, source: ShardId, first: u64, records: Vec<Bytes>) -> DeliveryReply {
         let reply = self.at(other(source)).system(SystemCommand::Deliver {
             source,
             stream: OutboxStream::default(),
@@ -79,7 +79,7 @@ impl ShardPair {
         DeliveryReply::from_bytes(&reply).expect("the delivery reply decodes")
     }
 
-    fn acknowledge(&mut self, source: GroupId, upto: u64) {
+    fn acknowledge(&mut self, source: ShardId, upto: u64) {
         self.at(source).system(SystemCommand::Acknowledge { target: other(source).into(), upto });
     }
 
@@ -103,15 +103,15 @@ impl ShardPair {
     /// Checks each shard, and that no money is lost or created between them.
     pub(crate) fn check(&self) {
         let (mut clearing, mut in_transit) = (0, 0);
-        for (group, shard) in &self.shards {
+        for (shard_id, shard) in &self.shards {
             shard.check();
-            let peer = &self.shards[&other(*group)];
+            let peer = &self.shards[&other(*shard_id)];
             let arrived = peer.audit().checkpoint.received;
             let audit = shard.view().audit_since(AuditCheckpoint::default(), &mut |_, entry| {
                 if entry.received_payment().is_some() {
-                    assert!(peer.view().has_sent(*group, entry)?, "{entry:?}");
+                    assert!(peer.view().has_sent(*shard_id, entry)?, "{entry:?}");
                 } else if let AccountKey::Clearing(_, currency) = entry.credit
-                    && entry.serial > arrived.get(&(*group, currency)).copied().unwrap_or(0)
+                    && entry.serial > arrived.get(&(*shard_id, currency)).copied().unwrap_or(0)
                 {
                     in_transit += i128::from(entry.money.amount.0);
                 }
@@ -124,8 +124,8 @@ impl ShardPair {
     }
 }
 
-fn other(group: GroupId) -> GroupId {
-    if group == HERE { THERE } else { HERE }
+fn other(shard: ShardId) -> ShardId {
+    if shard == HERE { THERE } else { HERE }
 }
 
 #[test]
@@ -138,9 +138,9 @@ fn a_credit_to_another_shard_is_applied_once() {
         assert_eq!(pair.send_share(HERE, 1, BEN, 250), Ok(Effect::Sent(JournalNumber(3))));
     }
     pair.check();
-    let clearing = |pair: &mut ShardPair, group| {
-        let key = AccountKey::Clearing(other(group), Currency::CNY);
-        pair.at(group).account(key).map(|account| account.balance)
+    let clearing = |pair: &mut ShardPair, shard| {
+        let key = AccountKey::Clearing(other(shard), Currency::CNY);
+        pair.at(shard).account(key).map(|account| account.balance)
     };
     assert_eq!(clearing(&mut pair, HERE), Some(Fen(250)));
     let (first, records) = pair.outbox(HERE);
@@ -243,7 +243,7 @@ fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
     pair.send_share(HERE, 1, BEN, 10).expect("sent");
     let (_, records) = pair.outbox(HERE);
     let forged = LedgerRecord::Payment {
-        source: GroupId(9),
+        source: ShardId(9),
         payment_id: PaymentId::Share(share(1, 2)),
         from: redpacket_ledger::AccountId(ANN),
         account: redpacket_ledger::AccountId(BEN),
@@ -255,7 +255,7 @@ fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
     };
     let shard = pair.at(HERE);
     let paid =
-        shard.host.outbox_records(GroupId::OUTSIDE, 1 << 20, &shard.store).expect("records read");
+        shard.host.outbox_records(ShardId::OUTSIDE, 1 << 20, &shard.store).expect("records read");
     for wrong in [forged.to_bytes(), paid[0].bytes.clone(), Bytes::from_static(&[99])] {
         let delivery = pair.deliver(HERE, 1, vec![records[0].clone(), wrong]);
         assert_eq!(delivery.applied, 1);
@@ -303,8 +303,8 @@ fn a_cross_shard_transfer_is_applied_once_and_is_in_both_statements() {
     pair.acknowledge(HERE, 1);
     assert_eq!((pair.at(HERE).balance(ANN), pair.at(THERE).balance(BEN)), (40, 60));
     // The change, the balance and the code of the newest line of a statement.
-    let line = |pair: &mut ShardPair, group, account| {
-        let page = pair.at(group).view().statement(
+    let line = |pair: &mut ShardPair, shard, account| {
+        let page = pair.at(shard).view().statement(
             redpacket_ledger::AccountId(account),
             &StatementQuery { limit: 1, ..StatementQuery::default() },
         );
@@ -450,24 +450,24 @@ fn a_suspense_item_can_be_retried_in_another_shard() {
 #[derive(Clone, Debug)]
 enum PairStep {
     CrossShardTransfer {
-        source: GroupId,
+        source: ShardId,
         account: u128,
         fen: i64,
     },
     /// Creates a hold and posts it at once.
     PostHold {
-        source: GroupId,
+        source: ShardId,
         account: u128,
         fen: i64,
     },
     SendShare {
-        source: GroupId,
+        source: ShardId,
         account: u128,
         fen: i64,
     },
     /// Delivers `count` waiting records after the first `skip`, and acknowledges them if requested.
     Deliver {
-        source: GroupId,
+        source: ShardId,
         skip: usize,
         count: usize,
         is_acknowledged: bool,
@@ -475,24 +475,24 @@ enum PairStep {
 }
 
 fn steps() -> impl Strategy<Value = PairStep> {
-    let group = || prop_oneof![Just(HERE), Just(THERE)];
+    let shard = || prop_oneof![Just(HERE), Just(THERE)];
     let account = prop_oneof![Just(ANN), Just(BEN), Just(SHOP), Just(EVE), Just(NOBODY)];
     let payee = prop_oneof![Just(BEN), Just(SHOP), Just(EVE), Just(NOBODY)];
     prop_oneof![
-        (group(), payee.clone(), 1_i64..30).prop_map(|(source, account, fen)| {
+        (shard(), payee.clone(), 1_i64..30).prop_map(|(source, account, fen)| {
             PairStep::CrossShardTransfer { source, account, fen }
         }),
-        (group(), payee, 1_i64..30).prop_map(|(source, account, fen)| PairStep::PostHold {
+        (shard(), payee, 1_i64..30).prop_map(|(source, account, fen)| PairStep::PostHold {
             source,
             account,
             fen
         }),
-        (group(), account, 1_i64..60).prop_map(|(source, account, fen)| PairStep::SendShare {
+        (shard(), account, 1_i64..60).prop_map(|(source, account, fen)| PairStep::SendShare {
             source,
             account,
             fen
         }),
-        (group(), 0_usize..3, 0_usize..5, any::<bool>()).prop_map(
+        (shard(), 0_usize..3, 0_usize..5, any::<bool>()).prop_map(
             |(source, skip, count, is_acknowledged)| PairStep::Deliver {
                 source,
                 skip,

@@ -8,7 +8,7 @@ use redpacket_ledger::{
     AccountId, Effect, Fen, IdempotencyKey, JournalNumber, LedgerRecord, Operation, OrderId,
     PacketId, PaidPacket, Refusal,
 };
-use tercet_machine::{GroupId, Layout, TimestampMs};
+use tercet_machine::{Layout, ShardId, TimestampMs};
 
 use crate::shard::{
     ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, add_pending, booked, credit, open, pay, pending_key,
@@ -23,10 +23,10 @@ fn a_packet_is_paid_once_and_sends_one_record() {
     }
     assert_eq!((shard.balance(ANN), shard.escrow(1)), (600, 400));
     let records =
-        shard.host.outbox_records(GroupId::OUTSIDE, 1 << 20, &shard.store).expect("records read");
+        shard.host.outbox_records(ShardId::OUTSIDE, 1 << 20, &shard.store).expect("records read");
     let records: Vec<_> =
         records.iter().map(|record| LedgerRecord::from_bytes(&record.bytes)).collect();
-    assert_eq!(records, [Ok(LedgerRecord::PacketPaid { group: HERE, packet: PacketId(1) })]);
+    assert_eq!(records, [Ok(LedgerRecord::PacketPaid { shard: HERE, packet: PacketId(1) })]);
     let mut paid = PaidPacket {
         packet: PacketId(1),
         order: OrderId(2),

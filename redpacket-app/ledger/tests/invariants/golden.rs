@@ -112,7 +112,7 @@ fn payment(payment_id: PaymentId) -> LedgerRecord {
 #[test]
 fn outbox_records_have_golden_bytes() {
     let records = [
-        LedgerRecord::PacketPaid { group: HERE, packet: redpacket_ledger::PacketId(8) },
+        LedgerRecord::PacketPaid { shard: HERE, packet: redpacket_ledger::PacketId(8) },
         payment(PaymentId::Share(share(8, 1))),
         payment(PaymentId::Transfer(TransferId(9))),
         payment(PaymentId::Reversal(TransferId(9))),
@@ -168,7 +168,7 @@ fn refusal_numbers_never_change() {
     let golden = "\
         BatchTooLarge LinkedFailed ChainUnterminated IdReused AlreadyRefunded OrderCancelled \
         AmountNotPositive AmountTooLarge DetailsTooLarge DurationInvalid LimitInvalid \
-        GroupInvalid SameAccount PacketUnknown HoldUnknown HoldEnded HoldDiffers \
+        ShardInvalid SameAccount PacketUnknown HoldUnknown HoldEnded HoldDiffers \
         AmountExceedsHold SuspenseItemUnknown AccountUnknown DebitUnknown CreditUnknown \
         AccountClosed DebitClosed CreditClosed DebitFrozen AccountDiffers TooManyCurrencies \
         CurrencyMismatch PacketExists PayerDiffers TooManyPendingCredits InsufficientEscrow \

@@ -9,7 +9,7 @@ use redpacket_ledger::{
     IdempotencyKey, Operation, PayPacket, PostHold, RefundPacket, Refusal, RestrictAccount,
     VoidHold,
 };
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 type ModelResult = Result<&'static str, Refusal>;
 
@@ -25,7 +25,7 @@ struct ModelHold {
 /// All accounts are in yuan. Missing accounts were never opened.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
-    group: GroupId,
+    shard: ShardId,
     pub(crate) balances: BTreeMap<u128, i64>,
     /// The payer and the remaining fen of each packet.
     pub(crate) escrows: BTreeMap<u128, (u128, i64)>,
@@ -40,9 +40,9 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    pub(crate) fn new(group: GroupId, accounts: &[u128]) -> Self {
+    pub(crate) fn new(shard: ShardId, accounts: &[u128]) -> Self {
         Self {
-            group,
+            shard,
             balances: accounts.iter().map(|account| (*account, 0)).collect(),
             escrows: BTreeMap::new(),
             sent_to_other_shards: 0,
@@ -296,7 +296,7 @@ impl Model {
     fn credit_share(&mut self, body: &CreditShare) -> ModelResult {
         self.debit_escrow(body.share.packet.0, body.payer, body.money.amount)?;
         let fen = body.money.amount.0;
-        if body.to_group != self.group {
+        if body.to_shard != self.shard {
             self.sent_to_other_shards += fen;
             return Ok("sent");
         }

@@ -11,7 +11,7 @@ use redpacket_ledger::{
     ORDER_EVENTS, Operation, OperationResult, Order, OrderId, OrderPayment, OrderState,
     PAYMENT_CODE, PasswordHash, Refusal, SetPasswordHash, StatementQuery,
 };
-use tercet_machine::{Destination, GroupId, Layout, OutboxStream, TimestampMs};
+use tercet_machine::{Destination, Layout, OutboxStream, ShardId, TimestampMs};
 
 use crate::cross_shard::ShardPair;
 use crate::shard::{
@@ -23,9 +23,9 @@ use crate::shard::{
 const PLACED: OperationResult = Ok(Effect::Opened);
 const CLOSED: OperationResult = Ok(Effect::Closed);
 /// The destination of order events.
-const ORDER_STREAM: Destination = Destination { group: GroupId::OUTSIDE, stream: ORDER_EVENTS };
-const AT_SHOP: (u128, GroupId) = (SHOP, HERE);
-const BY_ANN: (u128, GroupId) = (ANN, HERE);
+const ORDER_STREAM: Destination = Destination { shard: ShardId::OUTSIDE, stream: ORDER_EVENTS };
+const AT_SHOP: (u128, ShardId) = (SHOP, HERE);
+const BY_ANN: (u128, ShardId) = (ANN, HERE);
 
 fn order(shard: &Shard, id: u128) -> Order {
     shard.view().order(OrderId(id)).expect("order rows decode").expect("the order is there")
@@ -136,12 +136,12 @@ fn refused_order_operations_change_nothing() {
         (place(9, DAN, 1), R::CurrencyMismatch),
         (place(9, ANN, 1), R::NotMerchant),
         (pay_order(11, 1, ANN, AT_SHOP, 301), R::IdReused),
-        (pay_order(20, 8, NOBODY, (NOBODY, GroupId::DIRECTORY), 0), R::AmountNotPositive),
+        (pay_order(20, 8, NOBODY, (NOBODY, ShardId::DIRECTORY), 0), R::AmountNotPositive),
         (
-            pay_order(20, 8, NOBODY, (NOBODY, GroupId::DIRECTORY), MAX_AMOUNT_FEN + 1),
+            pay_order(20, 8, NOBODY, (NOBODY, ShardId::DIRECTORY), MAX_AMOUNT_FEN + 1),
             R::AmountTooLarge,
         ),
-        (pay_order(20, 8, NOBODY, (NOBODY, GroupId::OUTSIDE), 1), R::GroupInvalid),
+        (pay_order(20, 8, NOBODY, (NOBODY, ShardId::OUTSIDE), 1), R::ShardInvalid),
         (pay_order(20, 8, SHOP, AT_SHOP, 1), R::SameAccount),
         (pay_order(20, 8, NOBODY, AT_SHOP, 1), R::DebitUnknown),
         (pay_order(20, 8, ANN, (NOBODY, HERE), 5_000), R::CreditUnknown),
@@ -161,12 +161,12 @@ fn refused_order_operations_change_nothing() {
         (close_order(1, KIOSK), R::MerchantDiffers),
         (close_order(1, SHOP), R::OrderPaid),
         (refund_order(12, 1, SHOP, BY_ANN, 99), R::IdReused),
-        (refund_order(20, 8, NOBODY, (ANN, GroupId::DIRECTORY), 0), R::AmountNotPositive),
+        (refund_order(20, 8, NOBODY, (ANN, ShardId::DIRECTORY), 0), R::AmountNotPositive),
         (
-            with_long_number(refund_order(20, 8, NOBODY, (ANN, GroupId::DIRECTORY), 1)),
+            with_long_number(refund_order(20, 8, NOBODY, (ANN, ShardId::DIRECTORY), 1)),
             R::DetailsTooLarge,
         ),
-        (refund_order(20, 8, NOBODY, (ANN, GroupId::DIRECTORY), 1), R::GroupInvalid),
+        (refund_order(20, 8, NOBODY, (ANN, ShardId::DIRECTORY), 1), R::ShardInvalid),
         (refund_order(20, 8, NOBODY, BY_ANN, 1), R::DebitUnknown),
         (refund_order(20, 8, EVE, BY_ANN, 1), R::DebitClosed),
         (refund_order(20, 8, DAN, BY_ANN, 1), R::CurrencyMismatch),
@@ -230,7 +230,7 @@ fn an_order_is_placed_and_paid_once() {
     };
     assert_eq!(order(&shard, 1).state, OrderState::Paid(paid));
     let event = LedgerRecord::OrderPaid {
-        group: HERE,
+        shard: HERE,
         order: OrderId(1),
         merchant: AccountId(SHOP),
         payer: AccountId(ANN),
@@ -259,7 +259,7 @@ fn order_events_do_not_block_paid_packets() {
         shard.apply(operation).expect("the operation succeeds");
     }
     let records_per_stream = [OutboxStream::default(), ORDER_EVENTS].map(|stream| {
-        let target = Destination { group: GroupId::OUTSIDE, stream };
+        let target = Destination { shard: ShardId::OUTSIDE, stream };
         shard.host.outbox_records(target, 1 << 20, &shard.store).expect("records read").len()
     });
     assert_eq!(records_per_stream, [1, 2]);
@@ -490,38 +490,38 @@ proptest! {
         pair.at(HERE).apply(fund(5, BEN, 400)).expect("funded");
         for (id, (kind, number, payer_number, fen)) in (1_000_u128..).zip(items) {
             let payer = if payer_number % 2 == 0 { ANN } else { BEN };
-            let payer_group = if payer_number < 2 { HERE } else { THERE };
+            let payer_shard = if payer_number < 2 { HERE } else { THERE };
             // Orders 1 to 3 belong to the merchant here, 4 and 5 to the one there. All are for 60
             // fen.
-            let merchant_group = if number < 4 { HERE } else { THERE };
+            let merchant_shard = if number < 4 { HERE } else { THERE };
             // An operation may be refused. No money may be lost either way.
-            let apply = |pair: &mut ShardPair, group, operation| {
-                let _ = pair.at(group).apply(operation);
+            let apply = |pair: &mut ShardPair, shard, operation| {
+                let _ = pair.at(shard).apply(operation);
             };
             match kind {
-                0 | 1 => apply(&mut pair, merchant_group, place(number, SHOP, 60)),
+                0 | 1 => apply(&mut pair, merchant_shard, place(number, SHOP, 60)),
                 2..=4 => {
                     // Now and then the amount is wrong.
                     let fen = if fen == 7 { 61 } else { 60 };
                     let payment_id = 100 + 10 * number + payer_number;
-                    let payment = pay_order(payment_id, number, payer, (SHOP, merchant_group), fen);
-                    apply(&mut pair, payer_group, payment);
+                    let payment = pay_order(payment_id, number, payer, (SHOP, merchant_shard), fen);
+                    apply(&mut pair, payer_shard, payment);
                 }
                 5 => {
-                    let stored = pair.at(merchant_group).view().order(OrderId(number));
+                    let stored = pair.at(merchant_shard).view().order(OrderId(number));
                     let stored = stored.expect("rows decode");
                     if let Some(Order { state: OrderState::Paid(paid), .. }) = stored {
                         let paid_by = (paid.payer.0, paid.from);
                         let refund = refund_order(id, number, SHOP, paid_by, fen / 2 + 1);
-                        apply(&mut pair, merchant_group, refund);
+                        apply(&mut pair, merchant_shard, refund);
                     }
                 }
-                6 if fen < 20 => apply(&mut pair, merchant_group, close_order(number, SHOP)),
-                7 => apply(&mut pair, payer_group, fund(id, payer, fen)),
+                6 if fen < 20 => apply(&mut pair, merchant_shard, close_order(number, SHOP)),
+                7 => apply(&mut pair, payer_shard, fund(id, payer, fen)),
                 _ => pair.deliver_all(),
             }
-            for group in [HERE, THERE] {
-                pair.at(group).now += u64::try_from(fen).expect("positive") * 50;
+            for shard in [HERE, THERE] {
+                pair.at(shard).now += u64::try_from(fen).expect("positive") * 50;
             }
         }
         for _ in 0..3 {

@@ -7,8 +7,8 @@ use redpacket_ledger::{
     BatchItem, Command, Currency, Effect, LedgerMachine, Operation, OperationResult, Reply,
 };
 use tercet_machine::{
-    Answer as HostAnswer, EntryWriter, GroupId, Host, Layout, LogIndex, Machine as _, MemoryStore,
-    RequestId, TimestampMs,
+    Answer as HostAnswer, EntryWriter, Host, Layout, LogIndex, Machine as _, MemoryStore,
+    RequestId, ShardId, TimestampMs,
 };
 
 use crate::model::{Model, effect_name};
@@ -22,7 +22,7 @@ const OPEN_ACCOUNTS: [u128; 3] = [ANN, BEN, SHOP];
 /// Few ids and accounts, so that operations conflict. Account 4 does not exist.
 fn operations() -> impl Strategy<Value = Operation> {
     let (id, account, fen) = (|| 1_u128..12, || 1_u128..5, || 1_i64..60);
-    let group = prop_oneof![3 => Just(HERE), 1 => Just(THERE)];
+    let shard = prop_oneof![3 => Just(HERE), 1 => Just(THERE)];
     prop_oneof![
         3 => (id(), account(), fen()).prop_map(|(id, account, fen)| fund(id, account, fen * 4)),
         1 => (id(), account(), fen()).prop_map(|(id, account, fen)| withdraw(id, account, fen)),
@@ -32,8 +32,8 @@ fn operations() -> impl Strategy<Value = Operation> {
         1 => (id(), id(), account(), account()).prop_map(|(id, h, a, b)| void(id, h, a, b)),
         3 => (id(), 1_u128..5, account(), fen()).prop_map(|(order, packet, a, fen)| pay(order, packet, a, fen)),
         1 => id().prop_map(settle),
-        4 => (1_u128..5, 1_u32..4, account(), account(), (group, fen()))
-            .prop_map(|(packet, number, a, b, (group, fen))| credit(share(packet, number), a, b, group, fen / 3 + 1)),
+        4 => (1_u128..5, 1_u32..4, account(), account(), (shard, fen()))
+            .prop_map(|(packet, number, a, b, (shard, fen))| credit(share(packet, number), a, b, shard, fen / 3 + 1)),
         1 => (1_u128..5, account(), fen()).prop_map(|(packet, a, fen)| refund(packet, a, fen / 2 + 1)),
         2 => (id(), account(), 1_u128..7, fen()).prop_map(|(id, a, b, fen)| cross_shard_transfer(id, a, b, THERE, fen / 2 + 1)),
         1 => (account(), prop_oneof![Just(0_i64), 50..300_i64], any::<bool>())
@@ -245,7 +245,7 @@ fn apply_in_batches(
     ends_batch: impl Fn(usize) -> bool,
 ) -> (MemoryStore, Vec<Vec<HostAnswer>>) {
     let mut store = MemoryStore::default();
-    let mut host: Host<LedgerMachine> = store.host(GroupId(1)).expect("an empty store loads");
+    let mut host: Host<LedgerMachine> = store.host(ShardId(1)).expect("an empty store loads");
     let (mut pending, mut answers) = (Vec::new(), Vec::new());
     for (position, command) in commands.iter().enumerate() {
         let mut entry = EntryWriter::default();

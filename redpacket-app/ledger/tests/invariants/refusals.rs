@@ -10,7 +10,7 @@ use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Command, Currency, DueHold, Money, Operation,
     OperationResult, Refusal, ReplyBody, TransferId,
 };
-use tercet_machine::{GroupId, Layout};
+use tercet_machine::{Layout, ShardId};
 
 use crate::shard::{
     ANN, BEN, DAN, EVE, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, USD,
@@ -105,18 +105,18 @@ fn refused_for_ids_and_arguments() -> Vec<(Operation, Refusal)> {
         (with_long_details(pay(20, 3, ANN, 10)), R::DetailsTooLarge),
         (hold(20, ANN, BEN, 10, 0), R::DurationInvalid),
         (hold(20, ANN, BEN, 10, MAX_HOLD_MS + 1), R::DurationInvalid),
-        (hold_for(20, ANN, (BEN, GroupId::DIRECTORY), 10, 1), R::GroupInvalid),
-        (retry_credit(20, 5, (BEN, GroupId::OUTSIDE)), R::GroupInvalid),
+        (hold_for(20, ANN, (BEN, ShardId::DIRECTORY), 10, 1), R::ShardInvalid),
+        (retry_credit(20, 5, (BEN, ShardId::OUTSIDE)), R::ShardInvalid),
         (restrict(ANN, -1, UNFROZEN), R::LimitInvalid),
         (restrict(ANN, MAX_BALANCE_FEN + 1, UNFROZEN), R::LimitInvalid),
-        (credit(share(1, 2), ANN, BEN, GroupId::DIRECTORY, 10), R::GroupInvalid),
-        (credit(share(1, 2), ANN, BEN, GroupId::OUTSIDE, 10), R::GroupInvalid),
+        (credit(share(1, 2), ANN, BEN, ShardId::DIRECTORY, 10), R::ShardInvalid),
+        (credit(share(1, 2), ANN, BEN, ShardId::OUTSIDE, 10), R::ShardInvalid),
         (cross_shard_transfer(1, ANN, BEN, THERE, 10), R::IdReused),
         (cross_shard_transfer(20, ANN, BEN, THERE, 0), R::AmountNotPositive),
         (cross_shard_transfer(20, ANN, BEN, THERE, MAX_AMOUNT_FEN + 1), R::AmountTooLarge),
-        (cross_shard_transfer(20, ANN, BEN, GroupId::DIRECTORY, 10), R::GroupInvalid),
-        (cross_shard_transfer(20, ANN, BEN, GroupId::OUTSIDE, 10), R::GroupInvalid),
-        (cross_shard_transfer(20, ANN, BEN, HERE, 10), R::GroupInvalid),
+        (cross_shard_transfer(20, ANN, BEN, ShardId::DIRECTORY, 10), R::ShardInvalid),
+        (cross_shard_transfer(20, ANN, BEN, ShardId::OUTSIDE, 10), R::ShardInvalid),
+        (cross_shard_transfer(20, ANN, BEN, HERE, 10), R::ShardInvalid),
         (cross_shard_transfer(20, ANN, ANN, THERE, 10), R::SameAccount),
         (transfer(20, ANN, ANN, 10), R::SameAccount),
         (hold(20, ANN, ANN, 10, 1), R::SameAccount),
@@ -223,7 +223,7 @@ fn the_first_failing_check_decides_the_refusal() {
         (with_long_details(pay(20, 1, NOBODY, MAX_AMOUNT_FEN + 1)), R::AmountTooLarge),
         (with_long_details(pay(20, 1, NOBODY, 1)), R::DetailsTooLarge),
         (hold(20, NOBODY, NOBODY, 1, 0), R::DurationInvalid),
-        (credit(share(3, 1), BEN, BEN, GroupId::DIRECTORY, 1), R::GroupInvalid),
+        (credit(share(3, 1), BEN, BEN, ShardId::DIRECTORY, 1), R::ShardInvalid),
         (transfer(20, NOBODY, NOBODY, 1), R::SameAccount),
         (post(20, 11, BEN, ANN, Some(500)), R::HoldEnded),
         (post(20, 10, BEN, ANN, Some(500)), R::HoldDiffers),

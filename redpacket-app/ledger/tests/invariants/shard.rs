@@ -11,12 +11,12 @@ use redpacket_ledger::{
     ShareId, Transfer, TransferId, VoidHold,
 };
 use tercet_machine::{
-    Answer as HostAnswer, EntryWriter, FeatureLevel, GroupId, Host, Key, Layout, LogIndex,
-    MemoryStore, RequestId, SystemCommand, TimestampMs,
+    Answer as HostAnswer, EntryWriter, FeatureLevel, Host, Key, Layout, LogIndex, MemoryStore,
+    RequestId, ShardId, SystemCommand, TimestampMs,
 };
 
-pub(crate) const HERE: GroupId = GroupId(1);
-pub(crate) const THERE: GroupId = GroupId(2);
+pub(crate) const HERE: ShardId = ShardId(1);
+pub(crate) const THERE: ShardId = ShardId(2);
 pub(crate) const ANN: u128 = 1;
 pub(crate) const BEN: u128 = 2;
 pub(crate) const SHOP: u128 = 3;
@@ -53,28 +53,28 @@ pub(crate) mod tags {
 pub(crate) struct Shard {
     pub(crate) store: MemoryStore,
     pub(crate) host: Host<LedgerMachine>,
-    group: GroupId,
+    shard: ShardId,
     index: u64,
     pub(crate) now: u64,
 }
 
 impl Shard {
-    pub(crate) fn empty(group: GroupId) -> Self {
+    pub(crate) fn empty(shard: ShardId) -> Self {
         let store = MemoryStore::with_feature_level(FeatureLevel::LATEST);
-        let host = store.host(group).expect("an empty store loads");
-        Self { store, host, group, index: 0, now: 1_000 }
+        let host = store.host(shard).expect("an empty store loads");
+        Self { store, host, shard, index: 0, now: 1_000 }
     }
 
     /// Loads a new shard from a copy of the rows of `other`, as a restart does.
     pub(crate) fn with_rows_of(other: &Self) -> Self {
         let store = other.store.clone();
-        let host = store.host(other.group).expect("the rows load");
+        let host = store.host(other.shard).expect("the rows load");
         Self { store, host, ..*other }
     }
 
     /// A shard with the accounts above. Transfer 1 funded Ann with 1,000 fen.
-    pub(crate) fn with_accounts(group: GroupId) -> Self {
-        let mut shard = Self::empty(group);
+    pub(crate) fn with_accounts(shard_id: ShardId) -> Self {
+        let mut shard = Self::empty(shard_id);
         for operation in initial_accounts() {
             shard.apply(operation).expect("the operation succeeds");
         }
@@ -185,7 +185,7 @@ impl Shard {
     /// Checks every invariant from the rows, and that the state in memory matches them.
     pub(crate) fn check(&self) {
         assert_eq!(self.audit().discrepancies, [], "the audit finds nothing");
-        let reloaded: Host<LedgerMachine> = self.store.host(self.group).expect("the rows load");
+        let reloaded: Host<LedgerMachine> = self.store.host(self.shard).expect("the rows load");
         assert_eq!(reloaded.machine(), self.host.machine(), "the state in memory matches the rows");
     }
 }
@@ -259,13 +259,13 @@ pub(crate) fn cross_shard_transfer(
     id: u128,
     debit: u128,
     credit: u128,
-    to_group: GroupId,
+    to_shard: ShardId,
     fen: i64,
 ) -> Operation {
     let Operation::Transfer(transfer) = transfer(id, debit, credit, fen) else {
         panic!("wrong operation type")
     };
-    Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_group })
+    Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_shard })
 }
 
 pub(crate) fn restrict(account: u128, max_balance: i64, is_frozen: bool) -> Operation {
@@ -290,11 +290,11 @@ pub(crate) fn hold(id: u128, debit: u128, credit: u128, fen: i64, hold_ms: u64) 
     hold_for(id, debit, (credit, HERE), fen, hold_ms)
 }
 
-/// A hold for an account in `to_group`.
+/// A hold for an account in `to_shard`.
 pub(crate) fn hold_for(
     id: u128,
     debit: u128,
-    (credit, to_group): (u128, GroupId),
+    (credit, to_shard): (u128, ShardId),
     fen: i64,
     hold_ms: u64,
 ) -> Operation {
@@ -303,7 +303,7 @@ pub(crate) fn hold_for(
         id: TransferId(id),
         debit,
         credit,
-        to_group,
+        to_shard,
         money: Money::cny(fen),
         hold_ms,
         code: 9,
@@ -347,11 +347,11 @@ pub(crate) fn credit(
     share: ShareId,
     payer: u128,
     account: u128,
-    to_group: GroupId,
+    to_shard: ShardId,
     fen: i64,
 ) -> Operation {
     let (payer, account) = (AccountId(payer), AccountId(account));
-    Operation::CreditShare(CreditShare { share, payer, account, to_group, money: Money::cny(fen) })
+    Operation::CreditShare(CreditShare { share, payer, account, to_shard, money: Money::cny(fen) })
 }
 
 /// Refunds the rest of a packet.
@@ -364,11 +364,11 @@ pub(crate) fn refund(packet: u128, payer: u128, fen: i64) -> Operation {
     })
 }
 
-pub(crate) fn pending_key(account: u128, source: GroupId, share: ShareId) -> PendingCreditKey {
+pub(crate) fn pending_key(account: u128, source: ShardId, share: ShareId) -> PendingCreditKey {
     PendingCreditKey { account: AccountId(account), source, share }
 }
 
-pub(crate) fn add_pending(account: u128, source: GroupId, share: ShareId, fen: i64) -> Operation {
+pub(crate) fn add_pending(account: u128, source: ShardId, share: ShareId, fen: i64) -> Operation {
     Operation::AddPendingCredit(AddPendingCredit {
         key: pending_key(account, source, share),
         money: Money::cny(fen),
@@ -380,13 +380,13 @@ pub(crate) fn retry(id: u128, item: u64, account: u128) -> Operation {
     retry_credit(id, item, (account, HERE))
 }
 
-/// Retries a suspense item with an account in `to_group`.
-pub(crate) fn retry_credit(id: u128, item: u64, (account, to_group): (u128, GroupId)) -> Operation {
+/// Retries a suspense item with an account in `to_shard`.
+pub(crate) fn retry_credit(id: u128, item: u64, (account, to_shard): (u128, ShardId)) -> Operation {
     Operation::RetrySuspenseItem(RetrySuspenseItem {
         id: TransferId(id),
         item: JournalNumber(item),
         account: AccountId(account),
-        to_group,
+        to_shard,
         currency: Currency::CNY,
     })
 }
@@ -403,17 +403,17 @@ pub(crate) fn place(order: u128, merchant: u128, fen: i64) -> Operation {
     })
 }
 
-/// Pays an order of a merchant in `to_group`.
+/// Pays an order of a merchant in `to_shard`.
 pub(crate) fn pay_order(
     id: u128,
     order: u128,
     payer: u128,
-    (merchant, to_group): (u128, GroupId),
+    (merchant, to_shard): (u128, ShardId),
     fen: i64,
 ) -> Operation {
     let (payer, merchant) = (AccountId(payer), AccountId(merchant));
     let (id, order) = (TransferId(id), OrderId(order));
-    Operation::PayOrder(PayOrder { id, order, payer, merchant, to_group, money: Money::cny(fen) })
+    Operation::PayOrder(PayOrder { id, order, payer, merchant, to_shard, money: Money::cny(fen) })
 }
 
 pub(crate) fn close_order(order: u128, merchant: u128) -> Operation {
@@ -424,7 +424,7 @@ pub(crate) fn refund_order(
     id: u128,
     order: u128,
     merchant: u128,
-    (payer, to_group): (u128, GroupId),
+    (payer, to_shard): (u128, ShardId),
     fen: i64,
 ) -> Operation {
     Operation::RefundOrder(RefundOrder {
@@ -432,7 +432,7 @@ pub(crate) fn refund_order(
         order: OrderId(order),
         merchant: AccountId(merchant),
         payer: AccountId(payer),
-        to_group,
+        to_shard,
         money: Money::cny(fen),
         number: Bytes::from(id.to_string()),
     })

@@ -7,7 +7,7 @@ use redpacket_ledger::{
     Refusal, ReplyBody, shard_for,
 };
 use sha2::{Digest, Sha256};
-use tercet_machine::{EntryWriter, GroupId, Layout, LogIndex, RequestId, TimestampMs};
+use tercet_machine::{EntryWriter, Layout, LogIndex, RequestId, ShardId, TimestampMs};
 
 use crate::shard::{
     ANN, BEN, HERE, LINKED, NOBODY, SHOP, Shard, THERE, UNLINKED, add_pending, booked,
@@ -234,19 +234,19 @@ fn a_reply_shows_whether_an_earlier_command_booked_its_effect() {
 
 #[test]
 fn accounts_move_only_to_a_new_shard() {
-    let groups = [GroupId(1), GroupId(2), GroupId(3)];
-    let extended_groups = [GroupId(4), GroupId(3), GroupId(2), GroupId(1)];
+    let shards = [ShardId(1), ShardId(2), ShardId(3)];
+    let extended_shards = [ShardId(4), ShardId(3), ShardId(2), ShardId(1)];
     let mut counts = [0_u32; 5];
     for account in (0..4_000_u128).map(|n| redpacket_ledger::AccountId(n << 64 | n)) {
-        let (before, after) = (shard_for(account, &groups), shard_for(account, &extended_groups));
-        assert!(after == before || after == GroupId(4));
-        counts[usize::try_from(after.0).expect("few groups")] += 1;
+        let (before, after) = (shard_for(account, &shards), shard_for(account, &extended_shards));
+        assert!(after == before || after == ShardId(4));
+        counts[usize::try_from(after.0).expect("few shards")] += 1;
     }
     assert!(counts[1..].iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
-    assert_eq!(shard_for(redpacket_ledger::AccountId(1), &[]), GroupId::DIRECTORY);
-    let golden_groups: Vec<u32> =
-        (0..12).map(|n| shard_for(redpacket_ledger::AccountId(n), &groups).0).collect();
-    assert_eq!(golden_groups, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
+    assert_eq!(shard_for(redpacket_ledger::AccountId(1), &[]), ShardId::DIRECTORY);
+    let golden_shards: Vec<u32> =
+        (0..12).map(|n| shard_for(redpacket_ledger::AccountId(n), &shards).0).collect();
+    assert_eq!(golden_shards, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
 }
 
 #[test]

@@ -8,37 +8,37 @@ use bytes::Bytes;
 use redpacket_packets::{Command, PacketTerms, UserId, audit};
 use tercet_machine::MemoryStore;
 
-use crate::group::{TestGroup, direct, exclusive, lucky, register};
+use crate::shard::{TestShard, direct, exclusive, lucky, register};
 
 type RowMap = BTreeMap<Bytes, Bytes>;
 
-/// A group with packets in every phase, and credits in every state.
-fn group() -> TestGroup {
-    let mut group = TestGroup::with_users(3);
-    group.run(&register(UserId(4)));
-    group.settle(5);
-    group.advance(1);
-    group.drop_settled();
-    let expired = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 50, 5) });
-    let refunded = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
-    group.open(expired, 2).expect("a share is left");
-    group.advance(1);
-    group.run(&Command::Tick { packets: vec![expired, refunded] });
-    group.run(&Command::MarkRefunded { packet: refunded });
-    let sold_out = group.send(lucky(3, 100, 3));
+/// A shard with packets in every phase, and credits in every state.
+fn shard() -> TestShard {
+    let mut shard = TestShard::with_users(3);
+    shard.run(&register(UserId(4)));
+    shard.settle(5);
+    shard.advance(1);
+    shard.drop_settled();
+    let expired = shard.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 50, 5) });
+    let refunded = shard.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
+    shard.open(expired, 2).expect("a share is left");
+    shard.advance(1);
+    shard.run(&Command::Tick { packets: vec![expired, refunded] });
+    shard.run(&Command::MarkRefunded { packet: refunded });
+    let sold_out = shard.send(lucky(3, 100, 3));
     for user in 1..=3 {
-        group.open(sold_out, user).expect("a share is left");
+        shard.open(sold_out, user).expect("a share is left");
     }
-    group.run(&Command::MarkCredited { packet: sold_out, share: 1 });
-    group.run(&Command::MarkQueued { packet: sold_out, share: 2 });
-    group.send(exclusive(4, &[2], 5));
-    group.check();
-    group
+    shard.run(&Command::MarkCredited { packet: sold_out, share: 1 });
+    shard.run(&Command::MarkQueued { packet: sold_out, share: 2 });
+    shard.send(exclusive(4, &[2], 5));
+    shard.check();
+    shard
 }
 
 /// The rows of the state machine. Keys below 0x10 belong to the `Host` that runs it.
-fn rows(group: &TestGroup) -> RowMap {
-    let rows = group.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
+fn rows(shard: &TestShard) -> RowMap {
+    let rows = shard.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
     rows.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
@@ -50,7 +50,7 @@ fn is_clean(rows: &RowMap) -> bool {
 
 #[test]
 fn a_lost_row_is_found() {
-    let rows = rows(&group());
+    let rows = rows(&shard());
     assert!(is_clean(&rows));
     for key in rows.keys() {
         let mut broken = rows.clone();
@@ -61,7 +61,7 @@ fn a_lost_row_is_found() {
 
 #[test]
 fn an_additional_row_is_found() {
-    let rows = rows(&group());
+    let rows = rows(&shard());
     for (key, value) in &rows {
         let mut extra_key = key.to_vec();
         // The second byte of a key is the highest byte of an id or a time. It is zero in all rows
@@ -78,7 +78,7 @@ fn an_additional_row_is_found() {
 
 #[test]
 fn a_changed_amount_is_found() {
-    let rows = rows(&group());
+    let rows = rows(&shard());
     // Each pair is the tag of a row and that of an amount in it: `PacketProgress::left`,
     // `Claim::fen`, `Share::fen` and `PacketCounts::claims`.
     for (tag, field) in [(0x21, 2), (0x22, 2), (0x23, 2), (0x50, 5)] {

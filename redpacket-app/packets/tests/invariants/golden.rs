@@ -8,10 +8,10 @@ use redpacket_packets::{
     AccountId, ChatId, Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, Refund, Refusal,
     Reply, UserId,
 };
-use tercet_machine::{GroupId, Layout, Machine as _, TimestampMs};
+use tercet_machine::{Layout, Machine as _, ShardId, TimestampMs};
 
-use crate::group::{
-    CHAT, TestGroup, direct, exclusive, login, lucky, open, orphaned_payment, passphrase, put_login,
+use crate::shard::{
+    CHAT, TestShard, direct, exclusive, login, lucky, open, orphaned_payment, passphrase, put_login,
 };
 
 /// Hexadecimal digits. A run of `n` zero bytes is written as `[n]` if `n` is at least 3.
@@ -59,7 +59,7 @@ fn commands_have_golden_bytes() {
         Command::MarkRefunded { packet },
         Command::DropPackets {
             packets: vec![SettledPacket { packet, taken: 3, luckiest: Some((user, 2026)) }],
-            audited: [(GroupId(1), 5)].into(),
+            audited: [(ShardId(1), 5)].into(),
         },
         Command::Tick { packets: vec![packet] },
         Command::RefundOrphanedPayment(orphaned_payment(10, 300)),
@@ -91,25 +91,25 @@ fn replies_have_golden_bytes() {
 
 #[test]
 fn rows_have_golden_bytes() {
-    let mut group = TestGroup::with_users(2);
-    group.settle(4);
-    group.advance(1);
-    group.drop_settled();
-    let settled = group.send(direct(5, 2, 1));
-    group.open(settled, 2).expect("a share is left");
-    group.run(&Command::MarkCredited { packet: settled, share: 1 });
-    let sold_out = group.send(lucky(1, 2, 2));
-    let expired = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
+    let mut shard = TestShard::with_users(2);
+    shard.settle(4);
+    shard.advance(1);
+    shard.drop_settled();
+    let settled = shard.send(direct(5, 2, 1));
+    shard.open(settled, 2).expect("a share is left");
+    shard.run(&Command::MarkCredited { packet: settled, share: 1 });
+    let sold_out = shard.send(lucky(1, 2, 2));
+    let expired = shard.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
     for user in 1..=2 {
-        group.open(sold_out, user).expect("a share is left");
+        shard.open(sold_out, user).expect("a share is left");
     }
-    group.send(exclusive(3, &[2], 5));
-    group.run(&Command::MarkCredited { packet: sold_out, share: 2 });
-    group.advance(1);
-    group.run(&Command::Tick { packets: vec![expired] });
-    group.run(&put_login(2, login("li", 1)));
+    shard.send(exclusive(3, &[2], 5));
+    shard.run(&Command::MarkCredited { packet: sold_out, share: 2 });
+    shard.advance(1);
+    shard.run(&Command::Tick { packets: vec![expired] });
+    shard.run(&put_login(2, login("li", 1)));
     // Keys below 0x10 belong to the `Host` that runs the state machine.
-    let rows = group.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
+    let rows = shard.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
     let actual: Vec<String> =
         rows.map(|(key, value)| format!("{} = {}", hex(key), hex(value))).collect();
     assert_eq!(CHAT, ChatId(0xc0));

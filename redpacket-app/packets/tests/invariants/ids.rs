@@ -1,44 +1,44 @@
-//! The transfer ids that are derived from a packet id, and the assignment of packets to Raft
-//! groups.
+//! The transfer ids that are derived from a packet id, and the assignment of packets to
+//! shards.
 
-use redpacket_packets::{OrderId, PacketId, TransferId, credit_id, group_for, refund_id};
-use tercet_machine::GroupId;
+use redpacket_packets::{OrderId, PacketId, TransferId, credit_id, refund_id, shard_for};
+use tercet_machine::ShardId;
 
 fn packet(number: u128) -> PacketId {
     PacketId::of_order(OrderId(number << 8))
 }
 
 #[test]
-fn the_group_of_a_packet_does_not_depend_on_the_order_of_groups() {
-    let groups = [GroupId(3), GroupId(1), GroupId(2)];
-    let sorted = [GroupId(1), GroupId(2), GroupId(3)];
+fn the_shard_of_a_packet_does_not_depend_on_the_order_of_shards() {
+    let shards = [ShardId(3), ShardId(1), ShardId(2)];
+    let sorted = [ShardId(1), ShardId(2), ShardId(3)];
     for number in 0..1_000 {
-        assert_eq!(group_for(packet(number), &groups), group_for(packet(number), &sorted));
+        assert_eq!(shard_for(packet(number), &shards), shard_for(packet(number), &sorted));
     }
 }
 
 #[test]
-fn the_group_of_a_packet_never_changes() {
-    let groups: Vec<GroupId> = (1..=4).map(GroupId).collect();
-    let groups_of_packets: Vec<u32> =
-        (0..16).map(|number| group_for(packet(number), &groups).0).collect();
-    assert_eq!(groups_of_packets, GOLDEN_GROUPS);
+fn the_shard_of_a_packet_never_changes() {
+    let shards: Vec<ShardId> = (1..=4).map(ShardId).collect();
+    let shards_of_packets: Vec<u32> =
+        (0..16).map(|number| shard_for(packet(number), &shards).0).collect();
+    assert_eq!(shards_of_packets, GOLDEN_SHARDS);
 }
 
 #[test]
-fn packets_are_distributed_evenly_and_move_only_to_a_new_group() {
-    let four_groups: Vec<GroupId> = (1..=4).map(GroupId).collect();
-    let five_groups: Vec<GroupId> = (1..=5).map(GroupId).collect();
-    let mut packets_per_group = [0_u32; 6];
+fn packets_are_distributed_evenly_and_move_only_to_a_new_shard() {
+    let four_shards: Vec<ShardId> = (1..=4).map(ShardId).collect();
+    let five_shards: Vec<ShardId> = (1..=5).map(ShardId).collect();
+    let mut packets_per_shard = [0_u32; 6];
     for number in 0..10_000 {
         let (before, after) =
-            (group_for(packet(number), &four_groups), group_for(packet(number), &five_groups));
-        assert!(after == before || after == GroupId(5), "packets move only to the new group");
-        packets_per_group[usize::try_from(after.0).expect("a small number")] += 1;
+            (shard_for(packet(number), &four_shards), shard_for(packet(number), &five_shards));
+        assert!(after == before || after == ShardId(5), "packets move only to the new shard");
+        packets_per_shard[usize::try_from(after.0).expect("a small number")] += 1;
     }
     assert!(
-        packets_per_group[1..].iter().all(|count| (1_850..=2_150).contains(count)),
-        "{packets_per_group:?}"
+        packets_per_shard[1..].iter().all(|count| (1_850..=2_150).contains(count)),
+        "{packets_per_shard:?}"
     );
 }
 
@@ -52,4 +52,4 @@ fn transfer_ids_are_derived_from_the_packet() {
     assert_eq!(PacketId::new(credit_id(id, 100).0), id);
 }
 
-const GOLDEN_GROUPS: [u32; 16] = [2, 1, 2, 2, 1, 1, 3, 4, 3, 2, 1, 2, 4, 2, 2, 2];
+const GOLDEN_SHARDS: [u32; 16] = [2, 1, 2, 2, 1, 1, 3, 4, 3, 2, 1, 2, 4, 2, 2, 2];

@@ -8,7 +8,7 @@ use redpacket_packets::read;
 use redpacket_packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
 use tercet_machine::MemoryStore;
 
-use crate::group::{CHAT, SENDER, TestGroup, direct, lucky, order};
+use crate::shard::{CHAT, SENDER, TestShard, direct, lucky, order};
 
 /// Reads a whole list in pages of `limit` items.
 fn read_all<T>(
@@ -29,14 +29,14 @@ fn read_all<T>(
 
 #[test]
 fn pages_contain_each_item_once_and_newest_first() {
-    let mut group = TestGroup::with_users(2);
+    let mut shard = TestShard::with_users(2);
     let mut packets = Vec::new();
     for number in 1..=7 {
-        packets.insert(0, group.send(lucky(number, 100, 2)));
-        group.open(packets[0], 2).expect("a share is left");
-        group.advance(1);
+        packets.insert(0, shard.send(lucky(number, 100, 2)));
+        shard.open(packets[0], 2).expect("a share is left");
+        shard.advance(1);
     }
-    let store = &group.store;
+    let store = &shard.store;
     for limit in [1, 2, 3, 7, 8] {
         let sent =
             read_all(limit, |after, limit| lists::sent(store, SENDER, after, limit).expect("rows"));
@@ -53,18 +53,18 @@ fn pages_contain_each_item_once_and_newest_first() {
 }
 
 #[test]
-fn pages_of_several_groups_are_merged() {
-    let (mut left, mut right) = (TestGroup::with_users(1), TestGroup::with_users(1));
+fn pages_of_several_shards_are_merged() {
+    let (mut left, mut right) = (TestShard::with_users(1), TestShard::with_users(1));
     let mut packets = Vec::new();
     for number in 1..=9 {
-        let group = if number % 3 == 0 { &mut left } else { &mut right };
-        packets.insert(0, group.send(lucky(number, 100, 1)));
+        let shard = if number % 3 == 0 { &mut left } else { &mut right };
+        packets.insert(0, shard.send(lucky(number, 100, 1)));
         left.advance(1);
         right.advance(1);
     }
     let merged_page = |after, limit| {
         let pages = [&left, &right]
-            .map(|group| lists::sent(&group.store, SENDER, after, limit).expect("rows"));
+            .map(|shard| lists::sent(&shard.store, SENDER, after, limit).expect("rows"));
         ListPage::merge(pages.into(), limit)
     };
     for limit in [1, 2, 4, 9, 20] {
@@ -74,11 +74,11 @@ fn pages_of_several_groups_are_merged() {
 
 #[test]
 fn a_received_share_shows_the_state_of_its_credit() {
-    let mut group = TestGroup::with_users(2);
-    let packet = group.send(direct(1, 2, 88));
-    let direct_packets = lists::direct_to(&group.store, UserId(2), None, 9).expect("rows");
+    let mut shard = TestShard::with_users(2);
+    let packet = shard.send(direct(1, 2, 88));
+    let direct_packets = lists::direct_to(&shard.store, UserId(2), None, 9).expect("rows");
     assert_eq!(direct_packets.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
-    group.open(packet, 2).expect("user 2 is the recipient");
+    shard.open(packet, 2).expect("user 2 is the recipient");
     let states = [
         (None, CreditState::Waiting),
         (Some(Command::MarkQueued { packet, share: 1 }), CreditState::Queued),
@@ -86,25 +86,25 @@ fn a_received_share_shows_the_state_of_its_credit() {
     ];
     for (command, state) in states {
         if let Some(command) = command {
-            assert_eq!(group.run(&command), Reply::Done);
+            assert_eq!(shard.run(&command), Reply::Done);
         }
-        let page = lists::received(&group.store, UserId(2), None, 9).expect("rows");
+        let page = lists::received(&shard.store, UserId(2), None, 9).expect("rows");
         let items: Vec<_> =
             page.items.iter().map(|(_, item)| (item.share.state, item.share.fen)).collect();
         assert_eq!(items, [(state, Fen(88))]);
     }
-    group.check();
+    shard.check();
 }
 
 #[test]
 fn yearly_totals_use_the_time_zone_of_china() {
-    let mut group = TestGroup::with_users(2);
-    group.advance(365 * 86_400_000 - 1);
-    let packet = group.send(lucky(1, 300, 2));
-    let first = group.open(packet, 2).expect("a share is left");
-    group.advance(1);
-    let second = group.open(packet, 1).expect("a share is left");
-    let year = |user, year| read::year(&group.store, UserId(user), year).expect("rows");
+    let mut shard = TestShard::with_users(2);
+    shard.advance(365 * 86_400_000 - 1);
+    let packet = shard.send(lucky(1, 300, 2));
+    let first = shard.open(packet, 2).expect("a share is left");
+    shard.advance(1);
+    let second = shard.open(packet, 1).expect("a share is left");
+    let year = |user, year| read::year(&shard.store, UserId(user), year).expect("rows");
     assert_eq!((year(1, 2026).totals.sent, year(1, 2026).totals.sent_fen), (1, Fen(300)));
     assert_eq!((year(2, 2026).totals.received, year(2, 2026).totals.received_fen), (1, first.fen));
     assert_eq!((year(1, 2027).totals.received, year(1, 2027).totals.received_fen), (1, second.fen));
@@ -115,24 +115,24 @@ fn yearly_totals_use_the_time_zone_of_china() {
 
 #[test]
 fn members_and_chats_are_listed_by_id() {
-    let mut group = TestGroup::with_users(5);
+    let mut shard = TestShard::with_users(5);
     let other = ChatId(0xc1);
-    group.run(&Command::CreateChat { chat: other, owner: UserId(3), name: "family".to_owned() });
+    shard.run(&Command::CreateChat { chat: other, owner: UserId(3), name: "family".to_owned() });
     let ids = |users: &[UserId]| users.iter().map(|user| user.0).collect::<Vec<_>>();
-    let first = lists::members(&group.store, CHAT, None, 3).expect("rows");
+    let first = lists::members(&shard.store, CHAT, None, 3).expect("rows");
     assert_eq!(ids(&first), [1, 2, 3]);
-    let rest = lists::members(&group.store, CHAT, first.last().copied(), 3).expect("rows");
+    let rest = lists::members(&shard.store, CHAT, first.last().copied(), 3).expect("rows");
     assert_eq!(ids(&rest), [4, 5]);
-    let chats = lists::chats_of(&group.store, UserId(3), None, 9).expect("rows");
+    let chats = lists::chats_of(&shard.store, UserId(3), None, 9).expect("rows");
     assert_eq!(chats, [CHAT, other]);
-    assert_eq!(lists::chats_of(&group.store, UserId(3), Some(CHAT), 9).expect("rows"), [other]);
-    assert_eq!(read::chat(&group.store, CHAT).expect("rows").map(|chat| chat.members), Some(5));
-    let names = read::users(&group.store, &[UserId(2), UserId(77)]).expect("rows");
+    assert_eq!(lists::chats_of(&shard.store, UserId(3), Some(CHAT), 9).expect("rows"), [other]);
+    assert_eq!(read::chat(&shard.store, CHAT).expect("rows").map(|chat| chat.members), Some(5));
+    let names = read::users(&shard.store, &[UserId(2), UserId(77)]).expect("rows");
     assert_eq!(
         names.iter().map(|user| user.as_ref().map(|user| user.name.as_str())).collect::<Vec<_>>(),
         [Some("user 2"), None]
     );
-    group.check();
+    shard.check();
 }
 
 /// Returns a user's lists as debug text, and a set of ids: the user's own and those in the lists.
@@ -172,55 +172,55 @@ fn changed_row_ids(before: &MemoryStore, after: &MemoryStore) -> BTreeSet<u128> 
 
 #[test]
 fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
-    let mut group = TestGroup::with_users(3);
+    let mut shard = TestShard::with_users(3);
     let (direct_packet, chat_packet) = (PacketId::of_order(order(1)), PacketId::of_order(order(2)));
-    let steps: [&dyn Fn(&mut TestGroup); 9] = [
-        &|group| assert_eq!(group.send(direct(1, 2, 88)), direct_packet),
-        &|group| assert_eq!(group.send(lucky(2, 300, 3)), chat_packet),
-        &|group| assert!(group.open(direct_packet, 2).is_ok()),
-        &|group| {
+    let steps: [&dyn Fn(&mut TestShard); 9] = [
+        &|shard| assert_eq!(shard.send(direct(1, 2, 88)), direct_packet),
+        &|shard| assert_eq!(shard.send(lucky(2, 300, 3)), chat_packet),
+        &|shard| assert!(shard.open(direct_packet, 2).is_ok()),
+        &|shard| {
             assert_eq!(
-                group.run(&Command::MarkQueued { packet: direct_packet, share: 1 }),
+                shard.run(&Command::MarkQueued { packet: direct_packet, share: 1 }),
                 Reply::Done
             );
         },
-        &|group| {
+        &|shard| {
             assert_eq!(
-                group.run(&Command::MarkCredited { packet: direct_packet, share: 1 }),
+                shard.run(&Command::MarkCredited { packet: direct_packet, share: 1 }),
                 Reply::Done
             );
         },
-        &|group| assert!(group.open(chat_packet, 3).is_ok()),
-        &|group| {
+        &|shard| assert!(shard.open(chat_packet, 3).is_ok()),
+        &|shard| {
             let chat = Command::CreateChat {
                 chat: ChatId(0xc1),
                 owner: UserId(3),
                 name: "two".to_owned(),
             };
-            assert_eq!(group.run(&chat), Reply::Done);
+            assert_eq!(shard.run(&chat), Reply::Done);
         },
-        &|group| {
+        &|shard| {
             assert_eq!(
-                group.run(&Command::JoinChat { chat: ChatId(0xc1), user: UserId(1) }),
+                shard.run(&Command::JoinChat { chat: ChatId(0xc1), user: UserId(1) }),
                 Reply::Done
             );
         },
-        &|group| {
-            group.advance(DEFAULT_LIFETIME_MS);
+        &|shard| {
+            shard.advance(DEFAULT_LIFETIME_MS);
             assert!(matches!(
-                group.run(&Command::Tick { packets: vec![direct_packet, chat_packet] }),
+                shard.run(&Command::Tick { packets: vec![direct_packet, chat_packet] }),
                 Reply::Closed(_)
             ));
         },
     ];
     let mut changes = 0;
     for (number, step) in steps.iter().enumerate() {
-        let before = group.store.clone();
-        step(&mut group);
-        let changed_ids = changed_row_ids(&before, &group.store);
+        let before = shard.store.clone();
+        step(&mut shard);
+        let changed_ids = changed_row_ids(&before, &shard.store);
         for user in [1, 2, 3].map(UserId) {
             let (before_text, ids) = lists_of(&before, user);
-            if lists_of(&group.store, user).0 != before_text {
+            if lists_of(&shard.store, user).0 != before_text {
                 changes += 1;
                 assert!(
                     !changed_ids.is_disjoint(&ids),

@@ -11,10 +11,10 @@ use tercet_machine::{
     TimestampMs,
 };
 
-use crate::group::{
-    CHAT, GROUP, START, TestGroup, direct, exclusive, lucky, order, orphaned_payment, terms,
-};
 use crate::model::Model;
+use crate::shard::{
+    CHAT, SHARD, START, TestShard, direct, exclusive, lucky, order, orphaned_payment, terms,
+};
 
 const USERS: u128 = 5;
 
@@ -66,7 +66,7 @@ fn apply(
     batch: usize,
 ) -> (MemoryStore, Vec<Answer>) {
     let mut store = start.clone();
-    let mut host: Host<PacketsMachine> = store.host(GROUP).expect("the rows load");
+    let mut host: Host<PacketsMachine> = store.host(SHARD).expect("the rows load");
     let mut answers = Vec::new();
     for chunk in entries.chunks(batch) {
         let outcome = host.apply(chunk, &store).expect("rows in memory can be read");
@@ -96,19 +96,19 @@ proptest! {
 
     #[test]
     fn replies_match_the_model_and_every_audit_is_clean(commands in commands()) {
-        let mut group = TestGroup::with_users(USERS);
+        let mut shard = TestShard::with_users(USERS);
         let mut model = Model::new(USERS);
         for (ms, command) in commands {
-            group.advance(ms);
-            let reply = group.run(&command);
-            model.check(&command, group.now, &reply);
-            group.check();
+            shard.advance(ms);
+            let reply = shard.run(&command);
+            model.check(&command, shard.now, &reply);
+            shard.check();
         }
     }
 
     #[test]
     fn batches_of_any_size_give_the_same_rows_and_replies(commands in commands(), per_entry in 1_usize..9) {
-        let start = TestGroup::with_users(USERS).store;
+        let start = TestShard::with_users(USERS).store;
         let entries = entries(&commands, per_entry);
         let one_by_one = apply(&start, &entries, 1);
         prop_assert_eq!(&one_by_one, &apply(&start, &entries, 7));
@@ -117,7 +117,7 @@ proptest! {
 
     #[test]
     fn a_restart_from_rows_gives_the_same_result(commands in commands(), cut in 0_usize..80) {
-        let start = TestGroup::with_users(USERS).store;
+        let start = TestShard::with_users(USERS).store;
         let entries = entries(&commands, 3);
         let (before, after) = entries.split_at(cut.min(entries.len()));
         let (rows_at_restart, mut answers) = apply(&start, before, 4);

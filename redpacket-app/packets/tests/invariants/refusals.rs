@@ -9,25 +9,25 @@ use redpacket_packets::{
     PacketType, Refusal, Reply, UserId,
 };
 
-use crate::group::{
-    CHAT, TestGroup, account, direct, exclusive, login, lucky, open, order, orphaned_payment,
+use crate::shard::{
+    CHAT, TestShard, account, direct, exclusive, login, lucky, open, order, orphaned_payment,
     passphrase, put_login, register, terms,
 };
 
-/// A group with the packets 1 (random shares, still open), 2 (sold out), 3 (expired), 4 (with a
+/// A shard with the packets 1 (random shares, still open), 2 (sold out), 3 (expired), 4 (with a
 /// passphrase), 5 (direct to user 2). User 5 is in no chat.
-fn group() -> TestGroup {
-    let mut group = TestGroup::with_users(4);
-    group.run(&register(UserId(5)));
-    group.send(PacketTerms { lifetime_ms: 1, ..lucky(3, 100, 2) });
-    group.advance(1);
-    group.send(lucky(1, 300, 3));
-    let sold_out = group.send(lucky(2, 100, 1));
-    group.open(sold_out, 2).expect("a share is left");
-    group.send(PacketTerms { passphrase: Some(passphrase(7)), ..lucky(4, 100, 2) });
-    group.send(direct(5, 2, 100));
-    group.run(&put_login(1, login("ann", 1)));
-    group
+fn shard() -> TestShard {
+    let mut shard = TestShard::with_users(4);
+    shard.run(&register(UserId(5)));
+    shard.send(PacketTerms { lifetime_ms: 1, ..lucky(3, 100, 2) });
+    shard.advance(1);
+    shard.send(lucky(1, 300, 3));
+    let sold_out = shard.send(lucky(2, 100, 1));
+    shard.open(sold_out, 2).expect("a share is left");
+    shard.send(PacketTerms { passphrase: Some(passphrase(7)), ..lucky(4, 100, 2) });
+    shard.send(direct(5, 2, 100));
+    shard.run(&put_login(1, login("ann", 1)));
+    shard
 }
 
 /// Removes one reason for a refusal.
@@ -175,19 +175,19 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
 
 #[test]
 fn every_refusal_has_a_cause_and_changes_nothing() {
-    let mut group = group();
+    let mut shard = shard();
     // `ChatFull` needs a large chat, so it has a test of its own. So has `CreationTooLate`.
     let mut covered = vec![Refusal::ChatFull, Refusal::CreationTooLate];
     for (command, refusal) in refused_creates().into_iter().chain(other_refusals()) {
         let before: Vec<_> =
-            group.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
-        assert_eq!(group.expect_refusal(&command), refusal, "{command:?}");
+            shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
+        assert_eq!(shard.expect_refusal(&command), refusal, "{command:?}");
         let after: Vec<_> =
-            group.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
+            shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
         assert_eq!(before, after, "a refused command changes nothing");
         covered.push(refusal);
     }
-    group.check();
+    shard.check();
     covered.sort_unstable();
     covered.dedup();
     assert_eq!(covered, Refusal::ALL, "the table causes every refusal");
@@ -195,14 +195,14 @@ fn every_refusal_has_a_cause_and_changes_nothing() {
 
 #[test]
 fn a_full_chat_refuses_new_members() {
-    let mut group = TestGroup::with_users(u128::from(MAX_CHAT_MEMBERS));
-    group.run(&register(UserId(1_000)));
+    let mut shard = TestShard::with_users(u128::from(MAX_CHAT_MEMBERS));
+    shard.run(&register(UserId(1_000)));
     assert_eq!(
-        group.expect_refusal(&Command::JoinChat { chat: CHAT, user: UserId(1_000) }),
+        shard.expect_refusal(&Command::JoinChat { chat: CHAT, user: UserId(1_000) }),
         Refusal::ChatFull
     );
-    assert_eq!(group.run(&Command::JoinChat { chat: CHAT, user: UserId(2) }), Reply::Done);
-    group.check();
+    assert_eq!(shard.run(&Command::JoinChat { chat: CHAT, user: UserId(2) }), Reply::Done);
+    shard.check();
 }
 
 #[test]
@@ -230,46 +230,46 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         (Refusal::UserUnknown, |terms| terms.sender = UserId(5)),
         (Refusal::ChatUnknown, |terms| terms.kind = PacketType::GroupEqual { chat: CHAT }),
     ];
-    let mut group = group();
+    let mut shard = shard();
     for (refusal, fix) in fixes {
-        assert_eq!(group.expect_refusal(&create(invalid_terms.clone())), refusal);
+        assert_eq!(shard.expect_refusal(&create(invalid_terms.clone())), refusal);
         fix(&mut invalid_terms);
     }
-    assert_eq!(group.expect_refusal(&create(invalid_terms.clone())), Refusal::NotMember);
+    assert_eq!(shard.expect_refusal(&create(invalid_terms.clone())), Refusal::NotMember);
     invalid_terms.sender = UserId(2);
-    assert!(matches!(group.run(&create(invalid_terms)), Reply::Created { .. }));
+    assert!(matches!(shard.run(&create(invalid_terms)), Reply::Created { .. }));
 }
 
 #[test]
 fn an_open_returns_the_refusal_with_the_lowest_number() {
-    let mut group = group();
+    let mut shard = shard();
     let mut sold_out = PacketTerms { passphrase: Some(passphrase(1)), ..lucky(20, 100, 1) };
     sold_out.lifetime_ms = 1;
-    let packet = group.send(sold_out);
+    let packet = shard.send(sold_out);
     let attempt = |user, byte| {
         let passphrase = Some(passphrase(byte));
         Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), passphrase })
     };
-    assert!(matches!(group.run(&attempt(2, 1)), Reply::Opened(_)));
-    group.advance(1);
-    assert_eq!(group.expect_refusal(&attempt(99, 0)), Refusal::UserUnknown);
-    assert_eq!(group.expect_refusal(&attempt(5, 0)), Refusal::NotRecipient);
-    assert_eq!(group.expect_refusal(&attempt(3, 0)), Refusal::WrongPassphrase);
-    assert_eq!(group.expect_refusal(&attempt(3, 1)), Refusal::SoldOut);
+    assert!(matches!(shard.run(&attempt(2, 1)), Reply::Opened(_)));
+    shard.advance(1);
+    assert_eq!(shard.expect_refusal(&attempt(99, 0)), Refusal::UserUnknown);
+    assert_eq!(shard.expect_refusal(&attempt(5, 0)), Refusal::NotRecipient);
+    assert_eq!(shard.expect_refusal(&attempt(3, 0)), Refusal::WrongPassphrase);
+    assert_eq!(shard.expect_refusal(&attempt(3, 1)), Refusal::SoldOut);
     assert!(
-        matches!(group.run(&attempt(2, 0)), Reply::Opened(_)),
+        matches!(shard.run(&attempt(2, 0)), Reply::Opened(_)),
         "a repeated open needs no passphrase"
     );
 }
 
 #[test]
 fn a_repeated_create_returns_the_same_reply() {
-    let mut group = group();
-    let first = group.run(&create(lucky(30, 300, 3)));
-    group.advance(77);
-    group.open(id(30), 2).expect("a share is left");
-    assert_eq!(group.run(&create(lucky(30, 300, 3))), first);
-    group.check();
+    let mut shard = shard();
+    let first = shard.run(&create(lucky(30, 300, 3)));
+    shard.advance(77);
+    shard.open(id(30), 2).expect("a share is left");
+    assert_eq!(shard.run(&create(lucky(30, 300, 3))), first);
+    shard.check();
 }
 
 #[test]

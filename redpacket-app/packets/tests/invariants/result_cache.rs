@@ -2,16 +2,16 @@
 
 use redpacket_packets::{CachedResult, PacketId, Refusal, ResultCache, UserId, read};
 
-use crate::group::{TestGroup, lucky};
+use crate::shard::{TestShard, lucky};
 
 #[test]
 fn a_user_with_a_share_is_never_refused() {
-    let mut group = TestGroup::with_users(4);
-    let packet = group.send(lucky(1, 100, 2));
-    let first = group.open(packet, 1).expect("a share is left");
-    group.open(packet, 2).expect("a share is left");
-    let refusal = group.open(packet, 3).expect_err("sold out");
-    let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
+    let mut shard = TestShard::with_users(4);
+    let packet = shard.send(lucky(1, 100, 2));
+    let first = shard.open(packet, 1).expect("a share is left");
+    shard.open(packet, 2).expect("a share is left");
+    let refusal = shard.open(packet, 3).expect_err("sold out");
+    let view = read::packet(&shard.store, packet).expect("rows").expect("the packet");
 
     let mut cache = ResultCache::default();
     assert_eq!(cache.get(packet, UserId(3)), None, "the cache is empty");

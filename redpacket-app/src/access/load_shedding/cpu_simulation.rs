@@ -27,7 +27,7 @@ const READ_US: u64 = 20;
 /// CPU time for processing a request, by class.
 const WORK_US: [u64; CLASSES] = [300, 600, 60, 80];
 /// Number of steps of a request, by class. After each step it waits in the run queue again. An open
-/// has the most steps, because it calls three groups.
+/// has the most steps, because it calls three shards.
 const STEPS: [u64; CLASSES] = [10, 30, 1, 1];
 /// Requests by class, in thousandths: mostly grabs and lists, with few opens and payments.
 const MIX: [u64; CLASSES] = [3, 40, 640, 317];

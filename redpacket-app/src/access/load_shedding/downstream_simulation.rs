@@ -1,14 +1,14 @@
-//! Tests load shedding across nodes: a group's leader reports its limit, and the calling nodes
-//! reject excess requests on its behalf. The simulation has three callers and two groups, of which
+//! Tests load shedding across nodes: a shard's leader reports its limit, and the calling nodes
+//! reject excess requests on its behalf. The simulation has three callers and two shards, of which
 //! one is overloaded.
 //!
 //! ```text
 //!  arrivals ─> caller ─above the known limit─> rejected, and reported with the next call
-//!                └──call──> group: accepted? ─no─> rejected, with the limit; the call was wasted
+//!                └──call──> shard: accepted? ─no─> rejected, with the limit; the call was wasted
 //!                                     └yes─> queue ─> done, with the limit, or abandoned after 2 s
 //! ```
 //!
-//! Each request has a priority level, and a group rejects the levels from its limit upwards. The
+//! Each request has a priority level, and a shard rejects the levels from its limit upwards. The
 //! simulation advances by a millisecond at a time, and uses no clock or randomness.
 
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use super::*;
 use crate::limits::{ADVERTISED_LIMIT_LIFETIME, ATTEMPT_TIMEOUT};
 
 const CALLERS: usize = 3;
-/// Requests that a group processes in a millisecond.
+/// Requests that a shard processes in a millisecond.
 const WORK_PER_MS: usize = 2;
 const CAPACITY_PER_S: u64 = WORK_PER_MS as u64 * 1000;
 /// Results are counted from this time on, when the limit has stabilized.
@@ -29,19 +29,19 @@ struct QueuedCall {
     since_ms: u64,
 }
 
-/// Whether replies report the group's limit to the callers.
+/// Whether replies report the shard's limit to the callers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LimitFeedback {
     On,
     Off,
 }
 
-/// The state of one caller for one group.
+/// The state of one caller for one shard.
 #[derive(Clone, Default)]
 struct SimulatedCaller {
     /// The last report, with its time.
     advertised: Option<(AdvertisedLimit, u64)>,
-    /// Requests that this caller has rejected and not yet reported to the group, by class.
+    /// Requests that this caller has rejected and not yet reported to the shard, by class.
     shed: [u32; CLASSES],
 }
 
@@ -50,11 +50,11 @@ struct SimulatedCounts {
     done: u64,
     /// Rejected by a caller, without a call.
     shed_early: u64,
-    /// Rejected by the group.
+    /// Rejected by the shard.
     rejected: u64,
 }
 
-struct SimulatedGroup {
+struct SimulatedShard {
     shedder: LoadShedder,
     queue: VecDeque<QueuedCall>,
     callers: Vec<SimulatedCaller>,
@@ -62,7 +62,7 @@ struct SimulatedGroup {
     counts: SimulatedCounts,
 }
 
-impl SimulatedGroup {
+impl SimulatedShard {
     fn new(feedback: LimitFeedback) -> Self {
         Self {
             shedder: LoadShedder::default(),
@@ -105,7 +105,7 @@ impl SimulatedGroup {
     }
 
     fn work(&mut self, now_ms: u64) {
-        // Abandoned calls are skipped, as in a group.
+        // Abandoned calls are skipped, as in a shard.
         let max_ms = u64::try_from(ATTEMPT_TIMEOUT.as_millis()).expect("seconds fit");
         while self.queue.front().is_some_and(|oldest| now_ms - oldest.since_ms >= max_ms) {
             self.queue.pop_front();
@@ -119,15 +119,15 @@ impl SimulatedGroup {
     }
 }
 
-/// Loads two groups, and returns them as `[hot, cold]`. The hot group gets `load_factor` times its
-/// capacity until `overload_end_ms`. After that it gets half of its capacity, as the cold group
+/// Loads two shards, and returns them as `[hot, cold]`. The hot shard gets `load_factor` times its
+/// capacity until `overload_end_ms`. After that it gets half of its capacity, as the cold shard
 /// does all the time.
 fn simulate(
     load_factor: u64,
     feedback: LimitFeedback,
     overload_end_ms: u64,
-) -> [SimulatedGroup; 2] {
-    let mut groups = [SimulatedGroup::new(feedback), SimulatedGroup::new(feedback)];
+) -> [SimulatedShard; 2] {
+    let mut shards = [SimulatedShard::new(feedback), SimulatedShard::new(feedback)];
     let mut request_counts = [0_u64; 2];
     for now_ms in 0..END_MS {
         let hot_per_s = if now_ms < overload_end_ms {
@@ -135,8 +135,8 @@ fn simulate(
         } else {
             CAPACITY_PER_S / 2
         };
-        for ((group, request_count), per_s) in
-            groups.iter_mut().zip(&mut request_counts).zip([hot_per_s, CAPACITY_PER_S / 2])
+        for ((shard, request_count), per_s) in
+            shards.iter_mut().zip(&mut request_counts).zip([hot_per_s, CAPACITY_PER_S / 2])
         {
             for nth in 0..per_s / 1000 {
                 let random = mix(*request_count + nth);
@@ -147,13 +147,13 @@ fn simulate(
                 } else {
                     level(RequestClass::Open, u128::from(random), 0)
                 };
-                group.request(caller, level, now_ms);
+                shard.request(caller, level, now_ms);
             }
             *request_count += per_s / 1000;
-            group.work(now_ms);
+            shard.work(now_ms);
         }
     }
-    groups
+    shards
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn callers_reject_most_of_an_overload_without_a_call() {
         assert_eq!(
             (cold.counts.shed_early, cold.counts.rejected),
             (0, 0),
-            "{load_factor} times: the other group rejects nothing"
+            "{load_factor} times: the other shard rejects nothing"
         );
         assert_eq!(cold.counts.done, CAPACITY_PER_S / 2 * seconds);
     }
@@ -184,12 +184,12 @@ fn callers_reject_most_of_an_overload_without_a_call() {
 
 #[test]
 fn without_feedback_every_excess_request_causes_a_call() {
-    let [group, _] = simulate(10, LimitFeedback::Off, END_MS);
-    assert_eq!(group.counts.shed_early, 0);
+    let [shard, _] = simulate(10, LimitFeedback::Off, END_MS);
+    assert_eq!(shard.counts.shed_early, 0);
     assert!(
-        group.counts.rejected > 8 * group.counts.done,
+        shard.counts.rejected > 8 * shard.counts.done,
         "{} wasted calls",
-        group.counts.rejected
+        shard.counts.rejected
     );
 }
 

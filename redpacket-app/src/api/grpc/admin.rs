@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::admin_server::Admin;
 use tercet_proto::admin::v1::{
-    GroupHash, OutboxBacklog, OutboxStatusReply, OutboxStatusRequest, QueuesReply, QueuesRequest,
+    OutboxBacklog, OutboxStatusReply, OutboxStatusRequest, QueuesReply, QueuesRequest, ShardHash,
     StateHashReply, StateHashRequest, StatusReply, StatusRequest, TransferLeaderReply,
     TransferLeaderRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
-use tercet_replica::GroupError;
+use tercet_replica::ShardError;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
@@ -35,12 +35,12 @@ impl Admin for ApiService {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderReply>, Status> {
         let app = self.app()?;
-        let TransferLeaderRequest { group, to } = request.into_inner();
+        let TransferLeaderRequest { shard, to } = request.into_inner();
         let to = if to.is_empty() { None } else { Some(node_number(&to).ok_or_else(bad_node)?) };
-        let group = GroupId(group);
-        let transferred = app.replica.transfer_leader(group, to).await;
+        let shard = ShardId(shard);
+        let transferred = app.replica.transfer_leader(shard, to).await;
         transferred.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
-        let leader = wait_for_new_leader(app, group).await?;
+        let leader = wait_for_new_leader(app, shard).await?;
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
     }
 
@@ -49,21 +49,21 @@ impl Admin for ApiService {
         request: Request<StateHashRequest>,
     ) -> Result<Response<StateHashReply>, Status> {
         let app = self.app()?;
-        let mut groups: Vec<GroupId> =
-            request.into_inner().groups.into_iter().map(GroupId).collect();
-        if groups.is_empty() {
-            groups = app.replica.status().iter().map(|status| status.group).collect();
+        let mut shards: Vec<ShardId> =
+            request.into_inner().shards.into_iter().map(ShardId).collect();
+        if shards.is_empty() {
+            shards = app.replica.status().iter().map(|status| status.shard).collect();
         }
         let replica = std::sync::Arc::clone(&app.replica);
         let hashes = tokio::task::spawn_blocking(move || {
-            let hash = |group: GroupId| {
-                replica.state_hash(group).map(|(index, hash)| GroupHash {
-                    group: group.0,
+            let hash = |shard: ShardId| {
+                replica.state_hash(shard).map(|(index, hash)| ShardHash {
+                    shard: shard.0,
                     index,
                     hash,
                 })
             };
-            groups.into_iter().map(hash).collect::<Result<Vec<_>, GroupError>>()
+            shards.into_iter().map(hash).collect::<Result<Vec<_>, ShardError>>()
         });
         let hashes = hashes.await.unwrap_or_else(|error| Err(error.into()));
         let hashes = hashes.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
@@ -75,18 +75,14 @@ impl Admin for ApiService {
         _: Request<OutboxStatusRequest>,
     ) -> Result<Response<OutboxStatusReply>, Status> {
         let app = self.app()?;
-        let ledger = app
-            .shards
-            .ledger_shards()
-            .map(|shard| (shard.group.id(), shard.group.outbox_backlog()));
-        let packets = app
-            .shards
-            .packet_shards()
-            .map(|shard| (shard.group.id(), shard.group.outbox_backlog()));
+        let ledger =
+            app.shards.ledger_shards().map(|shard| (shard.raft.id(), shard.raft.outbox_backlog()));
+        let packets =
+            app.shards.packet_shards().map(|shard| (shard.raft.id(), shard.raft.outbox_backlog()));
         let pairs = ledger.chain(packets).flat_map(|(source, targets)| {
             targets.into_iter().map(move |backlog| OutboxBacklog {
                 source: source.0,
-                target: backlog.status.target.group.0,
+                target: backlog.status.target.shard.0,
                 stream: backlog.status.target.stream.0.into(),
                 waiting: backlog.status.waiting,
                 first: backlog.status.first,
@@ -101,11 +97,11 @@ impl Admin for ApiService {
     }
 }
 
-/// Waits until another node leads `group`.
-async fn wait_for_new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
+/// Waits until another node leads `shard`.
+async fn wait_for_new_leader(app: &App, shard: ShardId) -> Result<u64, Status> {
     let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
     loop {
-        let status = app.replica.status().into_iter().find(|status| status.group == group);
+        let status = app.replica.status().into_iter().find(|status| status.shard == shard);
         match status.and_then(|status| status.leader) {
             Some(leader) if leader != app.replica.node() => return Ok(leader),
             _ if Instant::now() >= deadline => {

@@ -1,4 +1,4 @@
-//! The gRPC service `Audits`, for operators. After a cluster was recovered from one node, all groups
+//! The gRPC service `Audits`, for operators. After a cluster was recovered from one node, all shards
 //! are read-only. `Unlock` runs an audit, and makes them writable again if it passes.
 
 use redpacket_proto::admin::v1::audits_server::Audits;
@@ -28,7 +28,7 @@ impl Audits for ApiService {
             JobState::Done(report) => app.unlock_recovered(report).map_err(packet_status)?,
             JobState::Running { .. } => Vec::new(),
         };
-        let unlocked = unlocked.into_iter().map(|group| group.0).collect();
+        let unlocked = unlocked.into_iter().map(|shard| shard.0).collect();
         Ok(Response::new(UnlockReply { audit: Some(audit_reply(state)), unlocked }))
     }
 }

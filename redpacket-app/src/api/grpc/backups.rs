@@ -1,18 +1,18 @@
-//! The backup service for operators: copies a group as a stream, and pauses writes so that all
-//! groups can be copied at one moment.
+//! The backup service for operators: copies a shard as a stream, and pauses writes so that all
+//! shards can be copied at one moment.
 
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::backups_server::Backups;
 use tercet_proto::admin::v1::{
     BackupPart, BackupRequest, PauseWritesReply, PauseWritesRequest, ResumeWritesReply,
     ResumeWritesRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied};
-use tercet_replica::{ExportPart, GroupError};
+use tercet_replica::{ExportPart, ShardError};
 use tonic::{Request, Response, Status};
 
 use super::service::ApiService;
@@ -25,18 +25,18 @@ impl Backups for ApiService {
         &self,
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let BackupRequest { group, index, known, hash_only } = request.into_inner();
+        let BackupRequest { shard, index, known, hash_only } = request.into_inner();
         // Index 0 means any index. `known` has the hashes of the chunks that the caller already
         // has.
-        let (group_id, at_index, replica) =
-            (GroupId(group), (index > 0).then_some(index), &self.app()?.replica);
+        let (shard_id, at_index, replica) =
+            (ShardId(shard), (index > 0).then_some(index), &self.app()?.replica);
         let parts = if hash_only {
-            replica.export_hash(group_id, at_index)
+            replica.export_hash(shard_id, at_index)
         } else {
-            replica.export(group_id, at_index, known)
+            replica.export(shard_id, at_index, known)
         };
         let parts = parts.map_err(|error| to_status(&error))?;
-        tracing::info!(group, index, hash_only, "backup of the group requested");
+        tracing::info!(shard, index, hash_only, "backup of the shard requested");
         let parts =
             futures::stream::unfold(parts, async |mut parts| Some((parts.recv().await?, parts)));
         let parts = parts.map(|part| part.map(encode).map_err(|error| to_status(&error)));
@@ -47,9 +47,9 @@ impl Backups for ApiService {
         &self,
         request: Request<PauseWritesRequest>,
     ) -> Result<Response<PauseWritesReply>, Status> {
-        let PauseWritesRequest { group, timeout_ms } = request.into_inner();
+        let PauseWritesRequest { shard, timeout_ms } = request.into_inner();
         let timeout = Duration::from_millis(timeout_ms);
-        let paused = self.app()?.replica.pause_writes(GroupId(group), timeout).await;
+        let paused = self.app()?.replica.pause_writes(ShardId(shard), timeout).await;
         Ok(Response::new(PauseWritesReply { index: paused.map_err(|error| to_status(&error))? }))
     }
 
@@ -57,12 +57,12 @@ impl Backups for ApiService {
         &self,
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesReply>, Status> {
-        let resumed = self.app()?.replica.resume_writes(GroupId(request.into_inner().group)).await;
+        let resumed = self.app()?.replica.resume_writes(ShardId(request.into_inner().shard)).await;
         Ok(Response::new(ResumeWritesReply { index: resumed.map_err(|error| to_status(&error))? }))
     }
 }
 
-fn to_status(error: &GroupError) -> Status {
+fn to_status(error: &ShardError) -> Status {
     not_applied(&error.to_string(), Hint::default())
 }
 

@@ -119,7 +119,7 @@ fn grpc_code(refusal: Refusal) -> Code {
             | RequestError::TooRisky,
         ) => Code::PermissionDenied,
         Refusal::Request(
-            RequestError::GroupUnknown
+            RequestError::ShardUnknown
             | RequestError::HoldUnknown
             | RequestError::CallUnknown
             | RequestError::RefundUnknown,

@@ -8,7 +8,7 @@ use redpacket_ledger::{
 use redpacket_proto::ledger::v1::{
     AccountKind, Posting, StatementLine, SuspenseItem, TransferRequest, TransferResult,
 };
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 
 use super::convert::wire_id;
 use super::decode::wire_line_kind;
@@ -29,14 +29,14 @@ pub(super) const fn account_kind(kind: CustomerKind) -> AccountKind {
 /// cross-shard transfer if the credited account is in another shard.
 pub(super) fn transfer_operation(
     shards: &ShardMap,
-    from: GroupId,
+    from: ShardId,
     transfer: redpacket_ledger::Transfer,
 ) -> Operation {
-    let to_group = shards.ledger_group(transfer.credit);
-    if to_group == from {
+    let to_shard = shards.ledger_shard(transfer.credit);
+    if to_shard == from {
         Operation::Transfer(transfer)
     } else {
-        Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_group })
+        Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_shard })
     }
 }
 
@@ -143,12 +143,12 @@ fn memo(memo: u128) -> Bytes {
     if memo == 0 { Bytes::new() } else { wire_id(memo) }
 }
 
-/// The id of an account. An internal account uses the id of its packet, group or currency.
+/// The id of an account. An internal account uses the id of its packet, shard or currency.
 fn account_id(key: AccountKey) -> Bytes {
     wire_id(match key {
         AccountKey::Customer(account) => account.0,
         AccountKey::Escrow(packet) => packet.0,
-        AccountKey::Clearing(group, _) => u128::from(group.0),
+        AccountKey::Clearing(shard, _) => u128::from(shard.0),
         AccountKey::Issue(currency) | AccountKey::Suspense(currency) => u128::from(currency.0),
     })
 }

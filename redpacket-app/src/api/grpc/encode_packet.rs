@@ -1,6 +1,5 @@
-//! Encodes packets, claims, orders and statements as protobuf messages. A *claim* is a share that a
-//! user has opened, and its *credit* is the transfer that pays it. Passphrases and their hashes are
-//! never encoded.
+//! Encodes packets, claims, orders and statements as protobuf messages. Passphrases and their
+//! hashes are never encoded.
 
 use bytes::Bytes;
 use redpacket_ledger::{IdempotencyKey, StatementLine as LedgerLine};

@@ -28,7 +28,7 @@ pub(super) async fn open(
     let open = OpenAccount { account, kind: decode::customer_kind(request.kind())?, currency };
     let operation = Operation::OpenAccount(open);
     app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Opened).await?;
-    Ok(OpenAccountReply { group: app.shards.ledger_group(account).0 })
+    Ok(OpenAccountReply { shard: app.shards.ledger_shard(account).0 })
 }
 
 /// Freezes or unfreezes an account, or changes its maximum balance.
@@ -76,7 +76,7 @@ pub(super) async fn get(
         pending_fen: view.balance.pending,
         pending_credits: view.balance.pending_credits,
         opened_ms: view.account.opened.0,
-        group: app.shards.ledger_group(account).0,
+        shard: app.shards.ledger_shard(account).0,
         frozen: customer.is_some_and(|customer| customer.status == AccountStatus::Frozen),
         ceiling_fen: customer.map_or(0, |customer| customer.max_balance.0),
         incoming_fen: customer.map_or(0, |customer| customer.incoming.0),

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt as _, TryStreamExt as _};
 use redpacket_ledger::{AccountId, BatchItem, OperationResult, Refusal, Transfer};
 use redpacket_proto::ledger::v1::{BatchReply, BatchRequest};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tokio::time::{Instant, timeout};
 
 use super::decode;
@@ -84,35 +84,35 @@ async fn execute(
     if count == 0 || count > redpacket_ledger::limits::MAX_BATCH_ITEMS {
         return Err(RequestError::BadField.into());
     }
-    let mut batches: BTreeMap<GroupId, ShardBatch> = BTreeMap::new();
-    let mut open_chain_group = None;
+    let mut batches: BTreeMap<ShardId, ShardBatch> = BTreeMap::new();
+    let mut open_chain_shard = None;
     for (index, (is_linked, transfer)) in transfers.into_iter().enumerate() {
-        let group = app.shards.ledger_group(transfer.debit);
-        if open_chain_group.is_some_and(|chain_group| chain_group != group) {
+        let shard = app.shards.ledger_shard(transfer.debit);
+        if open_chain_shard.is_some_and(|chain_shard| chain_shard != shard) {
             return Err(RequestError::BadField.into());
         }
-        open_chain_group = is_linked.then_some(group);
+        open_chain_shard = is_linked.then_some(shard);
         let remaining = count - index;
         let new_batch = || ShardBatch {
             indexes: Vec::with_capacity(remaining),
             items: Vec::with_capacity(remaining),
         };
-        let batch = batches.entry(group).or_insert_with(new_batch);
+        let batch = batches.entry(shard).or_insert_with(new_batch);
         batch.indexes.push(index);
-        let operation = encode::transfer_operation(&app.shards, group, transfer);
+        let operation = encode::transfer_operation(&app.shards, shard, transfer);
         batch.items.push(BatchItem { is_linked, is_first_attempt, operation });
     }
     if batches.len() == 1
-        && let Some((group, batch)) = batches.pop_first()
+        && let Some((shard, batch)) = batches.pop_first()
     {
         let reply =
-            app.accounts.ledger_writer.execute_batch(group, batch.items, COMMAND_TIMEOUT).await?;
+            app.accounts.ledger_writer.execute_batch(shard, batch.items, COMMAND_TIMEOUT).await?;
         let answers: Vec<TimedResult> =
             reply.answers.iter().map(|answer| with_booking_time(&reply, *answer)).collect();
         return if answers.len() == count { Ok(answers) } else { Err(missing_result()) };
     }
-    let replies = batches.into_iter().map(|(group, ShardBatch { indexes, items })| async move {
-        (indexes, app.accounts.ledger_writer.execute_batch(group, items, COMMAND_TIMEOUT).await)
+    let replies = batches.into_iter().map(|(shard, ShardBatch { indexes, items })| async move {
+        (indexes, app.accounts.ledger_writer.execute_batch(shard, items, COMMAND_TIMEOUT).await)
     });
     let mut answers = vec![None; count];
     for (indexes, reply) in futures::future::join_all(replies).await {

@@ -30,9 +30,9 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
     } else {
         request.timeout_ms
     };
-    let to_group = app.shards.ledger_group(credit);
+    let to_shard = app.shards.ledger_shard(credit);
     let operation =
-        Operation::Hold(Hold { id, debit, credit, to_group, money, hold_ms, code, memo });
+        Operation::Hold(Hold { id, debit, credit, to_shard, money, hold_ms, code, memo });
     let payer = (debit, money.amount.0);
     let reply = app.packet_opener.pending.spend(&app.accounts, payer, operation).await?;
     match reply.single()? {
@@ -55,7 +55,7 @@ pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferRep
     let amount = (request.amount_fen != 0).then_some(redpacket_ledger::Fen(request.amount_fen));
     book(
         app,
-        app.shards.ledger_group(debit),
+        app.shards.ledger_shard(debit),
         Operation::PostHold(PostHold { id, hold, debit, credit, amount }),
     )
     .await

@@ -16,7 +16,7 @@ use redpacket_proto::ledger::v1::{
     ListSuspenseItemsReply, ListSuspenseItemsRequest, TransferRequest, TransferState,
     WatchAccountReply, WatchAccountRequest,
 };
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::Message as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
@@ -48,15 +48,15 @@ pub(super) async fn find_in_any_shard<T>(
     Ok(None)
 }
 
-fn shard(app: &App, group: u32) -> Result<&Arc<LedgerShard>, Failure> {
-    app.shards.ledger_by_group(GroupId(group)).ok_or_else(|| RequestError::GroupUnknown.into())
+fn shard(app: &App, shard: u32) -> Result<&Arc<LedgerShard>, Failure> {
+    app.shards.ledger_by_shard(ShardId(shard)).ok_or_else(|| RequestError::ShardUnknown.into())
 }
 
 pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<JournalReply, Failure> {
     let limit = if request.limit == 0 { DEFAULT_JOURNAL_PAGE } else { request.limit };
     let limit = decode::limit(limit, MAX_LEDGER_PAGE as usize)?;
     let from = JournalNumber(request.from.max(1));
-    let read = shard(app, request.group)?.read_linearizable(|state| {
+    let read = shard(app, request.shard)?.read_linearizable(|state| {
         let page = LedgerView::over(state.rows).journal(from, limit)?;
         Ok::<_, tercet_machine::LoadError>((page, state.machine.journal_end().0))
     });
@@ -89,7 +89,7 @@ pub(super) fn follow_journal(
     app: &App,
     request: &FollowJournalRequest,
 ) -> Result<BoxStream<'static, Result<JournalReply, Status>>, Failure> {
-    let shard = Arc::clone(shard(app, request.group)?);
+    let shard = Arc::clone(shard(app, request.shard)?);
     let state = Some((JournalCursor::new(shard, JournalNumber(request.from)), stream_permit(app)?));
     let pages = unfold(state, |state| async move {
         let (mut cursor, permit) = state?;
@@ -142,7 +142,7 @@ pub(super) async fn list_suspense_items(
 ) -> Result<ListSuspenseItemsReply, Failure> {
     let limit = decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?;
     let after = JournalNumber(request.after);
-    let read = shard(app, request.group)?
+    let read = shard(app, request.shard)?
         .read_linearizable(|state| LedgerView::over(state.rows).suspense_items(after, limit));
     let items =
         read.await?.iter().map(|(number, credit)| encode::suspense_item(*number, credit)).collect();

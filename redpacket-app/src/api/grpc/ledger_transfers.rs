@@ -7,7 +7,7 @@ use redpacket_ledger::{
 };
 use redpacket_packets::PacketId;
 use redpacket_proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
-use tercet_machine::{GroupId, TimestampMs};
+use tercet_machine::{ShardId, TimestampMs};
 
 use super::decode;
 use super::encode_ledger as encode;
@@ -32,7 +32,7 @@ pub(super) async fn fund_or_withdraw(
     };
     let reply =
         app.packet_opener.pending.spend(&app.accounts, (account, fen), operation(transfer)).await?;
-    transfer_reply(app, app.shards.ledger_group(account), &reply).await
+    transfer_reply(app, app.shards.ledger_shard(account), &reply).await
 }
 
 pub(super) async fn transfer(
@@ -40,11 +40,11 @@ pub(super) async fn transfer(
     request: &TransferRequest,
 ) -> Result<TransferReply, Failure> {
     let transfer = decode::transfer_request(request)?;
-    let group = app.shards.ledger_group(transfer.debit);
+    let shard = app.shards.ledger_shard(transfer.debit);
     let payer = (transfer.debit, transfer.money.amount.0);
-    let operation = encode::transfer_operation(&app.shards, group, transfer);
+    let operation = encode::transfer_operation(&app.shards, shard, transfer);
     let reply = app.packet_opener.pending.spend(&app.accounts, payer, operation).await?;
-    transfer_reply(app, group, &reply).await
+    transfer_reply(app, shard, &reply).await
 }
 
 /// Moves a credit out of the suspense account, where it went because its account could not take it.
@@ -54,10 +54,10 @@ pub(super) async fn retry_suspense_item(
     app: &App,
     request: &RetrySuspenseItemRequest,
 ) -> Result<TransferReply, Failure> {
-    let group = GroupId(request.group);
+    let shard_id = ShardId(request.shard);
     let (id, item_number) =
         (decode::transfer_id(&request.id)?, redpacket_ledger::JournalNumber(request.number));
-    let shard = app.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
+    let shard = app.shards.ledger_by_shard(shard_id).ok_or(RequestError::ShardUnknown)?;
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
         let before = redpacket_ledger::JournalNumber(item_number.0.saturating_sub(1));
@@ -78,9 +78,9 @@ pub(super) async fn retry_suspense_item(
         (true, _) => return Err(redpacket_ledger::Refusal::SuspenseItemUnknown.into()),
     };
     let currency = original_target.map_or(Currency::CNY, |(_, currency)| currency);
-    let to_group = app.shards.ledger_group(account);
-    let retry = RetrySuspenseItem { id, item: item_number, account, to_group, currency };
-    let reply = book(app, group, Operation::RetrySuspenseItem(retry)).await?;
+    let to_shard = app.shards.ledger_shard(account);
+    let retry = RetrySuspenseItem { id, item: item_number, account, to_shard, currency };
+    let reply = book(app, shard_id, Operation::RetrySuspenseItem(retry)).await?;
     if let Some(PaymentId::Share(share)) = item.map(|credit| credit.payment_id)
         && let Ok(number) = u16::try_from(share.share)
     {
@@ -110,22 +110,22 @@ fn find_booked(
 /// Executes an operation that books one journal entry.
 pub(super) async fn book(
     app: &App,
-    group: GroupId,
+    shard: ShardId,
     operation: Operation,
 ) -> Result<TransferReply, Failure> {
     let items = vec![BatchItem::single(operation)];
-    let reply = app.accounts.ledger_writer.execute_batch(group, items, COMMAND_TIMEOUT).await?;
-    transfer_reply(app, group, &reply).await
+    let reply = app.accounts.ledger_writer.execute_batch(shard, items, COMMAND_TIMEOUT).await?;
+    transfer_reply(app, shard, &reply).await
 }
 
 async fn transfer_reply(
     app: &App,
-    group: GroupId,
+    shard: ShardId,
     reply: &LedgerReply,
 ) -> Result<TransferReply, Failure> {
     let effect = reply.single()?;
     let Some(journal) = effect.journal_number() else { return Err(unexpected(&effect)) };
-    let booked_ms = booked_at(app, group, reply, effect).await?.0;
+    let booked_ms = booked_at(app, shard, reply, effect).await?.0;
     Ok(TransferReply {
         journal: journal.0,
         booked_ms,
@@ -136,14 +136,15 @@ async fn transfer_reply(
 /// The booking time of `effect`. If an earlier call booked it, the time is read from the journal.
 async fn booked_at(
     app: &App,
-    group: GroupId,
+    shard_id: ShardId,
     reply: &LedgerReply,
     effect: Effect,
 ) -> Result<TimestampMs, Failure> {
     if let Some(at) = reply.booked_at(effect) {
         return Ok(at);
     }
-    let (Some(shard), Some(number)) = (app.shards.ledger_by_group(group), effect.journal_number())
+    let (Some(shard), Some(number)) =
+        (app.shards.ledger_by_shard(shard_id), effect.journal_number())
     else {
         return Err(unexpected(&effect));
     };

@@ -1,8 +1,8 @@
-//! The membership service for operators: it adds, promotes and removes the members of Raft groups.
-//! Each such call changes one group and must reach that group's leader. The service can also
-//! *drain* a node so that it leads no groups.
+//! The membership service for operators: it adds, promotes and removes the members of shards.
+//! Each such call changes one shard and must reach that shard's leader. The service can also
+//! *drain* a node so that it leads no shards.
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::members_server::Members;
 use tercet_proto::admin::v1::{
     AddMemberReply, AddMemberRequest, DrainReply, DrainRequest, PromoteMemberReply,
@@ -18,18 +18,18 @@ use super::service::ApiService;
 use crate::failure::RequestError;
 
 impl ApiService {
-    async fn change_member(&self, group: u32, change: MemberChange) -> Result<(), Status> {
-        let group = GroupId(group);
+    async fn change_member(&self, shard: u32, change: MemberChange) -> Result<(), Status> {
+        let shard = ShardId(shard);
         let replica = &self.app()?.replica;
-        let changed = replica.change_member(group, change).await;
-        changed.map_err(|error| to_status(replica, group, &error))
+        let changed = replica.change_member(shard, change).await;
+        changed.map_err(|error| to_status(replica, shard, &error))
     }
 }
 
-fn to_status(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status {
+fn to_status(replica: &RaftNode, shard: ShardId, error: &MemberError) -> Status {
     match error {
         MemberError::NotLeader => {
-            let leader = replica.leader_address(group);
+            let leader = replica.leader_address(shard);
             not_applied(&error.to_string(), Hint { leader, ..Hint::default() })
         }
         MemberError::InProgress | MemberError::Behind { .. } | MemberError::StaleReplica { .. } => {
@@ -59,7 +59,7 @@ impl Members for ApiService {
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberReply> {
         let request = request.into_inner();
         let change = MemberChange::Add { node: node_id(&request.node)?, address: request.grpc };
-        self.change_member(request.group, change).await?;
+        self.change_member(request.shard, change).await?;
         Ok(Response::new(AddMemberReply {}))
     }
 
@@ -68,7 +68,7 @@ impl Members for ApiService {
         request: Request<PromoteMemberRequest>,
     ) -> Reply<PromoteMemberReply> {
         let request = request.into_inner();
-        self.change_member(request.group, MemberChange::Promote { node: node_id(&request.node)? })
+        self.change_member(request.shard, MemberChange::Promote { node: node_id(&request.node)? })
             .await?;
         Ok(Response::new(PromoteMemberReply {}))
     }
@@ -78,7 +78,7 @@ impl Members for ApiService {
         request: Request<RemoveMemberRequest>,
     ) -> Reply<RemoveMemberReply> {
         let request = request.into_inner();
-        self.change_member(request.group, MemberChange::Remove { node: node_id(&request.node)? })
+        self.change_member(request.shard, MemberChange::Remove { node: node_id(&request.node)? })
             .await?;
         Ok(Response::new(RemoveMemberReply {}))
     }

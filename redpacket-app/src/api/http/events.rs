@@ -112,7 +112,7 @@ impl EventStream {
                 self.subscriber.wait_for_read().await;
                 let pause = self.subscriber.check_pause().max(STATE_READ_EVERY);
                 self.next_check = Instant::now() + pause;
-                // A failed read ends the stream, and the phone reconnects. If a group has halted on
+                // A failed read ends the stream, and the phone reconnects. If a shard has halted on
                 // this node, another node can serve the phone. If the session has ended, the new
                 // request is refused.
                 let state = self.read().ok()?.to_string();

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use tercet_machine::GroupId;
-use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label};
+use tercet_machine::ShardId;
+use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, shard_label};
 
 use crate::app::{App, AppCell};
 
@@ -43,9 +43,9 @@ async fn render(app: &App) -> String {
     page.encode()
 }
 
-/// One sample for each group, labelled with the group's id.
-fn by_group<S, V>(groups: &[(GroupId, S)], value: impl Fn(&S) -> V) -> Vec<(Labels, V)> {
-    groups.iter().map(|(group, state)| (group_label(*group), value(state))).collect()
+/// One sample for each shard, labelled with the shard's id.
+fn by_shard<S, V>(shards: &[(ShardId, S)], value: impl Fn(&S) -> V) -> Vec<(Labels, V)> {
+    shards.iter().map(|(shard, state)| (shard_label(*shard), value(state))).collect()
 }
 
 fn add_admission(page: &mut MetricsPage, app: &App) {
@@ -57,54 +57,57 @@ fn add_admission(page: &mut MetricsPage, app: &App) {
     let help = "Requests of phones rejected by admission control";
     page.counters("requests_shed", help, classes.into_iter().zip(app.admission.shed()));
     let ledgers =
-        app.shards.ledger_shards().map(|shard| (shard.group.id(), shard.downstream.shed()));
+        app.shards.ledger_shards().map(|shard| (shard.raft.id(), shard.downstream.shed()));
     let packets =
-        app.shards.packet_shards().map(|shard| (shard.group.id(), shard.downstream.shed()));
+        app.shards.packet_shards().map(|shard| (shard.raft.id(), shard.downstream.shed()));
     page.counters(
         "downstream_requests_shed",
-        "Requests rejected here because the leader of their group is overloaded",
-        ledgers.chain(packets).map(|(group, shed)| (group_label(group), u64::from(shed))),
+        "Requests rejected here because the leader of their shard is overloaded",
+        ledgers.chain(packets).map(|(shard_id, shed)| (shard_label(shard_id), u64::from(shed))),
     );
     page.gauge("subscribers", "Open event streams of phones", app.subscribers.count() as u64);
 }
 
 fn add_packets(page: &mut MetricsPage, app: &App) {
-    let groups = app.shards.packet_shards().filter_map(|shard| {
-        Some((shard.group.id(), shard.read_machine(|state| *state.machine.counts()).ok()?))
+    let shards = app.shards.packet_shards().filter_map(|shard| {
+        Some((shard.raft.id(), shard.read_machine(|state| *state.machine.counts()).ok()?))
     });
-    let groups: Vec<_> = groups.collect();
-    page.counters("packets_created", "Packets created", by_group(&groups, |counts| counts.packets));
+    let shards: Vec<_> = shards.collect();
+    page.counters("packets_created", "Packets created", by_shard(&shards, |counts| counts.packets));
     page.gauges(
         "packets_live",
         "Packets that can be opened",
-        by_group(&groups, |counts| counts.live),
+        by_shard(&shards, |counts| counts.live),
     );
-    let dropped = by_group(&groups, |counts| counts.dropped);
+    let dropped = by_shard(&shards, |counts| counts.dropped);
     page.counters("packets_dropped", "Packets dropped after their retention", dropped);
-    page.counters("claims", "Shares claimed", by_group(&groups, |counts| counts.claims));
-    let uncredited = by_group(&groups, |counts| counts.uncredited);
+    page.counters("claims", "Shares claimed", by_shard(&shards, |counts| counts.claims));
+    let uncredited = by_shard(&shards, |counts| counts.uncredited);
     page.gauges("claims_uncredited", "Claimed shares that are not credited yet", uncredited);
 }
 
 fn add_ledger(page: &mut MetricsPage, app: &App) {
-    let groups = app.shards.ledger_shards().filter_map(|shard| {
+    let shards = app.shards.ledger_shards().filter_map(|shard| {
         let counts = shard.read_machine(|state| {
             let machine = state.machine;
             (machine.counts().suspense_items, machine.journal_end().0, machine.published())
         });
-        Some((shard.group.id(), counts.ok()?))
+        Some((shard.raft.id(), counts.ok()?))
     });
-    let groups: Vec<_> = groups.collect();
-    let in_suspense = by_group(&groups, |(items, _, _)| *items);
+    let shards: Vec<_> = shards.collect();
+    let in_suspense = by_shard(&shards, |(items, _, _)| *items);
     page.gauges("ledger_suspense_items", "Credits that wait for an operator", in_suspense);
-    let entries = by_group(&groups, |(_, last, _)| last.0);
+    let entries = by_shard(&shards, |(_, last, _)| last.0);
     page.counters("ledger_journal_entries", "Entries of the journal", entries);
-    let published = by_group(&groups, |(_, _, published)| published.0);
+    let published = by_shard(&shards, |(_, _, published)| published.0);
     page.counters("ledger_journal_published", "Journal entries published to the topic", published);
     page.gauges(
         "ledger_orphaned_payments",
         "Payments for packets that were never created and that cannot be refunded",
-        app.orphaned_payments.stuck().into_iter().map(|(group, count)| (group_label(group), count)),
+        app.orphaned_payments
+            .stuck()
+            .into_iter()
+            .map(|(shard_id, count)| (shard_label(shard_id), count)),
     );
 }
 

@@ -1,8 +1,8 @@
 //! Audits real state machines in memory. A fault is planted as a wrong or missing command, or as a
-//! group that falls back to older rows, as after a recovery.
+//! shard that falls back to older rows, as after a recovery.
 //!
-//! A share is *claimed* in its packet group, then *booked* in the ledger, and finally *marked* as
-//! credited in the packet group. Until it is booked, its money is in the packet's escrow.
+//! A share is *claimed* in its packet shard, then *booked* in the ledger, and finally *marked* as
+//! credited in the packet shard. Until it is booked, its money is in the packet's escrow.
 
 use std::cell::Cell;
 
@@ -21,15 +21,15 @@ use tercet_machine::{
 
 use super::*;
 
-const LEDGERS: [GroupId; 2] = [GroupId(1), GroupId(2)];
-const PACKETS: GroupId = GroupId(101);
+const LEDGERS: [ShardId; 2] = [ShardId(1), ShardId(2)];
+const PACKETS: ShardId = ShardId(101);
 const CHAT: ChatId = ChatId(9);
 const LATE_AFTER_MS: u64 = 1000;
 
-/// The rows of all groups. Packets have 100 fen in two equal shares.
+/// The rows of all shards. Packets have 100 fen in two equal shares.
 #[derive(Clone, Default)]
 struct Cluster {
-    stores: BTreeMap<GroupId, MemoryStore>,
+    stores: BTreeMap<ShardId, MemoryStore>,
     index: u64,
     now: u64,
     rows_read: Cell<u64>,
@@ -39,9 +39,9 @@ struct Cluster {
 }
 
 /// The first user with a wallet in a shard, after `skip` others.
-fn user_in(group: GroupId, skip: usize) -> u128 {
+fn user_in(shard: ShardId, skip: usize) -> u128 {
     let mut users =
-        (1..).filter(|id| shard_for(redpacket_ledger::AccountId(*id), &LEDGERS) == group);
+        (1..).filter(|id| shard_for(redpacket_ledger::AccountId(*id), &LEDGERS) == shard);
     users.nth(skip).expect("there are many users")
 }
 
@@ -71,9 +71,9 @@ impl Cluster {
         cluster
     }
 
-    fn apply<M: Machine>(&mut self, group: GroupId, command: &M::Command) -> M::Reply {
-        let store = self.stores.entry(group).or_default();
-        let mut host = store.host::<M>(group).expect("the rows load");
+    fn apply<M: Machine>(&mut self, shard: ShardId, command: &M::Command) -> M::Reply {
+        let store = self.stores.entry(shard).or_default();
+        let mut host = store.host::<M>(shard).expect("the rows load");
         self.index += 1;
         store.run(&mut host, LogIndex(self.index), TimestampMs(self.now), command).expect("applied")
     }
@@ -83,9 +83,9 @@ impl Cluster {
     }
 
     fn book(&mut self, account: u128, operation: Operation) {
-        let group = shard_for(redpacket_ledger::AccountId(account), &LEDGERS);
+        let shard = shard_for(redpacket_ledger::AccountId(account), &LEDGERS);
         let reply =
-            self.apply::<LedgerMachine>(group, &redpacket_ledger::Command::Single(operation));
+            self.apply::<LedgerMachine>(shard, &redpacket_ledger::Command::Single(operation));
         assert!(matches!(reply.body, redpacket_ledger::ReplyBody::Single(Ok(_))), "{reply:?}");
     }
 
@@ -136,8 +136,8 @@ impl Cluster {
         let (payer, account) =
             (redpacket_ledger::AccountId(users()[0]), redpacket_ledger::AccountId(payee));
         let share = ShareId { packet: ledger_packet(id(packet)), share };
-        let (to_group, money) = (shard_for(account, &LEDGERS), Money::cny(fen));
-        let credit = CreditShare { share, payer, account, to_group, money };
+        let (to_shard, money) = (shard_for(account, &LEDGERS), Money::cny(fen));
+        let credit = CreditShare { share, payer, account, to_shard, money };
         self.book(payer.0, Operation::CreditShare(credit));
     }
 
@@ -161,16 +161,16 @@ impl Cluster {
         let Some((first, upto)) = pending.first().zip(pending.last()) else { return };
         let (first, upto, stream) = (first.sequence, upto.sequence, OutboxStream::default());
         let records = pending.into_iter().map(|record| record.bytes).collect();
-        for (group, command) in [
+        for (shard, command) in [
             (target, SystemCommand::Deliver { source, stream, incarnation: 1, first, records }),
             (source, SystemCommand::Acknowledge { target: target.into(), upto }),
         ] {
             let (store, mut entry) =
-                (self.stores.entry(group).or_default(), EntryWriter::default());
+                (self.stores.entry(shard).or_default(), EntryWriter::default());
             entry.push(RequestId::NONE, &tercet_machine::Command::System(command));
             self.index += 1;
             let entry = (LogIndex(self.index), entry.finish(TimestampMs(self.now), 0));
-            let mut host = store.host::<LedgerMachine>(group).expect("the rows load");
+            let mut host = store.host::<LedgerMachine>(shard).expect("the rows load");
             let applied = host.apply(&[entry], &*store).expect("the entry is applied");
             store.commit(&applied.rows);
         }
@@ -211,18 +211,18 @@ impl Cluster {
         }
     }
 
-    /// Makes `change`, which `group` then loses.
-    fn lose(&mut self, group: GroupId, change: impl FnOnce(&mut Self)) {
-        let before = self.stores[&group].clone();
+    /// Makes `change`, which `shard` then loses.
+    fn lose(&mut self, shard: ShardId, change: impl FnOnce(&mut Self)) {
+        let before = self.stores[&shard].clone();
         change(self);
-        self.stores.insert(group, before);
+        self.stores.insert(shard, before);
     }
 
     /// Returns the violated invariants and the next checkpoint.
     fn audit_with(&self, scope: AuditScope, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
-        let (ledger_groups, packet_groups) = (LEDGERS.into(), vec![PACKETS]);
+        let (ledger_shards, packet_shards) = (LEDGERS.into(), vec![PACKETS]);
         let scope =
-            AuditScope { ledger_groups, packet_groups, late_after_ms: LATE_AFTER_MS, ..scope };
+            AuditScope { ledger_shards, packet_shards, late_after_ms: LATE_AFTER_MS, ..scope };
         self.rows_read.set(0);
         let (report, next) = check(self, &scope, from.clone()).expect("the rows are read");
         let broken = report.items.iter().filter(|item| item.violations > 0);
@@ -264,24 +264,24 @@ impl RowSource for CountedStore<'_> {
     }
 }
 
-impl AuditedGroups for Cluster {
+impl AuditedShards for Cluster {
     fn scan<T>(
         &self,
-        group: GroupId,
+        shard: ShardId,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> Result<T, LoadError>,
     ) -> Result<T, LoadError> {
         let scan = std::cell::Cell::new(Some(scan));
-        self.read(group, |rows| scan.take().expect("one attempt")(rows, TimestampMs(self.now)))
+        self.read(shard, |rows| scan.take().expect("one attempt")(rows, TimestampMs(self.now)))
     }
 
     fn read<T>(
         &self,
-        group: GroupId,
+        shard: ShardId,
         read: impl FnOnce(&dyn RowSource) -> Result<T, LoadError>,
     ) -> Result<T, LoadError> {
         let later = self.later.as_deref().filter(|_| self.catch_ups.get() > 1);
         read(&CountedStore {
-            store: &later.unwrap_or(self).stores[&group],
+            store: &later.unwrap_or(self).stores[&shard],
             rows_read: &self.rows_read,
         })
     }
@@ -291,7 +291,7 @@ impl AuditedGroups for Cluster {
         Ok(())
     }
 
-    fn show_progress(&self, _: GroupId, _: u64, _: u64) {}
+    fn show_progress(&self, _: ShardId, _: u64, _: u64) {}
 }
 
 type Step = fn(&mut Cluster);
@@ -417,10 +417,10 @@ fn damaged_rows_are_reported_with_their_invariant() {
         (PACKETS, 0x22, &[5, 10]),
         (PACKETS, 0x41, &[10]),
     ];
-    for (group, tag, expected) in table {
+    for (shard, tag, expected) in table {
         let mut cluster = Cluster::new();
         cluster.settle(1);
-        let store = cluster.stores.get_mut(&group).expect("the group exists");
+        let store = cluster.stores.get_mut(&shard).expect("the shard exists");
         let rows = store.rows().filter(|(key, _)| key.first() != Some(&tag));
         let rows = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
         store.replace(rows, BTreeMap::new());

@@ -1,5 +1,5 @@
-//! The directory is the packet group that stores users, chats and chat members. The other packet
-//! groups hold copies of these. This test checks that a group that lacks the copies gets them when
+//! The directory is the packet shard that stores users, chats and chat members. The other packet
+//! shards hold copies of these. This test checks that a shard that lacks the copies gets them when
 //! it needs them.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redpacket_packets::read::GrabResult;
 use redpacket_packets::{AccountId, Fen, OrderId, PacketTerms, PacketType, Refusal};
-use tercet_machine::{FeatureLevel, GroupId};
+use tercet_machine::{FeatureLevel, ShardId};
 use tercet_replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 
 use super::*;
@@ -16,7 +16,7 @@ use crate::packet::open::read_grab_linearizable;
 use crate::shard::Shard;
 
 const CHAT: ChatId = ChatId(9);
-const OTHER_GROUP: GroupId = GroupId(102);
+const OTHER_SHARD: ShardId = ShardId(102);
 
 async fn start(data: &std::path::Path) -> (RaftNode, Arc<ShardMap>) {
     let replica = RaftNode::open(RaftNodeConfig {
@@ -31,19 +31,19 @@ async fn start(data: &std::path::Path) -> (RaftNode, Arc<ShardMap>) {
         tls: None,
     });
     let replica = replica.expect("the replica opens");
-    let ledger = replica.add_group(GroupId(1)).await.expect("the group opens");
+    let ledger = replica.add_shard(ShardId(1)).await.expect("the shard opens");
     let ledger = vec![Arc::new(Shard::new(ledger, replica.recent_fsyncs()))];
     let mut packets = Vec::new();
-    for id in [GroupId(101), OTHER_GROUP] {
-        let group = replica.add_group(id).await.expect("the group opens");
-        packets.push(Arc::new(Shard::new(group, replica.recent_fsyncs())));
+    for id in [ShardId(101), OTHER_SHARD] {
+        let shard = replica.add_shard(id).await.expect("the shard opens");
+        packets.push(Arc::new(Shard::new(shard, replica.recent_fsyncs())));
     }
     replica.start_serving();
     (replica, Arc::new(ShardMap::new(ledger, packets)))
 }
 
 #[tokio::test]
-async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies() {
+async fn chat_members_can_send_see_and_grab_in_a_shard_that_lacks_their_copies() {
     let data = tempfile::tempdir().expect("a folder can be made");
     let (_replica, shards) = start(data.path()).await;
     let [owner, sender, opener, reader, stranger] = [1, 2, 3, 4, 5].map(UserId);
@@ -52,15 +52,15 @@ async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies()
     let mut commands = [owner, sender, opener, reader, stranger].map(register).to_vec();
     commands.push(Command::CreateChat { chat: CHAT, owner, name: "chat".into() });
     commands.extend([sender, opener, reader].map(|user| Command::JoinChat { chat: CHAT, user }));
-    // Write to the directory only, so that the other group has no copies.
+    // Write to the directory only, so that the other shard has no copies.
     for command in &commands {
         propose(shards.directory(), command).await.expect("the directory accepts it");
     }
 
     let mut ids = (1..).map(|number| PacketId::new(number << 8));
     let packet = ids
-        .find(|id| shards.packet_for(*id).group.id() == OTHER_GROUP)
-        .expect("some packet id maps to the other group");
+        .find(|id| shards.packet_for(*id).raft.id() == OTHER_SHARD)
+        .expect("some packet id maps to the other shard");
     let terms = Box::new(PacketTerms {
         order: OrderId(packet.bits()),
         sender,
@@ -77,7 +77,7 @@ async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies()
         (shards.packet_for(packet), Command::CreatePacket { packet, terms, fence: 0 });
     assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));
     repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("the copies are repaired");
-    let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("the group replies").reply;
+    let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("the shard replies").reply;
     assert!(matches!(created, Reply::Created { .. }), "{created:?}");
 
     let grabbed = read_grab_linearizable(&shards, packet, opener).await;

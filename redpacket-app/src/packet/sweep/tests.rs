@@ -1,4 +1,4 @@
-//! The sweep while one ledger group is down.
+//! The sweep while one ledger shard is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use redpacket_packets::{
     PacketType, UserId,
 };
 use tempfile::TempDir;
-use tercet_machine::{FeatureLevel, GroupId};
+use tercet_machine::{FeatureLevel, ShardId};
 use tercet_replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -19,18 +19,18 @@ use crate::shard::{Shard, TimeCommand};
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account};
 
-const DOWN: GroupId = GroupId(1);
-const HEALTHY: GroupId = GroupId(2);
+const DOWN: ShardId = ShardId(1);
+const HEALTHY: ShardId = ShardId(2);
 /// If each of these refunds waited for its timeout, they would take four minutes.
 const HANGING_REFUNDS: u128 = 1_000;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-async fn open<M: TimeCommand>(node: &RaftNode, group: GroupId) -> Arc<Shard<M>> {
-    let group = node.add_group(group).await;
-    Arc::new(Shard::new(group.expect("the group opens"), node.recent_fsyncs()))
+async fn open<M: TimeCommand>(node: &RaftNode, shard: ShardId) -> Arc<Shard<M>> {
+    let shard = node.add_shard(shard).await;
+    Arc::new(Shard::new(shard.expect("the shard opens"), node.recent_fsyncs()))
 }
 
-/// One node. The group [`DOWN`] commits nothing, because it is read-only.
+/// One node. The shard [`DOWN`] commits nothing, because it is read-only.
 async fn start(data: &TempDir) -> (RaftNode, Arc<ShardMap>) {
     let node = RaftNode::open(RaftNodeConfig {
         node: 1,
@@ -47,23 +47,24 @@ async fn start(data: &TempDir) -> (RaftNode, Arc<ShardMap>) {
     let marker = data.path().join(format!("READONLY-{}", DOWN.0));
     std::fs::write(marker, "").expect("the file is written");
     let ledger = vec![open(&node, DOWN).await, open(&node, HEALTHY).await];
-    let packets = vec![open(&node, GroupId(101)).await];
+    let packets = vec![open(&node, ShardId(101)).await];
     (node, Arc::new(ShardMap::new(ledger, packets)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups() {
+async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_shards() {
     let data = tempfile::tempdir().expect("a folder can be made");
     let (_node, shards) = start(&data).await;
     let shard = shards.directory();
     let run = async |command: Command| shard.propose(&command, DEADLINE).await;
-    let [unlucky, lucky] = [DOWN, HEALTHY].map(|group| {
-        let is_in_group = |id: &u128| shards.ledger_group(ledger_account(AccountId(*id))) == group;
-        (1..1_000).find(is_in_group).expect("each group has accounts")
+    let [unlucky, lucky] = [DOWN, HEALTHY].map(|shard_id| {
+        let is_in_shard =
+            |id: &u128| shards.ledger_shard(ledger_account(AccountId(*id))) == shard_id;
+        (1..1_000).find(is_in_shard).expect("each shard has accounts")
     });
     for id in [unlucky, lucky] {
         let (user, account, name) = (UserId(id), AccountId(id), "somebody".to_owned());
-        run(Command::RegisterUser { user, account, name }).await.expect("the group serves");
+        run(Command::RegisterUser { user, account, name }).await.expect("the shard serves");
     }
     let refund = |number: u128, id| {
         let (order, sender, payer) = (OrderId(number << 8), UserId(id), AccountId(id));
@@ -76,14 +77,14 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
         }))
     };
     let hanging = (1..=HANGING_REFUNDS).map(|number| refund(number, unlucky));
-    try_join_all(hanging).await.expect("the group serves");
-    refund(HANGING_REFUNDS + 1, lucky).await.expect("the group serves");
+    try_join_all(hanging).await.expect("the shard serves");
+    refund(HANGING_REFUNDS + 1, lucky).await.expect("the shard serves");
     let first = shard.read_local(|state| sweep::pending_refunds(state.rows, None, SWEEP_BATCH));
     assert_eq!(first.expect("readable").len(), SWEEP_BATCH);
 
     let queue = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let queue_address = queue.local_addr().expect("a bound address").to_string();
-    let healthy = shards.ledger_by_group(HEALTHY).expect("the group exists");
+    let healthy = shards.ledger_by_shard(HEALTHY).expect("the shard exists");
     let tick = redpacket_ledger::LedgerMachine::time_command();
     let idle_index = healthy.propose(&tick, DEADLINE).await.expect("it serves").commit.index;
     let ledger_writer = LedgerWriter::start(Arc::clone(&shards)).for_workers();
@@ -113,14 +114,14 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_groups
         passphrase: None,
         lifetime_ms: 3_600_000,
     });
-    run(Command::CreatePacket { packet, terms, fence: 0 }).await.expect("the group serves");
+    run(Command::CreatePacket { packet, terms, fence: 0 }).await.expect("the shard serves");
     let open = OpenPacket { packet, user, chat: None, passphrase: None };
-    run(Command::OpenPacket(open)).await.expect("the group serves");
+    run(Command::OpenPacket(open)).await.expect("the shard serves");
     timeout(DEADLINE, queue.accept()).await.expect("the credit is sent").expect("a connection");
 
     // Each sweep sends the last refund again, because the ledger does not know its payment. Several
-    // are awaited, since the group also writes a few entries of its own.
-    let mut applied = healthy.group.applied_index();
+    // are awaited, since the shard also writes a few entries of its own.
+    let mut applied = healthy.raft.applied_index();
     let refunded = timeout(DEADLINE, applied.wait_for(|index| *index > idle_index + 2)).await;
-    assert!(refunded.is_ok(), "the last refund does not reach its ledger group");
+    assert!(refunded.is_ok(), "the last refund does not reach its ledger shard");
 }

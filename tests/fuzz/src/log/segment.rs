@@ -34,11 +34,11 @@ pub(crate) fn fuzz(bytes: Bytes) {
     let header = SegmentHeader { number: 3, salt: SALT };
     let _ = footer::decode(&bytes, header);
     // The input as the contents of a footer with a valid tail.
-    if let Ok(groups) = footer::decode(&footer::with_tail(&bytes, header, OFFSET), header) {
-        let encoded = footer::encode(&groups, header, OFFSET);
+    if let Ok(shards) = footer::decode(&footer::with_tail(&bytes, header, OFFSET), header) {
+        let encoded = footer::encode(&shards, header, OFFSET);
         assert_eq!(
             footer::decode(&encoded, header).as_ref(),
-            Ok(&groups),
+            Ok(&shards),
             "the footer survives a round trip"
         );
     }

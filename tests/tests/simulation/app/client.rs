@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use redpacket_ledger::{Operation, OperationResult, ReplyBody};
-use tercet_machine::{GroupId, Machine, RequestId};
+use tercet_machine::{Machine, RequestId, ShardId};
 use tercet_replica::ProposeError;
 
 use super::environment::Environment;
@@ -82,20 +82,20 @@ impl AppClient {
     pub(crate) async fn execute(
         &mut self,
         env: &Environment,
-        group: GroupId,
+        shard: ShardId,
         operation: Operation,
     ) -> Option<OperationResult> {
-        env.history.lock().record_request(group, &operation);
+        env.history.lock().record_request(shard, &operation);
         let command = redpacket_ledger::Command::Single(operation.clone());
-        let Some(response) = self.call(env, env.ledger(group), &command).await else {
-            env.history.lock().record_unknown(group, &operation);
+        let Some(response) = self.call(env, env.ledger(shard), &command).await else {
+            env.history.lock().record_unknown(shard, &operation);
             return None;
         };
         let ReplyBody::Single(result) = response.reply.body else {
             env.report(format!("unexpected reply to an operation: {:?}", response.reply));
             return None;
         };
-        env.history.lock().record_result(group, &operation, result, response.is_only_attempt);
+        env.history.lock().record_result(shard, &operation, result, response.is_only_attempt);
         Some(result)
     }
 }

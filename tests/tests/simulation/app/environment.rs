@@ -1,7 +1,7 @@
 //! The state that all tasks of one run of the app simulation share.
 //!
-//! It has four simulated clusters: two ledger shards, the group of the red packets, and the queue.
-//! A shard is a Raft group with a part of the accounts. The id of an account contains its shard.
+//! It has four simulated clusters: two ledger shards, the shard of the red packets, and the queue.
+//! A shard holds a part of the accounts. The id of an account contains its shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use redpacket_ledger::AccountId;
 use redpacket_packets::{ChatId, UserId};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
@@ -19,8 +19,8 @@ use super::machines::{LedgerUnderTest, PacketsUnderTest};
 use super::queues::QueueCluster;
 use crate::harness::ClusterHarness;
 
-pub(crate) const LEDGERS: [GroupId; 2] = [GroupId(1), GroupId(2)];
-const PACKETS: GroupId = GroupId(101);
+pub(crate) const LEDGERS: [ShardId; 2] = [ShardId(1), ShardId(2)];
+const PACKETS: ShardId = ShardId(101);
 /// The number of accounts in each shard.
 pub(crate) const ACCOUNTS: u128 = 4;
 pub(crate) const INITIAL_BALANCE_FEN: i64 = 1_500;
@@ -29,25 +29,25 @@ pub(crate) const USERS: u128 = 4;
 pub(crate) const CHAT: ChatId = ChatId(1);
 
 /// The id of a shard's account with this `number`. The numbers start at 1.
-pub(crate) fn account(group: GroupId, number: u128) -> AccountId {
-    AccountId(u128::from(group.0) << 32 | number)
+pub(crate) fn account(shard: ShardId, number: u128) -> AccountId {
+    AccountId(u128::from(shard.0) << 32 | number)
 }
 
-pub(crate) fn shard_of(account: AccountId) -> GroupId {
-    LEDGERS.into_iter().find(|group| account.0 >> 32 == u128::from(group.0)).unwrap_or(LEDGERS[0])
+pub(crate) fn shard_of(account: AccountId) -> ShardId {
+    LEDGERS.into_iter().find(|shard| account.0 >> 32 == u128::from(shard.0)).unwrap_or(LEDGERS[0])
 }
 
 /// The account of a user. Odd and even users are in different shards.
 pub(crate) fn wallet(user: UserId) -> AccountId {
-    let group = LEDGERS[usize::from(user.0.is_multiple_of(2))];
-    account(group, user.0)
+    let shard = LEDGERS[usize::from(user.0.is_multiple_of(2))];
+    account(shard, user.0)
 }
 
 pub(crate) struct Environment {
     ledgers: [ClusterHarness<LedgerUnderTest>; 2],
     pub(crate) packets: ClusterHarness<PacketsUnderTest>,
     pub(crate) queues: QueueCluster,
-    /// Carries the records that one Raft group sends to another, such as cross-shard payments.
+    /// Carries the records that one shard sends to another, such as cross-shard payments.
     pub(crate) outbox_network: Arc<OutboxNetwork>,
     pub(crate) history: Mutex<AppHistory>,
     is_healed: AtomicBool,
@@ -80,8 +80,8 @@ impl Environment {
         })
     }
 
-    pub(crate) fn ledger(&self, group: GroupId) -> &ClusterHarness<LedgerUnderTest> {
-        &self.ledgers[usize::from(group == LEDGERS[1])]
+    pub(crate) fn ledger(&self, shard: ShardId) -> &ClusterHarness<LedgerUnderTest> {
+        &self.ledgers[usize::from(shard == LEDGERS[1])]
     }
 
     /// Records an invariant violation.
@@ -123,16 +123,16 @@ impl Environment {
     /// Ends all faults and completes the member replacements that have started.
     pub(crate) async fn heal(&self, liveness_timeout: Duration) {
         self.outbox_network.set_loss(0);
-        for group in LEDGERS {
-            self.report_if_err(self.ledger(group).heal().await);
+        for shard in LEDGERS {
+            self.report_if_err(self.ledger(shard).heal().await);
         }
         self.report_if_err(self.packets.heal().await);
         self.report_if_err(self.queues.harness.heal().await);
         let deadline = Instant::now() + liveness_timeout;
         *self.deadline.lock() = Some(deadline);
         self.is_healed.store(true, Ordering::Relaxed);
-        for group in LEDGERS {
-            self.report_if_err(self.ledger(group).finish_replacement(deadline).await);
+        for shard in LEDGERS {
+            self.report_if_err(self.ledger(shard).finish_replacement(deadline).await);
         }
         self.report_if_err(self.packets.finish_replacement(deadline).await);
         self.report_if_err(self.queues.harness.finish_replacement(deadline).await);
@@ -168,8 +168,8 @@ impl Environment {
     }
 
     pub(crate) async fn shut_down(&self) {
-        for group in LEDGERS {
-            self.ledger(group).shut_down().await;
+        for shard in LEDGERS {
+            self.ledger(shard).shut_down().await;
         }
         self.packets.shut_down().await;
         self.queues.harness.shut_down().await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redpacket_ledger::{Account, AccountKey, JournalEntry, JournalNumber, LedgerView};
 use redpacket_packets::PacketId;
 use redpacket_packets::read::PacketView;
-use tercet_machine::{GroupId, LoadError, Machine};
+use tercet_machine::{LoadError, Machine, ShardId};
 use tercet_replica::View;
 
 use super::environment::{Environment, LEDGERS};
@@ -24,7 +24,7 @@ pub(crate) struct ShardState {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FinalState {
-    pub(crate) shards: BTreeMap<GroupId, ShardState>,
+    pub(crate) shards: BTreeMap<ShardId, ShardState>,
     pub(crate) packets: BTreeMap<PacketId, PacketView>,
     /// Findings of the app's own audits.
     pub(crate) audit_findings: Vec<String>,
@@ -42,15 +42,15 @@ pub(crate) async fn read_from_leader<M: Machine, T>(
 /// Whether all work is done. No money is reserved by a hold, no record waits in a shard's outbox,
 /// no packet can still be opened, no credit or refund is pending, and the queues are empty.
 pub(crate) async fn is_idle(env: &Environment) -> bool {
-    for group in LEDGERS {
-        let harness = env.ledger(group);
+    for shard in LEDGERS {
+        let harness = env.ledger(shard);
         let holds = read_from_leader(harness, |view| view.machine.shard().counts().holds).await;
-        let leader = harness.cluster.leader().and_then(|leader| harness.cluster.group(leader));
+        let leader = harness.cluster.leader().and_then(|leader| harness.cluster.shard(leader));
         if holds != Some(0) || leader.is_none_or(|leader| !leader.outbox_status().is_empty()) {
             return false;
         }
     }
-    let counts = read_from_leader(&env.packets, |view| *view.machine.group().counts()).await;
+    let counts = read_from_leader(&env.packets, |view| *view.machine.shard().counts()).await;
     let has_no_work = |counts: redpacket_packets::PacketCounts| {
         counts.live == 0 && counts.uncredited == 0 && counts.fen.refunding.0 == 0
     };
@@ -60,16 +60,16 @@ pub(crate) async fn is_idle(env: &Environment) -> bool {
 /// Reads all shards and packets. Call it once [`is_idle`] holds.
 pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
     let mut final_state = FinalState::default();
-    for group in LEDGERS {
+    for shard_id in LEDGERS {
         let result =
-            read_from_leader(env.ledger(group), |view| read_shard(&LedgerView::over(view.rows)))
+            read_from_leader(env.ledger(shard_id), |view| read_shard(&LedgerView::over(view.rows)))
                 .await;
         let result = result.ok_or("progress: a shard cannot be read after healing")?;
         let (shard, discrepancies) = result.map_err(|error| error.to_string())?;
         final_state.audit_findings.extend(
-            discrepancies.into_iter().map(|finding| format!("shard {}: {finding}", group.0)),
+            discrepancies.into_iter().map(|finding| format!("shard {}: {finding}", shard_id.0)),
         );
-        final_state.shards.insert(group, shard);
+        final_state.shards.insert(shard_id, shard);
     }
     let result = read_from_leader(&env.packets, |view| {
         let mut ids = Vec::new();

@@ -7,7 +7,7 @@ use redpacket_ledger::{
     AccountKey, Currency, Effect, IdempotencyKey, Money, Operation, OperationResult,
 };
 use redpacket_packets::{Credit, PacketId, UserId};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 /// A movement of money from the `debit` to the `credit` account, in fen (1/100 yuan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl PostingRequest {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PacketPurchase {
     /// The payer's shard.
-    pub(crate) group: GroupId,
+    pub(crate) shard: ShardId,
     pub(crate) total_fen: i64,
     pub(crate) shares: u16,
     /// Whether the order was cancelled. It must then never be paid.
@@ -47,9 +47,9 @@ pub(crate) struct PacketPurchase {
 
 #[derive(Debug, Default)]
 pub(crate) struct AppHistory {
-    pub(crate) requests: BTreeMap<(GroupId, IdempotencyKey), PostingRequest>,
+    pub(crate) requests: BTreeMap<(ShardId, IdempotencyKey), PostingRequest>,
     /// The keys of each chain of linked transfers. A chain is booked completely or not at all.
-    pub(crate) chains: Vec<(GroupId, Vec<IdempotencyKey>)>,
+    pub(crate) chains: Vec<(ShardId, Vec<IdempotencyKey>)>,
     pub(crate) purchases: BTreeMap<PacketId, PacketPurchase>,
     /// The shares that each user received in the replies when opening a packet.
     pub(crate) opened: BTreeMap<(PacketId, UserId), Vec<Credit>>,
@@ -61,10 +61,10 @@ pub(crate) struct AppHistory {
 
 impl AppHistory {
     /// Records the posting that `operation` requests. Call this before the first attempt.
-    pub(crate) fn record_request(&mut self, group: GroupId, operation: &Operation) {
-        if let (Some(key), Some(posting)) = (operation.idempotency_key(), posting(group, operation))
+    pub(crate) fn record_request(&mut self, shard: ShardId, operation: &Operation) {
+        if let (Some(key), Some(posting)) = (operation.idempotency_key(), posting(shard, operation))
         {
-            self.requests.entry((group, key)).or_insert(PostingRequest {
+            self.requests.entry((shard, key)).or_insert(PostingRequest {
                 posting,
                 results: Vec::new(),
                 has_unknown_attempt: false,
@@ -75,13 +75,13 @@ impl AppHistory {
     /// Records a result, and checks that it does not contradict an earlier success.
     pub(crate) fn record_result(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         operation: &Operation,
         result: OperationResult,
         is_only_attempt: bool,
     ) {
         let Some(request) =
-            operation.idempotency_key().and_then(|key| self.requests.get_mut(&(group, key)))
+            operation.idempotency_key().and_then(|key| self.requests.get_mut(&(shard, key)))
         else {
             return;
         };
@@ -105,9 +105,9 @@ impl AppHistory {
     }
 
     /// Records that the client gave up.
-    pub(crate) fn record_unknown(&mut self, group: GroupId, operation: &Operation) {
+    pub(crate) fn record_unknown(&mut self, shard: ShardId, operation: &Operation) {
         let request =
-            operation.idempotency_key().and_then(|key| self.requests.get_mut(&(group, key)));
+            operation.idempotency_key().and_then(|key| self.requests.get_mut(&(shard, key)));
         if let Some(request) = request {
             request.has_unknown_attempt = true;
         }
@@ -118,7 +118,7 @@ impl AppHistory {
 ///
 /// Money enters and leaves the ledger through the issue account. A clearing account holds money on
 /// its way to another shard, and an escrow account holds the money of one red packet.
-fn posting(group: GroupId, operation: &Operation) -> Option<Posting> {
+fn posting(shard: ShardId, operation: &Operation) -> Option<Posting> {
     let (customer, issue) = (AccountKey::Customer, AccountKey::Issue(Currency::CNY));
     let clearing = |to| AccountKey::Clearing(to, Currency::CNY);
     let (debit, credit, money) = match operation {
@@ -132,17 +132,17 @@ fn posting(group: GroupId, operation: &Operation) -> Option<Posting> {
         }
         Operation::CrossShardTransfer(cross_shard) => (
             customer(cross_shard.transfer.debit),
-            clearing(cross_shard.to_group),
+            clearing(cross_shard.to_shard),
             cross_shard.transfer.money,
         ),
         Operation::PayPacket(pay) => {
             (customer(pay.payer), AccountKey::Escrow(pay.packet), pay.money)
         }
         Operation::CreditShare(share) => {
-            let payee = if share.to_group == group {
+            let payee = if share.to_shard == shard {
                 customer(share.account)
             } else {
-                clearing(share.to_group)
+                clearing(share.to_shard)
             };
             (AccountKey::Escrow(share.share.packet), payee, share.money)
         }

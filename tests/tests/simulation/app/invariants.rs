@@ -4,7 +4,7 @@
 //! A request with an unknown outcome may be booked once or not at all. An acknowledged request must
 //! be booked.
 //!
-//! A shard is a Raft group with a part of the accounts, and money between two shards passes through
+//! A shard holds a part of the accounts, and money between two shards passes through
 //! their clearing accounts. A red packet's money waits in an escrow account. Each share that a user
 //! claims is credited from there, and the remainder is refunded.
 
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use redpacket_ledger::{AccountKey, Currency, IdempotencyKey, JournalEntry, PaymentId, ShareId};
 use redpacket_packets::PacketId;
 use redpacket_packets::read::PacketView;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::environment::shard_of;
 use super::final_state::{FinalState, ShardState};
@@ -63,27 +63,27 @@ pub(crate) fn check_invariants(
     })
 }
 
-fn journal_entries(final_state: &FinalState) -> impl Iterator<Item = (GroupId, &JournalEntry)> {
+fn journal_entries(final_state: &FinalState) -> impl Iterator<Item = (ShardId, &JournalEntry)> {
     final_state
         .shards
         .iter()
-        .flat_map(|(group, shard)| shard.journal.values().map(|entry| (*group, entry)))
+        .flat_map(|(shard_id, shard)| shard.journal.values().map(|entry| (*shard_id, entry)))
 }
 
-fn entries_by_key(final_state: &FinalState) -> BTreeMap<(GroupId, IdempotencyKey), &JournalEntry> {
-    journal_entries(final_state).map(|(group, entry)| ((group, entry.key), entry)).collect()
+fn entries_by_key(final_state: &FinalState) -> BTreeMap<(ShardId, IdempotencyKey), &JournalEntry> {
+    journal_entries(final_state).map(|(shard, entry)| ((shard, entry.key), entry)).collect()
 }
 
 fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let empty = ShardState::default();
     let mut violations = Vec::new();
-    for ((group, key), request) in &history.requests {
+    for ((shard, key), request) in &history.requests {
         let Some(effect) = request.effect().filter(|effect| is_booked(*effect)) else { continue };
-        let journal = &final_state.shards.get(group).unwrap_or(&empty).journal;
+        let journal = &final_state.shards.get(shard).unwrap_or(&empty).journal;
         let entry = effect.journal_number().and_then(|number| journal.get(&number));
         if entry.is_none_or(|entry| entry.key != *key) {
             violations
-                .push(format!("lost: {key:?} was acknowledged by shard {} as {effect:?}", group.0));
+                .push(format!("lost: {key:?} was acknowledged by shard {} as {effect:?}", shard.0));
         }
     }
     violations
@@ -92,15 +92,15 @@ fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<Strin
 fn no_duplicate_postings(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let duplicates =
-        journal_entries(final_state).filter(|(group, entry)| !seen.insert((*group, entry.key)));
+        journal_entries(final_state).filter(|(shard, entry)| !seen.insert((*shard, entry.key)));
     duplicates
-        .map(|(group, entry)| format!("duplicated: {:?} is twice in shard {}", entry.key, group.0))
+        .map(|(shard, entry)| format!("duplicated: {:?} is twice in shard {}", entry.key, shard.0))
         .collect()
 }
 
 fn no_unrequested_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
-    for (group, entry) in journal_entries(final_state) {
+    for (shard, entry) in journal_entries(final_state) {
         let is_requested = match entry.key {
             // `cross_shard_payments_arrive_once` checks these.
             IdempotencyKey::IncomingShare(..)
@@ -109,11 +109,11 @@ fn no_unrequested_postings(history: &AppHistory, final_state: &FinalState) -> Ve
             | IdempotencyKey::IncomingReversal(..) => true,
             key => history
                 .requests
-                .get(&(group, key))
+                .get(&(shard, key))
                 .is_some_and(|request| request.posting == posting(entry)),
         };
         if !is_requested {
-            violations.push(format!("unrequested: {entry:?} in shard {}", group.0));
+            violations.push(format!("unrequested: {entry:?} in shard {}", shard.0));
         }
     }
     violations
@@ -131,8 +131,8 @@ fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalStat
         .filter(|(_, request)| !request.has_unknown_attempt && request.effect().is_none());
     let booked = refused.filter(|(key, _)| booked_entries.contains_key(key));
     booked
-        .map(|((group, key), request)| {
-            format!("refused: {key:?} is booked in shard {} despite {:?}", group.0, request.results)
+        .map(|((shard, key), request)| {
+            format!("refused: {key:?} is booked in shard {} despite {:?}", shard.0, request.results)
         })
         .collect()
 }
@@ -140,11 +140,11 @@ fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalStat
 fn chains_are_atomic(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let booked_entries = entries_by_key(final_state);
     let mut violations = Vec::new();
-    for (group, chain) in &history.chains {
+    for (shard, chain) in &history.chains {
         let booked =
-            chain.iter().filter(|key| booked_entries.contains_key(&(*group, **key))).count();
+            chain.iter().filter(|key| booked_entries.contains_key(&(*shard, **key))).count();
         if booked != 0 && booked != chain.len() {
-            violations.push(format!("chain: shard {} has booked {booked} of {chain:?}", group.0));
+            violations.push(format!("chain: shard {} has booked {booked} of {chain:?}", shard.0));
         }
     }
     violations
@@ -154,10 +154,10 @@ fn chains_are_atomic(history: &AppHistory, final_state: &FinalState) -> Vec<Stri
 /// shards together also sum to zero.
 fn balances_sum_to_zero(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let (mut violations, mut clearing_sum) = (Vec::new(), 0);
-    for (group, shard) in &final_state.shards {
+    for (shard_id, shard) in &final_state.shards {
         let sum: i64 = shard.accounts.values().map(|account| account.balance.0).sum();
         if sum != 0 {
-            violations.push(format!("sum: the balances of shard {} add up to {sum}", group.0));
+            violations.push(format!("sum: the balances of shard {} add up to {sum}", shard_id.0));
         }
         let clearing =
             shard.accounts.iter().filter(|(key, _)| matches!(key, AccountKey::Clearing(..)));
@@ -171,7 +171,7 @@ fn balances_sum_to_zero(_: &AppHistory, final_state: &FinalState) -> Vec<String>
 
 fn balances_match_the_journal(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
-    for (group, shard) in &final_state.shards {
+    for (shard_id, shard) in &final_state.shards {
         let mut sums: BTreeMap<AccountKey, i64> = BTreeMap::new();
         for entry in shard.journal.values() {
             *sums.entry(entry.debit).or_default() -= entry.money.amount.0;
@@ -182,7 +182,7 @@ fn balances_match_the_journal(_: &AppHistory, final_state: &FinalState) -> Vec<S
             if balance != Some(sum) {
                 violations.push(format!(
                     "balance: {key:?} of shard {} is {balance:?}, its postings sum to {sum}",
-                    group.0
+                    shard_id.0
                 ));
             }
         }
@@ -192,7 +192,7 @@ fn balances_match_the_journal(_: &AppHistory, final_state: &FinalState) -> Vec<S
 
 fn no_overdrafts(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
-    for (group, shard) in &final_state.shards {
+    for (shard_id, shard) in &final_state.shards {
         let mut balances: BTreeMap<AccountKey, i64> = BTreeMap::new();
         for entry in shard.journal.values() {
             *balances.entry(entry.credit).or_default() += entry.money.amount.0;
@@ -203,7 +203,7 @@ fn no_overdrafts(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
             if *balance < 0 && !may_be_negative {
                 violations.push(format!(
                     "overdraft: {:?} of shard {} fell to {balance}",
-                    entry.debit, group.0
+                    entry.debit, shard_id.0
                 ));
             }
         }
@@ -213,25 +213,25 @@ fn no_overdrafts(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
 
 /// For each payment, the amount that left one shard equals the amount that arrived in the other.
 fn cross_shard_payments_arrive_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let mut in_transit: BTreeMap<(GroupId, GroupId, PaymentId), i64> = BTreeMap::new();
-    for (group, entry) in journal_entries(final_state) {
+    let mut in_transit: BTreeMap<(ShardId, ShardId, PaymentId), i64> = BTreeMap::new();
+    for (shard, entry) in journal_entries(final_state) {
         let (to_shard, from_shard) = (clearing_shard(entry.credit), clearing_shard(entry.debit));
         let (payment, sign) = match (entry.key, to_shard, from_shard) {
             (IdempotencyKey::Credit(share), Some(to), _) => {
-                ((group, to, PaymentId::Share(share)), 1)
+                ((shard, to, PaymentId::Share(share)), 1)
             }
-            (IdempotencyKey::Client(id), Some(to), _) => ((group, to, PaymentId::Transfer(id)), 1),
+            (IdempotencyKey::Client(id), Some(to), _) => ((shard, to, PaymentId::Transfer(id)), 1),
             (IdempotencyKey::Reversal(_, id), Some(to), _) => {
-                ((group, to, PaymentId::Reversal(id)), 1)
+                ((shard, to, PaymentId::Reversal(id)), 1)
             }
             (IdempotencyKey::IncomingShare(from, share), ..) => {
-                ((from, group, PaymentId::Share(share)), -1)
+                ((from, shard, PaymentId::Share(share)), -1)
             }
             (IdempotencyKey::IncomingTransfer(from, id), ..) => {
-                ((from, group, PaymentId::Transfer(id)), -1)
+                ((from, shard, PaymentId::Transfer(id)), -1)
             }
             (IdempotencyKey::IncomingReversal(from, id), ..) => {
-                ((from, group, PaymentId::Reversal(id)), -1)
+                ((from, shard, PaymentId::Reversal(id)), -1)
             }
             _ => continue,
         };
@@ -249,8 +249,8 @@ fn cross_shard_payments_arrive_once(_: &AppHistory, final_state: &FinalState) ->
 }
 
 /// The other shard, if `key` is a clearing account.
-const fn clearing_shard(key: AccountKey) -> Option<GroupId> {
-    if let AccountKey::Clearing(group, Currency::CNY) = key { Some(group) } else { None }
+const fn clearing_shard(key: AccountKey) -> Option<ShardId> {
+    if let AccountKey::Clearing(shard, Currency::CNY) = key { Some(shard) } else { None }
 }
 
 fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
@@ -333,16 +333,16 @@ fn shares(view: &PacketView) -> impl Iterator<Item = (ShareId, i64)> {
 }
 
 fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let credits = journal_entries(final_state).filter_map(|(group, entry)| match entry.key {
-        IdempotencyKey::Credit(share) => Some(((group, share), entry.money.amount.0)),
+    let credits = journal_entries(final_state).filter_map(|(shard, entry)| match entry.key {
+        IdempotencyKey::Credit(share) => Some(((shard, share), entry.money.amount.0)),
         _ => None,
     });
-    let mut credits: BTreeMap<(GroupId, ShareId), i64> = credits.collect();
+    let mut credits: BTreeMap<(ShardId, ShareId), i64> = credits.collect();
     let mut violations = Vec::new();
     for view in final_state.packets.values() {
-        let group = shard_of(redpacket_ledger::AccountId(view.packet.terms.payer.0));
+        let shard = shard_of(redpacket_ledger::AccountId(view.packet.terms.payer.0));
         for (share, fen) in shares(view) {
-            let credit = credits.remove(&(group, share));
+            let credit = credits.remove(&(shard, share));
             if credit != Some(fen) {
                 violations.push(format!(
                     "credit: {share:?} is worth {fen}, and credited with {credit:?}"
@@ -374,13 +374,13 @@ fn remainders_are_refunded_once(_: &AppHistory, final_state: &FinalState) -> Vec
     }
     violations
         .extend(refunds.into_keys().map(|packet| format!("refund: {packet:?} does not exist")));
-    for (group, shard) in &final_state.shards {
+    for (shard_id, shard) in &final_state.shards {
         let escrows = shard
             .accounts
             .iter()
             .filter(|(key, row)| matches!(key, AccountKey::Escrow(_)) && row.balance.0 != 0);
         violations.extend(escrows.map(|(key, row)| {
-            format!("refund: {key:?} of shard {} still holds {}", group.0, row.balance)
+            format!("refund: {key:?} of shard {} still holds {}", shard_id.0, row.balance)
         }));
     }
     violations

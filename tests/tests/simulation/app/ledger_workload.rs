@@ -1,7 +1,7 @@
 //! The ledger workload of the app simulation: transfers, holds, linked transfers and cross-shard
 //! payments, and audits of random replicas during the faults.
 //!
-//! A shard is a Raft group with a part of the accounts. A hold reserves money, like a card
+//! A shard holds a part of the accounts. A hold reserves money, like a card
 //! authorization. It is later posted (booked) or voided, or it expires.
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Command, CrossShardTransfer, Effect, ExternalTransfer, Fen,
     Hold, LedgerView, Money, Operation, PostHold, ReplyBody, Transfer, TransferId, VoidHold,
 };
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::client::AppClient;
 use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, LEDGERS, account};
@@ -26,20 +26,20 @@ struct Payer {
     client_id: u64,
     id_count: u64,
     /// Successful operations, for [`Self::repeat_earlier`].
-    succeeded: Vec<(GroupId, Operation)>,
+    succeeded: Vec<(ShardId, Operation)>,
 }
 
 /// Runs random operations until the faults are healed.
 pub(crate) async fn pay(env: Arc<Environment>, client_id: u64, client: AppClient) {
     let mut payer = Payer { env, client, client_id, id_count: 0, succeeded: Vec::new() };
     while !payer.env.is_healed() {
-        let group = LEDGERS[payer.client.rng.random_range(0..LEDGERS.len())];
+        let shard = LEDGERS[payer.client.rng.random_range(0..LEDGERS.len())];
         match payer.client.rng.random_range(0..13) {
-            0..=4 => payer.transfer(group).await,
-            5..=6 => payer.hold(group).await,
-            7 => payer.chain(group).await,
-            8..=9 => payer.cross_shard_transfer(group).await,
-            10 => payer.fund_or_withdraw(group).await,
+            0..=4 => payer.transfer(shard).await,
+            5..=6 => payer.hold(shard).await,
+            7 => payer.chain(shard).await,
+            8..=9 => payer.cross_shard_transfer(shard).await,
+            10 => payer.fund_or_withdraw(shard).await,
             _ => payer.repeat_earlier().await,
         }
         payer.client.sleep_random_ms(1..80).await;
@@ -61,30 +61,30 @@ impl Payer {
         }
     }
 
-    fn random_account(&mut self, group: GroupId) -> AccountId {
-        account(group, self.client.rng.random_range(1..=ACCOUNTS))
+    fn random_account(&mut self, shard: ShardId) -> AccountId {
+        account(shard, self.client.rng.random_range(1..=ACCOUNTS))
     }
 
-    fn random_transfer(&mut self, group: GroupId) -> Transfer {
+    fn random_transfer(&mut self, shard: ShardId) -> Transfer {
         let (id, debit, credit) =
-            (self.next_id(), self.random_account(group), self.random_account(group));
+            (self.next_id(), self.random_account(shard), self.random_account(shard));
         Transfer { id, debit, credit, money: Money::cny(self.random_amount()), code: 1, memo: 0 }
     }
 
-    async fn execute(&mut self, group: GroupId, operation: Operation) {
-        if let Some(Ok(_)) = self.client.execute(&self.env, group, operation.clone()).await {
-            self.succeeded.push((group, operation));
+    async fn execute(&mut self, shard: ShardId, operation: Operation) {
+        if let Some(Ok(_)) = self.client.execute(&self.env, shard, operation.clone()).await {
+            self.succeeded.push((shard, operation));
         }
     }
 
-    async fn transfer(&mut self, group: GroupId) {
-        let transfer = self.random_transfer(group);
-        self.execute(group, Operation::Transfer(transfer)).await;
+    async fn transfer(&mut self, shard: ShardId) {
+        let transfer = self.random_transfer(shard);
+        self.execute(shard, Operation::Transfer(transfer)).await;
     }
 
-    async fn cross_shard_transfer(&mut self, group: GroupId) {
-        let other_shard = LEDGERS[usize::from(group == LEDGERS[0])];
-        let mut transfer = self.random_transfer(group);
+    async fn cross_shard_transfer(&mut self, shard: ShardId) {
+        let other_shard = LEDGERS[usize::from(shard == LEDGERS[0])];
+        let mut transfer = self.random_transfer(shard);
         let is_missing = self.client.rng.random_range(0..4) == 0;
         transfer.credit = if is_missing {
             account(other_shard, MISSING_ACCOUNT)
@@ -92,14 +92,14 @@ impl Payer {
             self.random_account(other_shard)
         };
         self.execute(
-            group,
-            Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_group: other_shard }),
+            shard,
+            Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_shard: other_shard }),
         )
         .await;
     }
 
-    async fn fund_or_withdraw(&mut self, group: GroupId) {
-        let (id, account) = (self.next_id(), self.random_account(group));
+    async fn fund_or_withdraw(&mut self, shard: ShardId) {
+        let (id, account) = (self.next_id(), self.random_account(shard));
         let external = ExternalTransfer {
             id,
             account,
@@ -108,7 +108,7 @@ impl Payer {
         };
         let is_funding = self.client.rng.random_range(0..2) == 0;
         self.execute(
-            group,
+            shard,
             if is_funding { Operation::Fund(external) } else { Operation::Withdraw(external) },
         )
         .await;
@@ -118,32 +118,32 @@ impl Payer {
     async fn repeat_earlier(&mut self) {
         if !self.succeeded.is_empty() {
             let position = self.client.rng.random_range(0..self.succeeded.len());
-            let (group, operation) = self.succeeded[position].clone();
-            self.client.execute(&self.env, group, operation).await;
+            let (shard, operation) = self.succeeded[position].clone();
+            self.client.execute(&self.env, shard, operation).await;
         }
     }
 
     /// Places a hold. Then leaves it to expire, voids it, or posts all or half of its amount.
-    async fn hold(&mut self, group: GroupId) {
+    async fn hold(&mut self, shard: ShardId) {
         let Transfer { id: hold, debit, mut credit, money, code, memo } =
-            self.random_transfer(group);
-        let to_group = LEDGERS[self.client.rng.random_range(0..LEDGERS.len())];
-        if to_group != group {
-            credit = self.random_account(to_group);
+            self.random_transfer(shard);
+        let to_shard = LEDGERS[self.client.rng.random_range(0..LEDGERS.len())];
+        if to_shard != shard {
+            credit = self.random_account(to_shard);
         }
         let hold_ms = self.client.rng.random_range(300..4_000);
         let operation =
-            Operation::Hold(Hold { id: hold, debit, credit, to_group, money, hold_ms, code, memo });
-        let result = self.client.execute(&self.env, group, operation).await;
+            Operation::Hold(Hold { id: hold, debit, credit, to_shard, money, hold_ms, code, memo });
+        let result = self.client.execute(&self.env, shard, operation).await;
         if matches!(result, Some(Err(_))) {
             return;
         }
         self.client.sleep_random_ms(1..600).await;
         let id = self.next_id();
-        let credit = if to_group == group {
+        let credit = if to_shard == shard {
             AccountKey::Customer(credit)
         } else {
-            AccountKey::Clearing(to_group, money.currency)
+            AccountKey::Clearing(to_shard, money.currency)
         };
         match self.client.rng.random_range(0..4) {
             // The hold expires.
@@ -152,7 +152,7 @@ impl Payer {
                 self.client
                     .execute(
                         &self.env,
-                        group,
+                        shard,
                         Operation::VoidHold(VoidHold { id, hold, debit, credit }),
                     )
                     .await;
@@ -161,7 +161,7 @@ impl Payer {
                 let fen =
                     if choice == 2 { money.amount.0 } else { money.amount.0 - money.amount.0 / 2 };
                 self.execute(
-                    group,
+                    shard,
                     Operation::PostHold(PostHold {
                         id,
                         hold,
@@ -176,10 +176,10 @@ impl Payer {
     }
 
     /// Requests a chain of linked transfers, which must be booked completely or not at all.
-    async fn chain(&mut self, group: GroupId) {
+    async fn chain(&mut self, shard: ShardId) {
         let count = self.client.rng.random_range(2..=3);
         let operations: Vec<Operation> =
-            (0..count).map(|_| Operation::Transfer(self.random_transfer(group))).collect();
+            (0..count).map(|_| Operation::Transfer(self.random_transfer(shard))).collect();
         let to_batch_item = |(position, operation): (usize, &Operation)| BatchItem {
             is_linked: position + 1 < count,
             ..BatchItem::single(operation.clone())
@@ -187,23 +187,23 @@ impl Payer {
         let items = operations.iter().enumerate().map(to_batch_item).collect();
         {
             let mut history = self.env.history.lock();
-            operations.iter().for_each(|operation| history.record_request(group, operation));
+            operations.iter().for_each(|operation| history.record_request(shard, operation));
             history
                 .chains
-                .push((group, operations.iter().filter_map(Operation::idempotency_key).collect()));
+                .push((shard, operations.iter().filter_map(Operation::idempotency_key).collect()));
         }
         let response =
-            self.client.call(&self.env, self.env.ledger(group), &Command::Batch(items)).await;
+            self.client.call(&self.env, self.env.ledger(shard), &Command::Batch(items)).await;
         let mut history = self.env.history.lock();
         match response.map(|response| (response.is_only_attempt, response.reply.body)) {
             None => {
-                operations.iter().for_each(|operation| history.record_unknown(group, operation));
+                operations.iter().for_each(|operation| history.record_unknown(shard, operation));
             }
             Some((is_only_attempt, ReplyBody::Batch(results)))
                 if results.len() == operations.len() =>
             {
                 operations.iter().zip(results).for_each(|(operation, result)| {
-                    history.record_result(group, operation, result, is_only_attempt);
+                    history.record_result(shard, operation, result, is_only_attempt);
                 });
             }
             Some((_, body)) => {
@@ -216,8 +216,8 @@ impl Payer {
 /// Audits random replicas until the faults are healed. The audit must pass at every log index.
 pub(crate) async fn audit_replicas(env: Arc<Environment>, mut client: AppClient) {
     while !env.is_healed() {
-        let group = LEDGERS[client.rng.random_range(0..LEDGERS.len())];
-        if let Some(replica) = env.ledger(group).cluster.group(client.rng.random_range(NODES))
+        let shard = LEDGERS[client.rng.random_range(0..LEDGERS.len())];
+        if let Some(replica) = env.ledger(shard).cluster.shard(client.rng.random_range(NODES))
             && let Ok(audit) = replica.read_stale(|view| LedgerView::over(view.rows).audit())
         {
             let result = audit.map_err(|error| error.to_string()).and_then(|audit| {
@@ -225,7 +225,7 @@ pub(crate) async fn audit_replicas(env: Arc<Environment>, mut client: AppClient)
                 if discrepancies.is_empty() {
                     Ok(())
                 } else {
-                    Err(format!("audit: shard {} during the run: {discrepancies:?}", group.0))
+                    Err(format!("audit: shard {} during the run: {discrepancies:?}", shard.0))
                 }
             });
             env.report_if_err(result);

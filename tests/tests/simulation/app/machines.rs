@@ -11,7 +11,7 @@ use redpacket_ledger::{
 };
 use redpacket_packets::{OpenPacket, PacketsMachine};
 use tercet_machine::{
-    Context, GroupId, Key, Layout as _, LoadError, Machine, RowSource, Rows, StoreFailure,
+    Context, Key, Layout as _, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure,
     TimestampMs, Writer,
 };
 
@@ -209,7 +209,7 @@ impl Machine for LedgerUnderTest {
     fn deliver(
         &mut self,
         context: &Context,
-        source: GroupId,
+        source: ShardId,
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
@@ -228,11 +228,11 @@ impl Machine for LedgerUnderTest {
     }
 }
 
-/// A packet group with the bug that is planted on this thread.
+/// A packet shard with the bug that is planted on this thread.
 pub(crate) struct PacketsUnderTest(PacketsMachine);
 
 impl PacketsUnderTest {
-    pub(crate) const fn group(&self) -> &PacketsMachine {
+    pub(crate) const fn shard(&self) -> &PacketsMachine {
         &self.0
     }
 }

@@ -1,5 +1,5 @@
-//! Simulation of the payment app. It has four Raft groups, each in its own cluster (`environment`):
-//! two ledger shards with the accounts, one group with the red packets, and the queue. The faults
+//! Simulation of the payment app. It has four shards, each in its own cluster (`environment`):
+//! two ledger shards with the accounts, one shard with the red packets, and the queue. The faults
 //! are those of the queue simulation.
 //!
 //! A red packet is money that a user splits into shares. Another user opens the packet and claims a

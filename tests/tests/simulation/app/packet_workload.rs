@@ -1,6 +1,6 @@
 //! The packet workload of the app simulation: users send and open red packets.
 //!
-//! A sender pays for a packet in the ledger, and the packet is then created in its own Raft group.
+//! A sender pays for a packet in the ledger, and the packet is then created in its own shard.
 //! A user that opens it claims a share, and a credit books that share to the user's account. The
 //! clients skip the second step half of the time, as if the server crashed, and the background
 //! `workers` must then complete it.
@@ -42,16 +42,16 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
             money: Money::cny(terms.total.0),
             details: terms.to_bytes(),
         };
-        let group = shard_of(pay.payer);
+        let shard = shard_of(pay.payer);
         let purchase = PacketPurchase {
-            group,
+            shard,
             total_fen: terms.total.0,
             shares: terms.shares,
             is_cancelled: false,
         };
         env.history.lock().purchases.insert(packet, purchase);
         let operation = Operation::PayPacket(pay);
-        match client.execute(&env, group, operation.clone()).await {
+        match client.execute(&env, shard, operation.clone()).await {
             Some(Ok(Effect::Booked(_))) if client.rng.random_range(0..2) == 0 => {
                 create_packet(&env, &mut client, packet, terms).await;
             }
@@ -108,10 +108,10 @@ async fn settle_or_cancel(
     pay: &Operation,
 ) {
     let Some(IdempotencyKey::Order(order)) = pay.idempotency_key() else { return };
-    let group = env.history.lock().purchases.get(&packet).map(|purchase| purchase.group);
-    let Some(group) = group else { return };
+    let shard = env.history.lock().purchases.get(&packet).map(|purchase| purchase.shard);
+    let Some(shard) = shard else { return };
     let command = redpacket_ledger::Command::Single(Operation::SettleOrCancel(order));
-    let Some(response) = client.call(env, env.ledger(group), &command).await else { return };
+    let Some(response) = client.call(env, env.ledger(shard), &command).await else { return };
     // The payment's own attempt had an unknown outcome.
     let is_only_attempt = false;
     let mut history = env.history.lock();
@@ -122,7 +122,7 @@ async fn settle_or_cancel(
             }
         }
         ReplyBody::Single(Ok(effect)) => {
-            history.record_result(group, pay, Ok(effect), is_only_attempt);
+            history.record_result(shard, pay, Ok(effect), is_only_attempt);
         }
         other => history.violations.push(format!("unexpected reply to a cancel: {other:?}")),
     }
@@ -187,7 +187,7 @@ pub(crate) async fn credit_share(
         share,
         payer,
         account,
-        to_group: to,
+        to_shard: to,
         money: Money::cny(credit.fen.0),
     });
     let is_credited = match client.execute(env, from, operation).await {
@@ -232,7 +232,7 @@ fn has_arrived(
     if running.is_empty() {
         return false;
     }
-    let replica = cluster.group(running[client.rng.random_range(0..running.len())]);
+    let replica = cluster.shard(running[client.rng.random_range(0..running.len())]);
     let transfer = replica.and_then(|replica| {
         replica.read_stale(|view| LedgerView::over(view.rows).transfer(key)).ok()
     });

@@ -78,8 +78,8 @@ fn detects_lost_queue_messages() {
 fn detects_synced_writes_lost_on_all_disks() {
     let lose_entries = async |env: &Environment, _: &mut StdRng| {
         tokio::time::sleep(Duration::from_secs(4)).await;
-        for group in LEDGERS {
-            let cluster = &env.ledger(group).cluster;
+        for shard in LEDGERS {
+            let cluster = &env.ledger(shard).cluster;
             for node in 1..=MEMBERS {
                 cluster.kill(node).await;
             }

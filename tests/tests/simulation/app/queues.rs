@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply, SettleAction,
 };
@@ -25,7 +25,7 @@ use super::final_state;
 use crate::harness::ClusterHarness;
 use crate::queue_machine::{QueueUnderTest, has_ready};
 
-const GROUP: GroupId = GroupId(201);
+const SHARD: ShardId = ShardId(201);
 const LEASE_MS: u64 = 1_000;
 const RECEIVE_BATCH: u32 = 8;
 
@@ -57,7 +57,7 @@ impl QueueCluster {
         outbox_network: Arc<OutboxNetwork>,
     ) -> Result<Self, String> {
         Ok(Self {
-            harness: ClusterHarness::start(GROUP, seed, outbox_network).await?,
+            harness: ClusterHarness::start(SHARD, seed, outbox_network).await?,
             ids: Mutex::default(),
         })
     }
@@ -103,7 +103,7 @@ impl QueueCluster {
     /// Reads a message's body from any replica that has it.
     fn body(&self, id: MessageId) -> Option<Bytes> {
         let cluster = &self.harness.cluster;
-        let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.group(node));
+        let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.shard(node));
         replicas
             .find_map(|replica| replica.read_stale(|view| view.rows.body(id.body())).ok()?.ok()?)
     }

@@ -138,8 +138,8 @@ pub(crate) async fn run_seed(
         worker.await.map_err(on_panic)?;
     }
     // The last entries may not have reached all replicas yet.
-    for group in LEDGERS {
-        env.report_if_err(env.ledger(group).wait_for_equal_replicas(env.deadline()).await);
+    for shard in LEDGERS {
+        env.report_if_err(env.ledger(shard).wait_for_equal_replicas(env.deadline()).await);
     }
     env.report_if_err(env.packets.wait_for_equal_replicas(env.deadline()).await);
     env.report_if_err(env.queues.harness.wait_for_equal_replicas(env.deadline()).await);
@@ -162,13 +162,13 @@ pub(crate) async fn run_seed(
 /// Creates the queues, the funded accounts, the users and their chat.
 async fn prepare(env: &Environment, mut client: AppClient) {
     QueueCluster::create_queues(env, &mut client).await;
-    for group in LEDGERS {
-        for account in (1..=ACCOUNTS).map(|number| account(group, number)) {
+    for shard in LEDGERS {
+        for account in (1..=ACCOUNTS).map(|number| account(shard, number)) {
             let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
             for operation in
                 [Operation::OpenAccount(open), ledger_workload::initial_funding(account)]
             {
-                let result = client.execute(env, group, operation.clone()).await;
+                let result = client.execute(env, shard, operation.clone()).await;
                 if !matches!(result, Some(Ok(_))) {
                     env.report(format!("unexpected reply to {operation:?}: {result:?}"));
                 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use redpacket_ledger::{Effect, LedgerRecord, LedgerView, Money, Operation, RefundPacket, ShareId};
 use redpacket_packets::{Command, PacketId, PacketTerms, Refund, Reply, sweep};
-use tercet_machine::{GroupId, Layout as _, OutboxStream};
+use tercet_machine::{Layout as _, OutboxStream, ShardId};
 
 use super::client::AppClient;
 use super::environment::{Environment, LEDGERS, shard_of};
@@ -29,8 +29,8 @@ const BATCH: usize = 16;
 /// Runs until the environment stops the workers.
 pub(crate) async fn work(env: Arc<Environment>, mut client: AppClient) {
     while !env.is_stopping() {
-        for group in LEDGERS {
-            relay_outbox(&env, &mut client, group).await;
+        for shard in LEDGERS {
+            relay_outbox(&env, &mut client, shard).await;
         }
         create_paid_packets(&env, &mut client).await;
         enqueue_overdue_credits(&env, &mut client).await;
@@ -41,9 +41,9 @@ pub(crate) async fn work(env: Arc<Environment>, mut client: AppClient) {
 }
 
 /// Moves the records of paid packets from a shard's outbox to the queue.
-async fn relay_outbox(env: &Environment, client: &mut AppClient, group: GroupId) {
-    let cluster = &env.ledger(group).cluster;
-    let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
+async fn relay_outbox(env: &Environment, client: &mut AppClient, shard: ShardId) {
+    let cluster = &env.ledger(shard).cluster;
+    let Some(leader) = cluster.leader().and_then(|leader| cluster.shard(leader)) else { return };
     let Ok(records) = leader.outside_records(OutboxStream::default()) else { return };
     let Some(last_sequence) = records.last().map(|record| record.sequence) else { return };
     let records = records.into_iter().map(|record| record.bytes).collect();
@@ -55,12 +55,12 @@ async fn relay_outbox(env: &Environment, client: &mut AppClient, group: GroupId)
 
 async fn create_paid_packets(env: &Environment, client: &mut AppClient) {
     for message in receive(env, client, WorkQueue::Paid).await {
-        let Ok(LedgerRecord::PacketPaid { group, packet }) =
+        let Ok(LedgerRecord::PacketPaid { shard, packet }) =
             LedgerRecord::from_bytes(&message.body)
         else {
             return env.report("packet: an outbox record cannot be decoded".to_owned());
         };
-        let paid = read_from_leader(env.ledger(group), |view| {
+        let paid = read_from_leader(env.ledger(shard), |view| {
             LedgerView::over(view.rows).paid_packet(packet)
         });
         let paid = match paid.await {
@@ -83,7 +83,7 @@ async fn create_paid_packets(env: &Environment, client: &mut AppClient) {
 
 async fn enqueue_overdue_credits(env: &Environment, client: &mut AppClient) {
     let cluster = &env.packets.cluster;
-    let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
+    let Some(leader) = cluster.leader().and_then(|leader| cluster.shard(leader)) else { return };
     let overdue_credits = leader
         .read_stale(|view| sweep::uncredited(view.rows, view.now.minus(CREDIT_OVERDUE_MS), BATCH));
     let overdue_credits = overdue_credits.ok().and_then(Result::ok).unwrap_or_default();
@@ -132,7 +132,7 @@ async fn book_credits(env: &Environment, client: &mut AppClient) {
 
 async fn book_refunds(env: &Environment, client: &mut AppClient) {
     let cluster = &env.packets.cluster;
-    let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
+    let Some(leader) = cluster.leader().and_then(|leader| cluster.shard(leader)) else { return };
     let pending = leader.read_stale(|view| sweep::pending_refunds(view.rows, None, BATCH));
     for Refund { packet, payer, fen, is_undone, .. } in
         pending.ok().and_then(Result::ok).unwrap_or_default()

@@ -1,5 +1,5 @@
 //! Encodes the changes that share one fsync as log records (see `record` for the format), and
-//! checks that the entries of each group stay consecutive.
+//! checks that the entries of each shard stay consecutive.
 //!
 //! Large payloads are not copied: the bytes that were received from the network are written to the
 //! disk.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::disk::damaged;
 use super::index::SegmentIndex;
@@ -22,7 +22,7 @@ const MAX_COPIED_BYTES: usize = 1024;
 
 /// The change that a record makes, and where the record is in its segment.
 pub(super) struct RecordedChange {
-    pub group: GroupId,
+    pub shard: ShardId,
     pub change: LogChange,
     pub offset: u32,
 }
@@ -57,7 +57,7 @@ impl RecordBatch {
     }
 
     /// Adds a record. Fails if the segment would reach 4 GiB.
-    pub(super) fn add(&mut self, group: GroupId, op: &LogOp) -> io::Result<()> {
+    pub(super) fn add(&mut self, shard: ShardId, op: &LogOp) -> io::Result<()> {
         let too_large = |_| io::Error::other("a segment or record reaches 4 GiB");
         let (change, kind, frame) = LogChange::encode(op);
         let offset = u32::try_from(self.offset).map_err(too_large)?;
@@ -65,7 +65,7 @@ impl RecordBatch {
         let checksum = frame.head.get(..CHECKSUM_BYTES);
         let checksum = checksum.ok_or_else(|| io::Error::other("a frame has no checksum"))?;
         let is_first = self.changes.is_empty();
-        let header = RecordHeader { kind, is_first, group, frame_bytes };
+        let header = RecordHeader { kind, is_first, shard, frame_bytes };
         self.small_parts.put_slice(&header.to_bytes(self.salt, offset, checksum));
         self.small_parts.put_slice(&frame.head);
         let padding = header.record_bytes() - RECORD_HEADER_BYTES - frame.len();
@@ -77,7 +77,7 @@ impl RecordBatch {
         }
         self.small_parts.put_slice(&[0; ALIGNMENT][..padding]);
         self.offset += header.record_bytes() as u64;
-        self.changes.push(RecordedChange { group, change, offset });
+        self.changes.push(RecordedChange { shard, change, offset });
         Ok(())
     }
 
@@ -87,10 +87,10 @@ impl RecordBatch {
     }
 }
 
-/// The index that the next entry of each group must have, after the operations of the batch so far.
-/// `None` allows any index, because the group's log is empty.
+/// The index that the next entry of each shard must have, after the operations of the batch so far.
+/// `None` allows any index, because the shard's log is empty.
 #[derive(Default)]
-pub(super) struct NextIndexes(BTreeMap<GroupId, Option<u64>>);
+pub(super) struct NextIndexes(BTreeMap<ShardId, Option<u64>>);
 
 impl NextIndexes {
     /// Applies an operation. Fails if entries would not be consecutive; then nothing of the batch
@@ -98,16 +98,16 @@ impl NextIndexes {
     pub(super) fn apply(
         &mut self,
         segment_index: &SegmentIndex,
-        group: GroupId,
+        shard: ShardId,
         op: &LogOp,
     ) -> io::Result<()> {
-        let next = self.0.entry(group).or_insert_with(|| segment_index.next_index(group));
+        let next = self.0.entry(shard).or_insert_with(|| segment_index.next_index(shard));
         match op {
             LogOp::Append { index, .. } => {
                 if next.is_some_and(|next| next != *index) {
                     return Err(damaged(format!(
-                        "group {}: the log would have a gap before entry {index}",
-                        group.0
+                        "shard {}: the log would have a gap before entry {index}",
+                        shard.0
                     )));
                 }
                 *next = Some(index + 1);

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
-use super::footer::{self, GroupFooter, TAIL_BYTES};
+use super::footer::{self, ShardFooter, TAIL_BYTES};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::limits::MAX_SPARE_SEGMENTS;
 use crate::volume::Volume;
@@ -96,7 +96,7 @@ impl Segment {
     }
 
     /// The footer, and the end of the records. Returns `None` if the segment has no valid footer.
-    pub(super) fn footer(&self) -> io::Result<Option<(Vec<GroupFooter>, u64)>> {
+    pub(super) fn footer(&self) -> io::Result<Option<(Vec<ShardFooter>, u64)>> {
         let file_bytes = self.file_bytes()?;
         let Some(tail) = file_bytes.checked_sub(TAIL_BYTES as u64) else { return Ok(None) };
         let tail = self.read(tail, TAIL_BYTES)?;
@@ -104,8 +104,8 @@ impl Segment {
         let offset = u64::from(offset);
         let bytes = usize::try_from(file_bytes - offset).map_err(io::Error::other)?;
         // An invalid footer can be that of an earlier segment in the same file.
-        let groups = footer::decode(&self.read(offset, bytes)?, self.header).ok();
-        Ok(groups.map(|groups| (groups, offset)))
+        let shards = footer::decode(&self.read(offset, bytes)?, self.header).ok();
+        Ok(shards.map(|shards| (shards, offset)))
     }
 
     /// Reads the header from the disk.
@@ -274,13 +274,13 @@ impl LogDir {
         number: u64,
         base: u64,
         end: u64,
-        groups: &[GroupFooter],
+        shards: &[ShardFooter],
     ) -> io::Result<Segment> {
         let header = SegmentHeader { number, salt: output.header.salt };
         let path = self.segment_path(number);
         let segment = Segment { header, base, recycled_bytes: 0, path, file: output.file };
         segment.write(0, &[header.to_header_bytes()])?;
-        self.write_footer(&segment, end, groups)?;
+        self.write_footer(&segment, end, shards)?;
         fs::rename(&output.path, &segment.path)?;
         self.sync_dir()?;
         Ok(segment)
@@ -304,11 +304,11 @@ impl LogDir {
         &self,
         segment: &Segment,
         end: u64,
-        groups: &[GroupFooter],
+        shards: &[ShardFooter],
     ) -> io::Result<()> {
         let offset = u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
         segment.file.set_len(end)?;
-        segment.write(end, &[footer::encode(groups, segment.header, offset)])?;
+        segment.write(end, &[footer::encode(shards, segment.header, offset)])?;
         self.call_sync_hook()?;
         segment.file.sync_all()
     }

@@ -12,11 +12,11 @@ use std::thread;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::disk::{LogDir, damaged};
-use super::footer::GroupMetadata;
-use super::index::{EntryPosition, EntryRun, GroupEntries, SegmentIndex};
+use super::footer::ShardMetadata;
+use super::index::{EntryPosition, EntryRun, SegmentIndex, ShardEntries};
 use super::record::{RECORD_HEADER_BYTES, RecordKind};
 use super::scan::{BlockReader, scan_log};
 use super::scrub::scrub_step;
@@ -24,7 +24,7 @@ use super::writer::{LogWriter, log_position};
 use crate::codec;
 use crate::log::cache::TailBudget;
 use crate::log::engine::{
-    BodyLocation, GroupLogState, LogEngine, LogJob, LogScrubStep, ScrubPosition,
+    BodyLocation, LogEngine, LogJob, LogScrubStep, ScrubPosition, ShardLogState,
 };
 use crate::log::fsync_stats::FsyncHistogram;
 use crate::log::read_buffer::{BodyRange, ReadBuffer};
@@ -117,13 +117,13 @@ impl SegmentLog {
         Self::open_with(path, Arc::default(), segment_bytes, None)
     }
 
-    /// Whether no group has anything in the log.
+    /// Whether no shard has anything in the log.
     pub(crate) fn is_blank(&self) -> bool {
-        let is_blank = |entries: &GroupEntries| {
+        let is_blank = |entries: &ShardEntries| {
             let metadata = &entries.metadata;
             entries.runs.is_empty() && metadata.vote.is_none() && metadata.purged.is_none()
         };
-        self.index.read().groups.values().all(is_blank)
+        self.index.read().shards.values().all(is_blank)
     }
 
     /// The oldest segment. Holding the result has the same effect as a read in progress.
@@ -136,9 +136,9 @@ impl SegmentLog {
     /// Those of the entries `index..to` that are in the same segment as entry `index`. Returns
     /// `None` if the log has none of `index..to`, and fails if it lacks `index` but has a later
     /// one.
-    fn find_run(&self, group: GroupId, index: u64, to: u64) -> io::Result<Option<EntryRun>> {
+    fn find_run(&self, shard: ShardId, index: u64, to: u64) -> io::Result<Option<EntryRun>> {
         let segments = self.index.read();
-        let Some(entries) = segments.groups.get(&group) else { return Ok(None) };
+        let Some(entries) = segments.shards.get(&shard) else { return Ok(None) };
         match entries.run(index) {
             Some(run) => Ok(Some(run.slice(index, to))),
             None if entries
@@ -146,7 +146,7 @@ impl SegmentLog {
                 .iter()
                 .any(|run| run.first_index > index && run.first_index < to) =>
             {
-                Err(io::Error::other(format!("group {}: entry {index} is missing", group.0)))
+                Err(io::Error::other(format!("shard {}: entry {index} is missing", shard.0)))
             }
             None => Ok(None),
         }
@@ -168,21 +168,21 @@ impl LogEngine for SegmentLog {
         }
     }
 
-    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
+    fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
         let (mut frames, mut bytes, mut next) = (Vec::new(), 0, from);
         while next < to {
-            let Some(run) = self.find_run(group, next, to)? else { break };
+            let Some(run) = self.find_run(shard, next, to)? else { break };
             let mut blocks = BlockReader::new(&run.segment)?;
             for offset in &run.offsets {
                 let record = blocks.record(*offset)?;
                 let frame = record.filter(|(header, _)| {
-                    (header.kind, header.group) == (RecordKind::Entry, group)
+                    (header.kind, header.shard) == (RecordKind::Entry, shard)
                 });
                 let Some((_, frame)) = frame else {
                     if !frames.is_empty() {
                         return Ok(frames);
                     }
-                    let what = format!("the record of entry {next} of group {}", group.0);
+                    let what = format!("the record of entry {next} of shard {}", shard.0);
                     return Err(run.segment.damaged(what));
                 };
                 bytes += frame.len();
@@ -198,11 +198,11 @@ impl LogEngine for SegmentLog {
 
     fn read_slice(
         &self,
-        group: GroupId,
+        shard: ShardId,
         location: &BodyLocation,
         buffer: &ReadBuffer,
     ) -> io::Result<Option<Bytes>> {
-        let position = self.index.read().find(group, location.index);
+        let position = self.index.read().find(shard, location.index);
         let Some(EntryPosition { segment, offset, synced_end }) = position else {
             return Ok(None);
         };
@@ -218,11 +218,11 @@ impl LogEngine for SegmentLog {
         buffer.read(body, |bytes| segment.read_into(body_offset, bytes)).map(Some)
     }
 
-    fn start(&self, group: GroupId) -> io::Result<GroupLogState> {
+    fn start(&self, shard: ShardId) -> io::Result<ShardLogState> {
         let (metadata, first, next) = {
             let index = self.index.read();
-            let Some(entries) = index.groups.get(&group) else {
-                return Ok(GroupLogState::default());
+            let Some(entries) = index.shards.get(&shard) else {
+                return Ok(ShardLogState::default());
             };
             (
                 entries.metadata,
@@ -234,26 +234,26 @@ impl LogEngine for SegmentLog {
         if let (Some(first), Some(purged)) = (first, purged)
             && first != purged + 1
         {
-            let group = group.0;
-            return Err(damaged(format!("group {group}: the log has a gap before entry {first}")));
+            let shard = shard.0;
+            return Err(damaged(format!("shard {shard}: the log has a gap before entry {first}")));
         }
         let last = match (first, next) {
             (Some(_), Some(next)) => {
                 let invalid = |error: &dyn std::fmt::Display| {
-                    damaged(format!("group {}: entry {}: {error}", group.0, next - 1))
+                    damaged(format!("shard {}: entry {}: {error}", shard.0, next - 1))
                 };
-                let frames = self.read(group, next - 1, next, usize::MAX)?;
+                let frames = self.read(shard, next - 1, next, usize::MAX)?;
                 let frame = frames.first().ok_or_else(|| invalid(&"missing"))?;
                 Some(codec::read_entry(frame).map_err(|error| invalid(&error))?.log_id)
             }
             _ => metadata.purged,
         };
-        let GroupMetadata { vote, committed, purged } = metadata;
-        Ok(GroupLogState { vote, committed, purged, last })
+        let ShardMetadata { vote, committed, purged } = metadata;
+        Ok(ShardLogState { vote, committed, purged, last })
     }
 
-    fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
-        self.index.read().first_within(group, bytes)
+    fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
+        self.index.read().first_within(shard, bytes)
     }
 
     fn bytes(&self) -> u64 {

@@ -1,15 +1,15 @@
 //! The footer of a log segment. It is appended when the segment is full, which seals the segment.
-//! It lists where the entries of each group are, so that a starting process need not read the
+//! It lists where the entries of each shard are, so that a starting process need not read the
 //! records.
 //!
 //! ```text
-//!  list of `GroupFooter`
+//!  list of `ShardFooter`
 //!  tail: offset of the footer u32 | length of the list u32 | "SEAL" | crc32 u32        (16 bytes)
 //! ```
 //! The checksum covers the segment's header, the list and the tail. A golden test fixes the bytes.
 
 use bytes::Bytes;
-use tercet_machine::{DecodeError, GroupId, Layout, Reader, Writer};
+use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
 
 use super::record::SegmentHeader;
 use crate::codec;
@@ -17,19 +17,19 @@ use crate::raft_types::{LogId, Vote};
 
 const FOOTER_MAGIC: u32 = u32::from_be_bytes(*b"SEAL");
 pub(super) const TAIL_BYTES: usize = 16;
-/// The value of [`GroupFooter::truncated_from`] if the group's log was not truncated.
+/// The value of [`ShardFooter::truncated_from`] if the shard's log was not truncated.
 pub(super) const NOT_TRUNCATED: u64 = u64::MAX;
 
-/// The vote of a group, and its last committed and last purged entry.
+/// The vote of a shard, and its last committed and last purged entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct GroupMetadata {
+pub(super) struct ShardMetadata {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
 }
 
 /// Written by hand, because the fields have types of openraft.
-impl Layout for GroupMetadata {
+impl Layout for ShardMetadata {
     fn encode(&self, out: &mut Writer) {
         out.bool(self.vote.is_some());
         if let Some(vote) = &self.vote {
@@ -48,10 +48,10 @@ impl Layout for GroupMetadata {
     }
 }
 
-/// The content of a segment for one group.
+/// The content of a segment for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct GroupFooter {
-    pub group: GroupId,
+pub(super) struct ShardFooter {
+    pub shard: ShardId,
     /// The lowest index from which the log was truncated while this segment was written. Entries
     /// with this or a higher index in earlier segments no longer count.
     pub truncated_from: u64,
@@ -60,24 +60,24 @@ pub(super) struct GroupFooter {
     /// The offsets of consecutive entries.
     pub offsets: Vec<u32>,
     /// The metadata after the last record of the segment.
-    pub metadata: GroupMetadata,
+    pub metadata: ShardMetadata,
 }
 
-tercet_machine::layout!(struct GroupFooter { group, truncated_from, first_index, offsets, metadata });
+tercet_machine::layout!(struct ShardFooter { shard, truncated_from, first_index, offsets, metadata });
 
 /// Encodes a footer that is to be written at `offset` of the segment with `header`.
-pub(super) fn encode(groups: &[GroupFooter], header: SegmentHeader, offset: u32) -> Bytes {
+pub(super) fn encode(shards: &[ShardFooter], header: SegmentHeader, offset: u32) -> Bytes {
     let mut out = Writer::default();
-    out.list(groups);
+    out.list(shards);
     with_tail(out.as_slice(), header, offset)
 }
 
 /// Appends the tail to an encoded list.
-pub(super) fn with_tail(groups: &[u8], header: SegmentHeader, offset: u32) -> Bytes {
-    let mut out = Writer::with_capacity(groups.len() + TAIL_BYTES);
-    out.raw(groups);
+pub(super) fn with_tail(shards: &[u8], header: SegmentHeader, offset: u32) -> Bytes {
+    let mut out = Writer::with_capacity(shards.len() + TAIL_BYTES);
+    out.raw(shards);
     out.u32(offset);
-    out.len(groups.len());
+    out.len(shards.len());
     out.u32(FOOTER_MAGIC);
     let checksum = checksum(out.as_slice(), header);
     out.u32(checksum);
@@ -97,7 +97,7 @@ pub(super) fn offset_from_tail(tail: &Bytes, file_bytes: u64) -> Option<u32> {
 pub(super) fn decode(
     bytes: &Bytes,
     header: SegmentHeader,
-) -> Result<Vec<GroupFooter>, DecodeError> {
+) -> Result<Vec<ShardFooter>, DecodeError> {
     let covered = bytes.len().checked_sub(codec::CHECKSUM_BYTES).ok_or(DecodeError::Short)?;
     if Reader::new(bytes.slice(covered..)).u32()? != checksum(&bytes[..covered], header) {
         return Err(DecodeError::Invalid("checksum of a footer"));
@@ -121,22 +121,22 @@ mod tests {
 
     const HEADER: SegmentHeader = SegmentHeader { number: 3, salt: 0x0102_0304_0506_0708 };
 
-    fn sample() -> Vec<GroupFooter> {
+    fn sample() -> Vec<ShardFooter> {
         let leader_id = LeaderId { term: 2, node_id: 1 };
-        let metadata = GroupMetadata {
+        let metadata = ShardMetadata {
             vote: Some(Vote { leader_id, committed: true }),
             committed: Some(LogId::new(leader_id, 8)),
             purged: None,
         };
-        let idle = GroupFooter {
-            group: GroupId(0),
+        let idle = ShardFooter {
+            shard: ShardId(0),
             truncated_from: NOT_TRUNCATED,
             first_index: 0,
             offsets: vec![],
-            metadata: GroupMetadata::default(),
+            metadata: ShardMetadata::default(),
         };
-        let busy = GroupFooter {
-            group: GroupId(7),
+        let busy = ShardFooter {
+            shard: ShardId(7),
             truncated_from: 5,
             first_index: 5,
             offsets: vec![32, 104],

@@ -1,26 +1,26 @@
-//! Garbage collection of segments: frees old segments that a few groups pin.
+//! Garbage collection of segments: frees old segments that a few shards pin.
 //!
-//! A group that is halted or stopped purges nothing. Its old entries would pin all segments since
-//! then, with the entries of all other groups. So they are copied to the end of the log:
+//! A shard that is halted or stopped purges nothing. Its old entries would pin all segments since
+//! then, with the entries of all other shards. So they are copied to the end of the log:
 //!
 //! ```text
-//!  1 2 3 │ 4 5 … 19 │ 20 21 … 33      1 to 3 have entries of such a group, no group needs 4 to 19
+//!  1 2 3 │ 4 5 … 19 │ 20 21 … 33      1 to 3 have entries of such a shard, no shard needs 4 to 19
 //!  └─┬─┘
 //!    └─ copied in small steps ─> output file ─> segment 34; then 1 to 19 are deleted
 //! ```
 //! The log's writer copies one step after each write. The output file gets a segment's name only
-//! when it is complete and synced. Its footer marks all earlier entries of the copied groups as
+//! when it is complete and synced. Its footer marks all earlier entries of the copied shards as
 //! truncated. So after a crash the log is correct whether or not the old segments still exist.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::batch::{EncodedBatch, RecordBatch, RecordedChange};
 use super::disk::{LogDir, Segment};
-use super::footer::{GroupFooter, GroupMetadata};
+use super::footer::{ShardFooter, ShardMetadata};
 use super::index::{EntryPosition, SegmentIndex};
 use super::record::{
     LogChange, RECORD_HEADER_BYTES, RECORD_PREFIX_BYTES, RecordHeader, RecordKind,
@@ -33,31 +33,31 @@ use crate::log::engine::LogOp;
 /// Each copied entry counts as at least this many bytes, because a disk reads whole blocks.
 const DISK_BLOCK_BYTES: usize = 4096;
 
-/// A garbage collection in progress, which copies all entries of some groups.
+/// A garbage collection in progress, which copies all entries of some shards.
 pub(super) struct SegmentGc {
     /// The output file. It is not part of the log until [`Self::finish`].
     pub file: Segment,
     /// The offset at which the records in the output file end.
     end: u64,
-    /// The copied entries of each group.
-    copies: BTreeMap<GroupId, GroupFooter>,
+    /// The copied entries of each shard.
+    copies: BTreeMap<ShardId, ShardFooter>,
 }
 
 impl SegmentGc {
     /// Begins a copy in an empty file.
-    pub(super) fn new(file: Segment, index: &SegmentIndex, groups: &[GroupId]) -> Self {
-        let copy = |group: &GroupId| {
-            let first_index = index.groups.get(group)?.runs.front()?.first_index;
-            let footer = GroupFooter {
-                group: *group,
+    pub(super) fn new(file: Segment, index: &SegmentIndex, shards: &[ShardId]) -> Self {
+        let copy = |shard: &ShardId| {
+            let first_index = index.shards.get(shard)?.runs.front()?.first_index;
+            let footer = ShardFooter {
+                shard: *shard,
                 truncated_from: 0,
                 first_index,
                 offsets: Vec::new(),
-                metadata: GroupMetadata::default(),
+                metadata: ShardMetadata::default(),
             };
-            Some((*group, footer))
+            Some((*shard, footer))
         };
-        let copies = groups.iter().filter_map(copy).collect();
+        let copies = shards.iter().filter_map(copy).collect();
         Self { file, end: SEGMENT_HEADER_BYTES as u64, copies }
     }
 
@@ -65,26 +65,26 @@ impl SegmentGc {
     pub(super) fn copy_step(&mut self, index: &SegmentIndex) -> io::Result<bool> {
         let mut batch = RecordBatch::new(self.file.header.salt, self.end);
         let mut remaining_bytes = GC_STEP_BYTES;
-        for (group, copy) in &self.copies {
+        for (shard, copy) in &self.copies {
             let mut entry_index = next_index_to_copy(copy);
             while remaining_bytes > 0
-                && let Some(EntryPosition { segment, offset, .. }) = index.find(*group, entry_index)
+                && let Some(EntryPosition { segment, offset, .. }) = index.find(*shard, entry_index)
             {
-                let frame = read_frame(&segment, offset, *group)?;
+                let frame = read_frame(&segment, offset, *shard)?;
                 remaining_bytes = remaining_bytes.saturating_sub(frame.len().max(DISK_BLOCK_BYTES));
                 let frame = Frame {
                     head: frame.slice(..CHECKSUM_BYTES),
                     payload: frame.slice(CHECKSUM_BYTES..),
                 };
-                batch.add(*group, &LogOp::Append { index: entry_index, frame })?;
+                batch.add(*shard, &LogOp::Append { index: entry_index, frame })?;
                 entry_index += 1;
             }
         }
         let EncodedBatch { parts, changes, end } = batch.finish();
         u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
         self.file.write(self.end, &parts)?;
-        for RecordedChange { group, offset, .. } in changes {
-            if let Some(copy) = self.copies.get_mut(&group) {
+        for RecordedChange { shard, offset, .. } in changes {
+            if let Some(copy) = self.copies.get_mut(&shard) {
                 copy.offsets.push(offset);
             }
         }
@@ -96,14 +96,14 @@ impl SegmentGc {
     /// Whether a record of the log may remove entries that were copied. The copy is useless then.
     pub(super) fn is_outdated_by(&self, record: &RecordedChange) -> bool {
         matches!(record.change, LogChange::Truncate { .. } | LogChange::Purge { .. })
-            && self.copies.contains_key(&record.group)
+            && self.copies.contains_key(&record.shard)
     }
 
-    /// Whether all entries of the groups are copied.
+    /// Whether all entries of the shards are copied.
     pub(super) fn is_complete(&self, index: &SegmentIndex) -> bool {
         self.copies
             .iter()
-            .all(|(group, copy)| index.next_index(*group) == Some(next_index_to_copy(copy)))
+            .all(|(shard, copy)| index.next_index(*shard) == Some(next_index_to_copy(copy)))
     }
 
     /// Turns the copy into segment `number`. Returns it with its footer and the end of its records.
@@ -112,28 +112,28 @@ impl SegmentGc {
         dir: &LogDir,
         index: &SegmentIndex,
         number: u64,
-    ) -> io::Result<(Segment, Vec<GroupFooter>, u64)> {
+    ) -> io::Result<(Segment, Vec<ShardFooter>, u64)> {
         let Self { file, end, mut copies } = self;
-        let footer = index.groups.iter().filter_map(|(group, entries)| {
-            Some(GroupFooter { metadata: entries.metadata, ..copies.remove(group)? })
+        let footer = index.shards.iter().filter_map(|(shard, entries)| {
+            Some(ShardFooter { metadata: entries.metadata, ..copies.remove(shard)? })
         });
-        let footer: Vec<GroupFooter> = footer.collect();
+        let footer: Vec<ShardFooter> = footer.collect();
         let segment = dir.add_gc_output(file, number, index.end, end, &footer)?;
         Ok((segment, footer, end))
     }
 }
 
-fn next_index_to_copy(copy: &GroupFooter) -> u64 {
+fn next_index_to_copy(copy: &ShardFooter) -> u64 {
     copy.first_index + copy.offsets.len() as u64
 }
 
 /// Reads the frame (checksum and encoded entry) in the record at `offset`. A frame with a wrong
 /// checksum is returned unchanged, so that readers of the copy still notice the damage.
-fn read_frame(segment: &Segment, offset: u32, group: GroupId) -> io::Result<Bytes> {
+fn read_frame(segment: &Segment, offset: u32, shard: ShardId) -> io::Result<Bytes> {
     let offset_u64 = u64::from(offset);
     let prefix = segment.read(offset_u64, RECORD_PREFIX_BYTES)?;
     let header = RecordHeader::read(&prefix, segment.header.salt, offset)
-        .filter(|header| (header.kind, header.group) == (RecordKind::Entry, group))
+        .filter(|header| (header.kind, header.shard) == (RecordKind::Entry, shard))
         .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
     let frame_offset = offset_u64 + RECORD_HEADER_BYTES as u64;
     let read = || segment.read(frame_offset, header.frame_bytes as usize);

@@ -1,27 +1,27 @@
 //! The in-memory index of the log: where each entry is in the segment files. It takes four bytes
-//! for each entry. A run is the consecutive entries that one group has in one segment.
+//! for each entry. A run is the consecutive entries that one shard has in one segment.
 //!
 //! ```text
-//!  group 7 ─ metadata (vote, committed, purged)
+//!  shard 7 ─ metadata (vote, committed, purged)
 //!          └ runs:  [segment 3: first entry 100, offsets …] [segment 4: first entry 180, …]
 //! ```
 //! The writer applies each synced record to the index. When the process starts, the index is
 //! rebuilt from the files.
 //!
-//! Invariant: the entries of a group are consecutive.
+//! Invariant: the entries of a shard are consecutive.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::disk::{Segment, damaged};
-use super::footer::{GroupFooter, GroupMetadata, NOT_TRUNCATED};
+use super::footer::{NOT_TRUNCATED, ShardFooter, ShardMetadata};
 use super::record::LogChange;
 use crate::log::engine::purged_id;
 
-/// The entries of a group in one segment.
+/// The entries of a shard in one segment.
 #[derive(Clone, Debug)]
 pub(super) struct EntryRun {
     pub segment: Arc<Segment>,
@@ -55,15 +55,15 @@ pub(super) struct EntryPosition {
     pub synced_end: u64,
 }
 
-/// The entries of one group, oldest first.
+/// The entries of one shard, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct GroupEntries {
-    pub metadata: GroupMetadata,
+pub(super) struct ShardEntries {
+    pub metadata: ShardMetadata,
     pub runs: VecDeque<EntryRun>,
 }
 
-impl GroupEntries {
-    /// The index that the next entry must have. `None` allows any index, because the group's log is
+impl ShardEntries {
+    /// The index that the next entry must have. `None` allows any index, because the shard's log is
     /// empty.
     pub(super) fn next_index(&self) -> Option<u64> {
         let end = self.runs.back().map(EntryRun::end);
@@ -109,42 +109,42 @@ impl GroupEntries {
     }
 }
 
-/// Groups with old entries that keep segments from being deleted. Segments are deleted oldest
+/// Shards with old entries that keep segments from being deleted. Segments are deleted oldest
 /// first, so one old entry pins all later segments too.
-pub(super) struct PinningGroups {
-    pub groups: Vec<GroupId>,
-    /// The size of all segments with entries of these groups.
+pub(super) struct PinningShards {
+    pub shards: Vec<ShardId>,
+    /// The size of all segments with entries of these shards.
     pub needed_bytes: u64,
-    /// The bytes that they pin: the log up to the first segment that another group needs.
+    /// The bytes that they pin: the log up to the first segment that another shard needs.
     pub pinned_bytes: u64,
 }
 
-/// All groups and segments.
+/// All shards and segments.
 #[derive(Debug, Default)]
 pub(super) struct SegmentIndex {
-    pub groups: BTreeMap<GroupId, GroupEntries>,
+    pub shards: BTreeMap<ShardId, ShardEntries>,
     /// The segments, oldest first. New records go into the last one.
     pub segments: VecDeque<Arc<Segment>>,
     /// The end of the log in bytes, counted from the oldest segment that existed when the process
     /// started.
     pub end: u64,
-    /// For each group, the lowest index from which its log was truncated in the newest segment.
-    truncations: BTreeMap<GroupId, u64>,
+    /// For each shard, the lowest index from which its log was truncated in the newest segment.
+    truncations: BTreeMap<ShardId, u64>,
 }
 
 impl SegmentIndex {
     /// Adds a segment. Later entries are in it.
     pub(super) fn begin_segment(&mut self, segment: Arc<Segment>) {
-        for run in self.groups.values_mut().filter_map(|group| group.runs.back_mut()) {
+        for run in self.shards.values_mut().filter_map(|shard| shard.runs.back_mut()) {
             run.offsets.shrink_to_fit();
         }
         self.segments.push_back(segment);
         self.truncations.clear();
     }
 
-    /// As [`GroupEntries::next_index`].
-    pub(super) fn next_index(&self, group: GroupId) -> Option<u64> {
-        self.groups.get(&group).and_then(GroupEntries::next_index)
+    /// As [`ShardEntries::next_index`].
+    pub(super) fn next_index(&self, shard: ShardId) -> Option<u64> {
+        self.shards.get(&shard).and_then(ShardEntries::next_index)
     }
 
     /// Applies a record at `offset` of the newest segment. Fails if an entry does not follow the
@@ -155,15 +155,15 @@ impl SegmentIndex {
     /// whole log was read.
     pub(super) fn apply(
         &mut self,
-        group: GroupId,
+        shard: ShardId,
         change: LogChange,
         offset: u32,
     ) -> io::Result<()> {
-        let entries = self.groups.entry(group).or_default();
+        let entries = self.shards.entry(shard).or_default();
         match change {
             LogChange::Entry { index } => {
                 if entries.runs.back().is_some_and(|run| run.end() != index) {
-                    return Err(gap(group, index));
+                    return Err(gap(shard, index));
                 }
                 if let Some(segment) = self.segments.back() {
                     entries.append(segment, index, offset);
@@ -173,7 +173,7 @@ impl SegmentIndex {
             LogChange::Committed(id) => entries.metadata.committed = id,
             LogChange::Truncate { from } => {
                 entries.truncate(from);
-                let lowest = self.truncations.entry(group).or_insert(NOT_TRUNCATED);
+                let lowest = self.truncations.entry(shard).or_insert(NOT_TRUNCATED);
                 *lowest = from.min(*lowest);
             }
             LogChange::Purge { upto } => {
@@ -184,9 +184,9 @@ impl SegmentIndex {
         Ok(())
     }
 
-    /// Where entry `index` of a group is.
-    pub(super) fn find(&self, group: GroupId, index: u64) -> Option<EntryPosition> {
-        let run = self.groups.get(&group)?.run(index)?;
+    /// Where entry `index` of a shard is.
+    pub(super) fn find(&self, shard: ShardId, index: u64) -> Option<EntryPosition> {
+        let run = self.shards.get(&shard)?.run(index)?;
         let offset = *run.offsets.get(usize::try_from(index - run.first_index).ok()?)?;
         let synced_end = self.synced_end_of(&run.segment);
         Some(EntryPosition { segment: Arc::clone(&run.segment), offset, synced_end })
@@ -201,33 +201,33 @@ impl SegmentIndex {
     }
 
     /// The footer of the newest segment.
-    pub(super) fn footer(&self) -> Vec<GroupFooter> {
+    pub(super) fn footer(&self) -> Vec<ShardFooter> {
         let newest = self.segments.back();
         let is_newest =
             |run: &&EntryRun| newest.is_some_and(|segment| Arc::ptr_eq(&run.segment, segment));
-        let footer = |(group, entries): (&GroupId, &GroupEntries)| {
+        let footer = |(shard, entries): (&ShardId, &ShardEntries)| {
             let run = entries.runs.back().filter(is_newest);
-            GroupFooter {
-                group: *group,
-                truncated_from: self.truncations.get(group).copied().unwrap_or(NOT_TRUNCATED),
+            ShardFooter {
+                shard: *shard,
+                truncated_from: self.truncations.get(shard).copied().unwrap_or(NOT_TRUNCATED),
                 first_index: run.map_or(0, |run| run.first_index),
                 offsets: run.map_or_else(Vec::new, |run| run.offsets.clone()),
                 metadata: entries.metadata,
             }
         };
-        self.groups.iter().map(footer).collect()
+        self.shards.iter().map(footer).collect()
     }
 
     /// Adds a sealed segment with its footer. Fails if its entries do not follow the last ones.
     pub(super) fn add_sealed(
         &mut self,
         segment: Segment,
-        footer: Vec<GroupFooter>,
+        footer: Vec<ShardFooter>,
     ) -> io::Result<()> {
         let segment = Arc::new(segment);
         self.begin_segment(Arc::clone(&segment));
-        for GroupFooter { group, truncated_from, first_index, offsets, metadata } in footer {
-            let entries = self.groups.entry(group).or_default();
+        for ShardFooter { shard, truncated_from, first_index, offsets, metadata } in footer {
+            let entries = self.shards.entry(shard).or_default();
             entries.metadata = metadata;
             entries.truncate(truncated_from);
             if let Some(purged) = &metadata.purged {
@@ -237,7 +237,7 @@ impl SegmentIndex {
                 continue;
             }
             if entries.runs.back().is_some_and(|run| run.end() != first_index) {
-                return Err(gap(group, first_index));
+                return Err(gap(shard, first_index));
             }
             entries.runs.push_back(EntryRun {
                 segment: Arc::clone(&segment),
@@ -248,52 +248,52 @@ impl SegmentIndex {
         Ok(())
     }
 
-    /// Removes the oldest segment, unless a group needs it or it is the newest one.
+    /// Removes the oldest segment, unless a shard needs it or it is the newest one.
     pub(super) fn pop_unneeded(&mut self) -> Option<Arc<Segment>> {
         let oldest = self.segments.front()?;
-        let needs_oldest = |entries: &GroupEntries| {
+        let needs_oldest = |entries: &ShardEntries| {
             entries.runs.iter().any(|run| Arc::ptr_eq(&run.segment, oldest))
         };
-        if self.segments.len() == 1 || self.groups.values().any(needs_oldest) {
+        if self.segments.len() == 1 || self.shards.values().any(needs_oldest) {
             None
         } else {
             self.segments.pop_front()
         }
     }
 
-    /// Finds groups for garbage collection. It takes groups in the order of their oldest entries,
+    /// Finds shards for garbage collection. It takes shards in the order of their oldest entries,
     /// until they pin at least `min_bytes` of the log and need at most half of those bytes. Returns
     /// `None` if that point is never reached.
-    pub(super) fn find_pinning_groups(&self, min_bytes: u64) -> Option<PinningGroups> {
-        let first_base = |(group, entries): (&GroupId, &GroupEntries)| {
-            Some((entries.runs.front()?.segment.base, *group))
+    pub(super) fn find_pinning_shards(&self, min_bytes: u64) -> Option<PinningShards> {
+        let first_base = |(shard, entries): (&ShardId, &ShardEntries)| {
+            Some((entries.runs.front()?.segment.base, *shard))
         };
-        let mut groups: Vec<(u64, GroupId)> = self.groups.iter().filter_map(first_base).collect();
-        groups.sort_unstable();
-        let oldest_base = groups.first()?.0;
+        let mut shards: Vec<(u64, ShardId)> = self.shards.iter().filter_map(first_base).collect();
+        shards.sort_unstable();
+        let oldest_base = shards.first()?.0;
         // `needed_segments` maps the number of a segment to its size.
-        let (mut pinning_groups, mut needed_segments) = (Vec::new(), BTreeMap::<u64, u64>::new());
-        let old_groups = groups.iter().take_while(|(base, _)| self.end - base >= min_bytes);
-        for (position, (_, group)) in old_groups.enumerate() {
-            pinning_groups.push(*group);
-            let runs = self.groups.get(group).into_iter().flat_map(|entries| &entries.runs);
+        let (mut pinning_shards, mut needed_segments) = (Vec::new(), BTreeMap::<u64, u64>::new());
+        let old_shards = shards.iter().take_while(|(base, _)| self.end - base >= min_bytes);
+        for (position, (_, shard)) in old_shards.enumerate() {
+            pinning_shards.push(*shard);
+            let runs = self.shards.get(shard).into_iter().flat_map(|entries| &entries.runs);
             needed_segments.extend(
                 runs.map(|run| (run.segment.header.number, self.synced_end_of(&run.segment))),
             );
             let needed_bytes: u64 = needed_segments.values().sum();
             let pinned_bytes =
-                groups.get(position + 1).map_or(self.end, |(base, _)| *base) - oldest_base;
+                shards.get(position + 1).map_or(self.end, |(base, _)| *base) - oldest_base;
             if pinned_bytes >= min_bytes && needed_bytes <= pinned_bytes / 2 {
-                return Some(PinningGroups { groups: pinning_groups, needed_bytes, pinned_bytes });
+                return Some(PinningShards { shards: pinning_shards, needed_bytes, pinned_bytes });
             }
         }
         None
     }
 
-    /// The first entry of a group within the newest `bytes` of the log.
-    pub(super) fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
+    /// The first entry of a shard within the newest `bytes` of the log.
+    pub(super) fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
         let from = self.end.saturating_sub(bytes);
-        let runs = &self.groups.get(&group)?.runs;
+        let runs = &self.shards.get(&shard)?.runs;
         let position = runs.partition_point(|run| {
             run.offsets.last().is_none_or(|last| run.segment.base + u64::from(*last) < from)
         });
@@ -304,6 +304,6 @@ impl SegmentIndex {
     }
 }
 
-fn gap(group: GroupId, index: u64) -> io::Error {
-    damaged(format!("group {}: the log has a gap before entry {index}", group.0))
+fn gap(shard: ShardId, index: u64) -> io::Error {
+    damaged(format!("shard {}: the log has a gap before entry {index}", shard.0))
 }

@@ -1,11 +1,11 @@
 //! The binary format of the log's files (segments) and their records. A record holds one change to
-//! the log of one group. Golden tests fix the bytes.
+//! the log of one shard. Golden tests fix the bytes.
 //!
 //! ```text
 //!  segment   header | record | record | … | footer, if the segment is sealed
 //!
 //!  header    "TERCETLG" | version u32 = 1 | number u64 | salt u64 | crc32 u32               (32 B)
-//!  record    0x7e5e u16 | kind u8 | is first u8 | group u32 | frame bytes u32 | crc32 u32   (16 B)
+//!  record    0x7e5e u16 | kind u8 | is first u8 | shard u32 | frame bytes u32 | crc32 u32   (16 B)
 //!            frame: crc32 u32 | payload
 //!            zeros up to a multiple of 8
 //! ```
@@ -17,7 +17,7 @@
 //! synced. So a valid first record proves that everything before it was synced.
 
 use bytes::Bytes;
-use tercet_machine::{DecodeError, GroupId, Layout, Reader, Writer};
+use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
 
 use crate::codec::{self, CHECKSUM_BYTES, Frame};
 use crate::log::engine::LogOp;
@@ -95,7 +95,7 @@ pub(super) struct RecordHeader {
     pub kind: RecordKind,
     /// Whether this is the first record of a write.
     pub is_first: bool,
-    pub group: GroupId,
+    pub shard: ShardId,
     pub frame_bytes: u32,
 }
 
@@ -111,7 +111,7 @@ impl RecordHeader {
         header[..2].copy_from_slice(&RECORD_MAGIC);
         header[2] = self.kind as u8;
         header[3] = u8::from(self.is_first);
-        header[4..8].copy_from_slice(&self.group.0.to_be_bytes());
+        header[4..8].copy_from_slice(&self.shard.0.to_be_bytes());
         header[8..12].copy_from_slice(&self.frame_bytes.to_be_bytes());
         let checksum = header_checksum(&header[..12], salt, offset, frame_checksum);
         header[12..].copy_from_slice(&checksum.to_be_bytes());
@@ -133,7 +133,7 @@ impl RecordHeader {
         let header = Self {
             kind: RecordKind::from_tag(prefix[2])?,
             is_first: prefix[3] == 1,
-            group: GroupId(u32_at(4)),
+            shard: ShardId(u32_at(4)),
             frame_bytes: u32_at(8),
         };
         (header.frame_bytes as usize >= CHECKSUM_BYTES).then_some(header)
@@ -154,7 +154,7 @@ fn header_checksum(header: &[u8], salt: u64, offset: u32, frame_checksum: &[u8])
     hash.finalize()
 }
 
-/// The change that a record makes to the log of its group.
+/// The change that a record makes to the log of its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogChange {
     Entry { index: u64 },
@@ -229,7 +229,7 @@ mod tests {
         let (_, kind, frame) = LogChange::encode(op);
         let frame = frame.join();
         let frame_bytes = u32::try_from(frame.len()).expect("short");
-        let header = RecordHeader { kind, is_first, group: GroupId(7), frame_bytes };
+        let header = RecordHeader { kind, is_first, shard: ShardId(7), frame_bytes };
         let mut out = header.to_bytes(SALT, 64, &frame[..4]).to_vec();
         out.extend_from_slice(&frame);
         out.resize(header.record_bytes(), 0);
@@ -301,8 +301,8 @@ mod tests {
             assert_eq!(hex(&bytes), golden);
             let header = RecordHeader::read(&bytes, SALT, 64).expect("a record has a header");
             assert_eq!(
-                (header.is_first, header.group, header.record_bytes()),
-                (is_first, GroupId(7), bytes.len())
+                (header.is_first, header.shard, header.record_bytes()),
+                (is_first, ShardId(7), bytes.len())
             );
             let end = RECORD_HEADER_BYTES + header.frame_bytes as usize;
             let frame = Bytes::copy_from_slice(&bytes[RECORD_HEADER_BYTES..end]);

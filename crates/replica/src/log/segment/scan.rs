@@ -140,7 +140,7 @@ fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
             Ok(_) => break "no zeros after a record".to_owned(),
             Err(error) => break error.to_string(),
         };
-        index.apply(header.group, change, offset)?;
+        index.apply(header.shard, change, offset)?;
         offset = to_offset(offset as usize + header.record_bytes())?;
     };
     if let Some(later) = find_later_write(&mut blocks, offset)? {

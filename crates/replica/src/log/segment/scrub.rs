@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::disk::Segment;
 use super::index::SegmentIndex;
@@ -19,7 +19,7 @@ use super::scan::BlockReader;
 use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogScrubStep, ScrubPosition};
 
-/// The most entries of one group that a step checks.
+/// The most entries of one shard that a step checks.
 const MAX_ENTRIES_PER_STEP: usize = 4096;
 /// Bytes of an entry that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
@@ -27,8 +27,8 @@ const READ_BYTES: usize = 256 * 1024;
 /// Some entries of a segment, sorted by offset.
 struct EntriesToScrub {
     segment: Arc<Segment>,
-    /// The offset of the record, the group and the log index of each entry.
-    entries: Vec<(u32, GroupId, u64)>,
+    /// The offset of the record, the shard and the log index of each entry.
+    entries: Vec<(u32, ShardId, u64)>,
     /// Whether the segment has no entries after these.
     ends_segment: bool,
 }
@@ -53,13 +53,13 @@ pub(super) fn scrub_step(
     let mut next_offset =
         entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
     let mut has_checked_all = true;
-    for (offset, group, entry_index) in &entries {
+    for (offset, shard, entry_index) in &entries {
         if step.bytes >= max_bytes {
             (next_offset, has_checked_all) = (*offset, false);
             break;
         }
         let checked = match &mut blocks {
-            Ok(blocks) => check_record(blocks, &segment, *offset, *group),
+            Ok(blocks) => check_record(blocks, &segment, *offset, *shard),
             Err(error) => Err(error.kind().into()),
         };
         step.bytes += checked.as_ref().map_or(RECORD_PREFIX_BYTES as u64, |bytes| *bytes);
@@ -67,12 +67,12 @@ pub(super) fn scrub_step(
             tracing::error!(
                 segment = number,
                 offset,
-                group = group.0,
+                shard = shard.0,
                 entry = entry_index,
                 %error,
                 "a log entry is damaged"
             );
-            step.damaged.push((*group, *entry_index));
+            step.damaged.push((*shard, *entry_index));
         }
     }
     step.next = Some(ScrubPosition { segment: number, offset: next_offset });
@@ -84,8 +84,8 @@ pub(super) fn scrub_step(
     segment.drop_cache(first_offset, NonZeroU64::new(step.bytes));
     // Entries that were removed meanwhile are not needed any more.
     let index = index.read();
-    step.damaged.retain(|(group, entry_index)| {
-        index.groups.get(group).is_some_and(|entries| entries.run(*entry_index).is_some())
+    step.damaged.retain(|(shard, entry_index)| {
+        index.shards.get(shard).is_some_and(|entries| entries.run(*entry_index).is_some())
     });
     step
 }
@@ -98,11 +98,11 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
     let segment = segments.find(|segment| segment.header.number >= from.segment)?;
     let number = segment.header.number;
     let first_offset = if number == from.segment { from.offset } else { 0 };
-    // The step ends at `last_offset`, the lowest offset at which a group reaches
-    // `MAX_ENTRIES_PER_STEP`. Otherwise the next step would skip entries of that group.
+    // The step ends at `last_offset`, the lowest offset at which a shard reaches
+    // `MAX_ENTRIES_PER_STEP`. Otherwise the next step would skip entries of that shard.
     let (mut entries, mut last_offset) = (Vec::new(), None);
-    for (group, group_entries) in &index.groups {
-        let runs = &group_entries.runs;
+    for (shard, shard_entries) in &index.shards {
+        let runs = &shard_entries.runs;
         let position = runs.partition_point(|run| run.segment.header.number < number);
         let Some(run) = runs.get(position).filter(|run| Arc::ptr_eq(&run.segment, segment)) else {
             continue;
@@ -111,7 +111,7 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
         let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES_PER_STEP);
         let count_before = entries.len();
         entries
-            .extend(offsets.map(|(nth, offset)| (*offset, *group, run.first_index + nth as u64)));
+            .extend(offsets.map(|(nth, offset)| (*offset, *shard, run.first_index + nth as u64)));
         if entries.len() - count_before == MAX_ENTRIES_PER_STEP {
             let last = entries.last().map(|(offset, _, _)| *offset);
             last_offset = last_offset.into_iter().chain(last).min();
@@ -131,11 +131,11 @@ fn check_record(
     blocks: &mut BlockReader<'_>,
     segment: &Segment,
     offset: u32,
-    group: GroupId,
+    shard: ShardId,
 ) -> io::Result<u64> {
     let prefix = blocks.read(u64::from(offset), RECORD_PREFIX_BYTES)?;
     let header = RecordHeader::read(&prefix, segment.header.salt, offset)
-        .filter(|header| (header.kind, header.group) == (RecordKind::Entry, group))
+        .filter(|header| (header.kind, header.shard) == (RecordKind::Entry, shard))
         .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
     let mut read_offset = u64::from(offset) + RECORD_PREFIX_BYTES as u64;
     let mut remaining_bytes = header.frame_bytes as usize - CHECKSUM_BYTES;
@@ -156,11 +156,11 @@ fn check_record(
 }
 
 /// Checks the header and the footer of a segment. If one is damaged, the next start would fail, so
-/// the segment must be deleted first. To force that purge, each group's last entry in this or an
+/// the segment must be deleted first. To force that purge, each shard's last entry in this or an
 /// earlier segment is reported as damaged. Returns the bytes read.
 fn check_header_and_footer(
     segment: &Segment,
-    damaged: &mut Vec<(GroupId, u64)>,
+    damaged: &mut Vec<(ShardId, u64)>,
     index: &RwLock<SegmentIndex>,
 ) -> u64 {
     let header = segment.read_header();
@@ -172,10 +172,10 @@ fn check_header_and_footer(
     }
     let number = segment.header.number;
     tracing::error!(segment = number, "the header or the footer of a log segment is damaged");
-    for (group, entries) in &index.read().groups {
+    for (shard, entries) in &index.read().shards {
         let after = entries.runs.partition_point(|run| run.segment.header.number <= number);
         let run = after.checked_sub(1).and_then(|at| entries.runs.get(at));
-        damaged.extend(run.map(|run| (*group, run.end() - 1)));
+        damaged.extend(run.map(|run| (*shard, run.end() - 1)));
     }
     0
 }

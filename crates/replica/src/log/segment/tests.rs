@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use tempfile::TempDir;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::SegmentLog;
 use super::disk::SyncHook;
@@ -32,7 +32,7 @@ use crate::raft_types::{Entry, LogId, Payload, Vote};
 
 /// A segment of this size holds only a few records.
 const SMALL_SEGMENT_BYTES: u64 = 2048;
-const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
+const SHARDS: [ShardId; 3] = [ShardId(0), ShardId(1), ShardId(2)];
 
 fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)
@@ -52,7 +52,7 @@ fn frame_of(op: &LogOp) -> Bytes {
 /// The number of jobs in the random script of the crash test.
 const SCRIPT_JOBS: usize = 50;
 
-/// The expected log of a group.
+/// The expected log of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ExpectedLog {
     vote: Option<Vote>,
@@ -60,10 +60,10 @@ struct ExpectedLog {
     entries: BTreeMap<u64, Bytes>,
 }
 
-type ExpectedLogs = BTreeMap<GroupId, ExpectedLog>;
+type ExpectedLogs = BTreeMap<ShardId, ExpectedLog>;
 
-fn apply_op(expected_logs: &mut ExpectedLogs, group: GroupId, op: &LogOp) {
-    let expected = expected_logs.entry(group).or_default();
+fn apply_op(expected_logs: &mut ExpectedLogs, shard: ShardId, op: &LogOp) {
+    let expected = expected_logs.entry(shard).or_default();
     match op {
         LogOp::Append { index, frame } => {
             expected.entries.insert(*index, frame.join());
@@ -78,19 +78,19 @@ fn apply_op(expected_logs: &mut ExpectedLogs, group: GroupId, op: &LogOp) {
         LogOp::Vote(vote) => expected.vote = Some(*vote),
         LogOp::Committed(_) => {}
     }
-    // `read_all` leaves out groups with an empty log, so the expectation must do that too.
+    // `read_all` leaves out shards with an empty log, so the expectation must do that too.
     if *expected == ExpectedLog::default() {
-        expected_logs.remove(&group);
+        expected_logs.remove(&shard);
     }
 }
 
 fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
     let mut expected_logs = ExpectedLogs::new();
-    for group in GROUPS {
-        let state = log.start(group)?;
+    for shard in SHARDS {
+        let state = log.start(shard)?;
         let from = state.purged.map_or(0, |id| id.index + 1);
         let to = state.last.map_or(0, |id| id.index + 1);
-        let frames = log.read(group, from, to, usize::MAX)?;
+        let frames = log.read(shard, from, to, usize::MAX)?;
         for frame in &frames {
             codec::read_entry(frame).map_err(io::Error::other)?;
         }
@@ -100,7 +100,7 @@ fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
             entries: (from..).zip(frames).collect(),
         };
         if expected != ExpectedLog::default() {
-            expected_logs.insert(group, expected);
+            expected_logs.insert(shard, expected);
         }
     }
     Ok(expected_logs)
@@ -110,17 +110,17 @@ fn open(dir: &Path, hook: Option<SyncHook>) -> io::Result<SegmentLog> {
     SegmentLog::open_with(&dir.join("log"), Arc::default(), SMALL_SEGMENT_BYTES, hook)
 }
 
-fn submit(log: &SegmentLog, group: GroupId, ops: Vec<LogOp>) -> io::Result<()> {
+fn submit(log: &SegmentLog, shard: ShardId, ops: Vec<LogOp>) -> io::Result<()> {
     let (sender, receiver) = channel();
     let done = move |result: io::Result<()>| sender.send(result).expect("the test waits");
-    log.submit(LogJob { group, ops, done: Some(Box::new(done)) });
+    log.submit(LogJob { shard, ops, done: Some(Box::new(done)) });
     receiver.recv().expect("the writer answers")
 }
 
 /// Waits until the writer has finished the housekeeping that follows the previous job, such as
 /// deleting segments. An empty job completes only after that work.
 fn wait_for_housekeeping(log: &SegmentLog) {
-    submit(log, GROUPS[0], Vec::new()).expect("nothing is written");
+    submit(log, SHARDS[0], Vec::new()).expect("nothing is written");
 }
 
 fn temp_dir() -> TempDir {
@@ -128,9 +128,9 @@ fn temp_dir() -> TempDir {
 }
 
 /// The next job of a script: mostly appends, sometimes a vote, a truncation or a purge.
-fn random_job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (GroupId, Vec<LogOp>) {
-    let group = GROUPS[rng.random_range(0..GROUPS.len())];
-    let expected = expected_logs.get(&group).cloned().unwrap_or_default();
+fn random_job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (ShardId, Vec<LogOp>) {
+    let shard = SHARDS[rng.random_range(0..SHARDS.len())];
+    let expected = expected_logs.get(&shard).cloned().unwrap_or_default();
     let first = expected.purged.map_or(0, |id| id.index + 1);
     let next = expected.entries.keys().next_back().map_or(first, |last| last + 1);
     let ops = match rng.random_range(0..10) {
@@ -152,7 +152,7 @@ fn random_job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (Gro
             ops
         }
     };
-    (group, ops)
+    (shard, ops)
 }
 
 fn copy_log_files(from: &Path, to: &Path) {
@@ -228,11 +228,11 @@ fn crash_images(rng: &mut StdRng, earlier: &Path, later: &Path) -> Vec<BTreeMap<
 /// Summarizes logs as text, with checksums in place of frames, so that failures are readable.
 fn summarize(expected_logs: &ExpectedLogs) -> String {
     let entry = |(index, frame): (&u64, &Bytes)| format!("{index}:{:08x}", crc32fast::hash(frame));
-    let expected = |(group, expected): (&GroupId, &ExpectedLog)| {
+    let expected = |(shard, expected): (&ShardId, &ExpectedLog)| {
         let entries: Vec<String> = expected.entries.iter().map(entry).collect();
         format!(
             "{} voted {:?} purged {:?} {}",
-            group.0,
+            shard.0,
             expected.vote,
             expected.purged,
             entries.join(" ")
@@ -247,7 +247,7 @@ fn run_script(
     rng: &mut StdRng,
     work: &Path,
     jobs: usize,
-) -> (Vec<usize>, Vec<(GroupId, Vec<LogOp>)>) {
+) -> (Vec<usize>, Vec<(ShardId, Vec<LogOp>)>) {
     let acknowledged = Arc::new(AtomicUsize::new(0));
     let images = Arc::new(Mutex::new(Vec::new()));
     let (counter, acknowledged_at_copy, root) =
@@ -264,11 +264,11 @@ fn run_script(
     let log = open(&work.join("live"), Some(hook)).expect("a new log opens");
     let (mut expected_logs, mut script) = (ExpectedLogs::new(), Vec::new());
     for number in 0..jobs {
-        let (group, ops) = random_job(rng, &expected_logs, 1 + number as u64 / 7);
-        submit(&log, group, ops.clone()).expect("written");
+        let (shard, ops) = random_job(rng, &expected_logs, 1 + number as u64 / 7);
+        submit(&log, shard, ops.clone()).expect("written");
         acknowledged.fetch_add(1, Ordering::SeqCst);
-        ops.iter().for_each(|op| apply_op(&mut expected_logs, group, op));
-        script.push((group, ops));
+        ops.iter().for_each(|op| apply_op(&mut expected_logs, shard, op));
+        script.push((shard, ops));
     }
     assert_eq!(
         read_all(&log).expect("the log is read"),
@@ -290,13 +290,13 @@ fn crash_at_any_fsync_keeps_acknowledged_jobs() {
     let mut opened = 0;
     for copy_number in 1..acknowledged_jobs.len() {
         let mut acknowledged = ExpectedLogs::new();
-        for (group, ops) in &script[..acknowledged_jobs[copy_number]] {
-            ops.iter().for_each(|op| apply_op(&mut acknowledged, *group, op));
+        for (shard, ops) in &script[..acknowledged_jobs[copy_number]] {
+            ops.iter().for_each(|op| apply_op(&mut acknowledged, *shard, op));
         }
         let mut allowed = vec![acknowledged.clone()];
-        if let Some((group, ops)) = script.get(acknowledged_jobs[copy_number]) {
+        if let Some((shard, ops)) = script.get(acknowledged_jobs[copy_number]) {
             for op in ops {
-                apply_op(&mut acknowledged, *group, op);
+                apply_op(&mut acknowledged, *shard, op);
                 allowed.push(acknowledged.clone());
             }
         }
@@ -340,11 +340,11 @@ fn failed_fsync_stops_the_log() {
             },
         );
     let log = open(work.path(), Some(hook)).expect("a new log opens");
-    submit(&log, GROUPS[0], vec![append(1, 0, 10)]).expect("written");
+    submit(&log, SHARDS[0], vec![append(1, 0, 10)]).expect("written");
     fails.store(true, Ordering::SeqCst);
-    submit(&log, GROUPS[0], vec![append(1, 1, 10)]).expect_err("the sync failed");
+    submit(&log, SHARDS[0], vec![append(1, 1, 10)]).expect_err("the sync failed");
     fails.store(false, Ordering::SeqCst);
-    submit(&log, GROUPS[1], vec![append(1, 0, 10)]).expect_err("the log has stopped");
+    submit(&log, SHARDS[1], vec![append(1, 0, 10)]).expect_err("the log has stopped");
 }
 
 #[test]
@@ -359,7 +359,7 @@ fn zeros_are_written_ahead_of_small_writes_only() {
         .expect("opened");
     let syncs_of = |index, bytes| {
         let before = syncs.load(Ordering::SeqCst);
-        submit(&log, GROUPS[0], vec![append(1, index, bytes)]).expect("written");
+        submit(&log, SHARDS[0], vec![append(1, index, bytes)]).expect("written");
         wait_for_housekeeping(&log);
         syncs.load(Ordering::SeqCst) - before
     };
@@ -376,7 +376,7 @@ fn zeros_are_written_ahead_of_small_writes_only() {
     assert_eq!(syncs_of(20, 200_000), 1, "no zeros after a large write");
     assert_eq!([syncs_of_small(21..28), syncs_of_small(28..29)], [7, 2], "zeros are written again");
     assert_eq!(syncs_of(29, 1 << 20), 4, "the segment is full: it is sealed and the next created");
-    submit(&log, GROUPS[0], vec![LogOp::Purge { upto: id(1, 29) }]).expect("written");
+    submit(&log, SHARDS[0], vec![LogOp::Purge { upto: id(1, 29) }]).expect("written");
     wait_for_housekeeping(&log);
     assert_eq!(syncs_of(30, 1 << 20), 4, "the next one is full too");
     let total = syncs_of_small(31..60);
@@ -397,12 +397,12 @@ fn failed_deletion_of_a_segment_stops_the_log_after_the_reply() {
     });
     let log = open(work.path(), Some(hook)).expect("a new log opens");
     for index in 0..8 {
-        submit(&log, GROUPS[1], vec![append(1, index, 900)]).expect("written");
+        submit(&log, SHARDS[1], vec![append(1, index, 900)]).expect("written");
     }
-    submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, 6) }])
+    submit(&log, SHARDS[1], vec![LogOp::Purge { upto: id(1, 6) }])
         .expect("the job itself is written");
-    submit(&log, GROUPS[1], vec![append(1, 8, 10)]).expect_err("the directory could not be synced");
-    submit(&log, GROUPS[0], vec![append(1, 0, 10)]).expect_err("the log has stopped");
+    submit(&log, SHARDS[1], vec![append(1, 8, 10)]).expect_err("the directory could not be synced");
+    submit(&log, SHARDS[0], vec![append(1, 0, 10)]).expect_err("the log has stopped");
 }
 
 #[test]
@@ -413,12 +413,12 @@ fn failed_write_of_the_sync_marker_stops_the_log_after_the_reply() {
     let path = format!("/proc/self/fd/{}", marker.as_raw_fd());
     symlink(path, work.path().join("log.synced")).expect("linked");
     let log = open(work.path(), None).expect("a new log opens");
-    submit(&log, GROUPS[1], vec![append(1, 0, 10)]).expect("written");
+    submit(&log, SHARDS[1], vec![append(1, 0, 10)]).expect("written");
     wait_for_housekeeping(&log);
     fcntl_add_seals(&marker, SealFlags::WRITE).expect("sealed");
-    submit(&log, GROUPS[1], vec![append(1, 1, 10)]).expect("the job itself is written");
-    submit(&log, GROUPS[1], vec![append(1, 2, 10)]).expect_err("the marker cannot be written");
-    submit(&log, GROUPS[0], vec![append(1, 0, 10)]).expect_err("the log has stopped");
+    submit(&log, SHARDS[1], vec![append(1, 1, 10)]).expect("the job itself is written");
+    submit(&log, SHARDS[1], vec![append(1, 2, 10)]).expect_err("the marker cannot be written");
+    submit(&log, SHARDS[0], vec![append(1, 0, 10)]).expect_err("the log has stopped");
 }
 
 #[test]
@@ -427,11 +427,11 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
     let log = open(work.path(), None).expect("a new log opens");
     let ops: Vec<_> = (0..40).map(|index| append(1, index, 300)).collect();
     for op in &ops {
-        submit(&log, GROUPS[1], vec![op.clone()]).expect("written");
+        submit(&log, SHARDS[1], vec![op.clone()]).expect("written");
     }
     let frames: Vec<_> = ops.iter().map(frame_of).collect();
     let read = |from: usize, to: usize, max_bytes| {
-        log.read(GROUPS[1], from as u64, to as u64, max_bytes).expect("read")
+        log.read(SHARDS[1], from as u64, to as u64, max_bytes).expect("read")
     };
     assert!(
         work.path().join("log/segment-00000000000000000005").exists(),
@@ -443,37 +443,37 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
     assert_eq!(read(10, 40, 1000), frames[10..13], "three frames of 329 bytes fit into 1000");
     assert_eq!(read(10, 40, 1), frames[10..11], "at least one");
     assert_eq!(read(40, 50, usize::MAX), Vec::<Bytes>::new(), "nothing after the end");
-    assert_eq!(log.first_within(GROUPS[1], u64::MAX), Some(0));
-    let within = log.first_within(GROUPS[1], 1000).expect("an entry is in the last 1000 bytes");
+    assert_eq!(log.first_within(SHARDS[1], u64::MAX), Some(0));
+    let within = log.first_within(SHARDS[1], 1000).expect("an entry is in the last 1000 bytes");
     assert!((36..40).contains(&within), "{within} is among the last 1000 bytes");
 }
 
 #[test]
-fn segments_are_deleted_when_no_group_needs_them() {
+fn segments_are_deleted_when_no_shard_needs_them() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
     let count_files = |prefix: &str| {
         read_log_files(work.path()).keys().filter(|name| name.starts_with(prefix)).count()
     };
-    submit(&log, GROUPS[0], vec![append(1, 0, 10)]).expect("written");
+    submit(&log, SHARDS[0], vec![append(1, 0, 10)]).expect("written");
     for index in 0..60 {
-        submit(&log, GROUPS[1], vec![append(1, index, 900)]).expect("written");
+        submit(&log, SHARDS[1], vec![append(1, index, 900)]).expect("written");
     }
     assert!(
         count_files("segment-") > 15 && count_files("spare-") == 0,
         "nothing was purged, and nothing is copied"
     );
-    submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, 57) }]).expect("written");
+    submit(&log, SHARDS[1], vec![LogOp::Purge { upto: id(1, 57) }]).expect("written");
     wait_for_housekeeping(&log);
-    assert!(count_files("segment-") > 15, "another group has an entry in the oldest segment");
+    assert!(count_files("segment-") > 15, "another shard has an entry in the oldest segment");
     let pinned = log.oldest_segment();
     let content = pinned.read(0, 1024).expect("read");
-    submit(&log, GROUPS[0], vec![LogOp::Purge { upto: id(1, 0) }]).expect("written");
+    submit(&log, SHARDS[0], vec![LogOp::Purge { upto: id(1, 0) }]).expect("written");
     wait_for_housekeeping(&log);
     assert!(count_files("segment-") <= 2, "{:?}", read_log_files(work.path()).keys());
     for index in 60..70 {
         let purge = LogOp::Purge { upto: id(1, index - 1) };
-        submit(&log, GROUPS[1], vec![append(1, index, 900), purge]).expect("written");
+        submit(&log, SHARDS[1], vec![append(1, index, 900), purge]).expect("written");
         wait_for_housekeeping(&log);
         assert!(
             count_files("segment-") <= 3
@@ -488,33 +488,33 @@ fn segments_are_deleted_when_no_group_needs_them() {
     assert!(count_files("spare-") > 0, "other files are reused");
     drop(log);
     let log = open(work.path(), None).expect("opens");
-    let start = log.start(GROUPS[1]).expect("intact");
+    let start = log.start(SHARDS[1]).expect("intact");
     assert_eq!((start.purged, start.last), (Some(id(1, 68)), Some(id(1, 69))));
 }
 
-/// The number of entries of group 0, which never purges its log.
+/// The number of entries of shard 0, which never purges its log.
 const UNPURGED_ENTRIES: u64 = 5;
 
-/// Writes the entries of group 0. Returns their frames.
+/// Writes the entries of shard 0. Returns their frames.
 fn write_unpurged_entries(log: &SegmentLog) -> Vec<Bytes> {
     let ops: Vec<_> = (0..UNPURGED_ENTRIES).map(|index| append(1, index, 900)).collect();
     for op in &ops {
-        submit(log, GROUPS[0], vec![op.clone()]).expect("written");
+        submit(log, SHARDS[0], vec![op.clone()]).expect("written");
     }
     ops.iter().map(frame_of).collect()
 }
 
-/// Writes entries of group 1, and purges each after the next one. Two entries fill a segment.
+/// Writes entries of shard 1, and purges each after the next one. Two entries fill a segment.
 fn write_and_purge(log: &SegmentLog, indexes: Range<u64>) {
     for index in indexes {
         let purge = index.checked_sub(1).map(|last| LogOp::Purge { upto: id(1, last) });
-        submit(log, GROUPS[1], [append(1, index, 900)].into_iter().chain(purge).collect())
+        submit(log, SHARDS[1], [append(1, index, 900)].into_iter().chain(purge).collect())
             .expect("written");
     }
 }
 
 #[test]
-fn group_that_purges_nothing_keeps_only_its_own_entries() {
+fn shard_that_purges_nothing_keeps_only_its_own_entries() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
     let mut kept = write_unpurged_entries(&log);
@@ -524,16 +524,16 @@ fn group_that_purges_nothing_keeps_only_its_own_entries() {
         let segments =
             read_log_files(work.path()).keys().filter(|name| name.starts_with("segment-")).count();
         assert!(segments < 24, "round {round}: {segments} segments");
-        // A halted group still gets entries when its leader changes.
+        // A halted shard still gets entries when its leader changes.
         let entry = append(1, UNPURGED_ENTRIES + round, 10);
         kept.push(frame_of(&entry));
-        submit(&log, GROUPS[0], vec![entry]).expect("written");
+        submit(&log, SHARDS[0], vec![entry]).expect("written");
     }
-    assert_eq!(log.read(GROUPS[0], 0, u64::MAX, usize::MAX).expect("read"), kept);
+    assert_eq!(log.read(SHARDS[0], 0, u64::MAX, usize::MAX).expect("read"), kept);
     drop(log);
     let log = open(work.path(), None).expect("opens");
-    assert_eq!(log.read(GROUPS[0], 0, u64::MAX, usize::MAX).expect("read"), kept, "after a start");
-    let start = log.start(GROUPS[1]).expect("intact");
+    assert_eq!(log.read(SHARDS[0], 0, u64::MAX, usize::MAX).expect("read"), kept, "after a start");
+    let start = log.start(SHARDS[1]).expect("intact");
     assert_eq!((start.purged, start.last), (Some(id(1, 398)), Some(id(1, 399))));
 }
 
@@ -559,7 +559,7 @@ fn crash_during_garbage_collection_loses_no_entry() {
         let log = open(&work.path().join(format!("image-{image}")), None);
         let log = log.unwrap_or_else(|error| panic!("image {image}: {error}"));
         assert_eq!(
-            log.read(GROUPS[0], 0, u64::MAX, usize::MAX).expect("read"),
+            log.read(SHARDS[0], 0, u64::MAX, usize::MAX).expect("read"),
             kept,
             "image {image}"
         );
@@ -577,18 +577,18 @@ fn garbage_collection_copies_damaged_entries_unchanged() {
     drop(log);
     assert!(!first.exists(), "the old segments are deleted");
     let log = open(work.path(), None).expect("opens");
-    let frames = log.read(GROUPS[0], 0, UNPURGED_ENTRIES, usize::MAX).expect("read");
+    let frames = log.read(SHARDS[0], 0, UNPURGED_ENTRIES, usize::MAX).expect("read");
     let is_intact: Vec<bool> =
         frames.iter().map(|frame| codec::read_entry(frame).is_ok()).collect();
     assert_eq!(is_intact, [false, true, true, true, true]);
 }
 
-/// A closed log of one group with several sealed segments.
+/// A closed log of one shard with several sealed segments.
 fn sealed_log() -> TempDir {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
     for index in 0..20 {
-        submit(&log, GROUPS[1], vec![append(1, index, 300)]).expect("written");
+        submit(&log, SHARDS[1], vec![append(1, index, 300)]).expect("written");
     }
     work
 }
@@ -641,7 +641,7 @@ fn damage_before_the_last_write_is_found_with_an_outdated_sync_marker() {
     let log = SegmentLog::open(&work.path().join("log"), Arc::default()).expect("a new log opens");
     let outdated = fs::read(work.path().join("log.synced")).expect("the sync marker");
     for index in 0..5 {
-        submit(&log, GROUPS[1], vec![append(1, index, 300)]).expect("written");
+        submit(&log, SHARDS[1], vec![append(1, index, 300)]).expect("written");
     }
     drop(log);
     fs::write(work.path().join("log.synced"), outdated).expect("written");
@@ -652,7 +652,7 @@ fn damage_before_the_last_write_is_found_with_an_outdated_sync_marker() {
 }
 
 /// Scrubs the log in small steps. Returns the damaged entries, and the bytes read.
-fn scrub_all(log: &SegmentLog) -> (Vec<(GroupId, u64)>, u64) {
+fn scrub_all(log: &SegmentLog) -> (Vec<(ShardId, u64)>, u64) {
     let (mut damaged, mut bytes, mut next) = (Vec::new(), 0, Some(ScrubPosition::default()));
     while let Some(from) = next {
         let scrubbed = log.scrub(from, 400);
@@ -696,12 +696,12 @@ fn scrub_finds_all_damaged_entries_that_are_not_purged() {
     flip_bit(&path, at - codec::FRAME_HEADER_BYTES as u64 - 10);
     let mut damaged = scrub_all(&log).0;
     damaged.sort_unstable();
-    assert_eq!(damaged, [3, 7, 9, 12].map(|entry| (GROUPS[1], entry)));
-    submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, 7) }]).expect("written");
-    submit(&log, GROUPS[1], vec![LogOp::TruncateFrom { index: 12 }]).expect("written");
+    assert_eq!(damaged, [3, 7, 9, 12].map(|entry| (SHARDS[1], entry)));
+    submit(&log, SHARDS[1], vec![LogOp::Purge { upto: id(1, 7) }]).expect("written");
+    submit(&log, SHARDS[1], vec![LogOp::TruncateFrom { index: 12 }]).expect("written");
     wait_for_housekeeping(&log);
     let (damaged, bytes_after_purge) = scrub_all(&log);
-    assert_eq!(damaged, [(GROUPS[1], 9)], "others are purged or truncated");
+    assert_eq!(damaged, [(SHARDS[1], 9)], "others are purged or truncated");
     assert!(bytes_after_purge < all_bytes);
 }
 
@@ -714,10 +714,10 @@ fn scrub_finds_damaged_headers_and_footers() {
         let length = fs::metadata(&path).expect("the file").len();
         flip_bit(&path, from_end.map_or(at, |back| length - back));
         let (damaged, _) = scrub_all(&log);
-        let [(group, last)] = damaged[..] else {
-            panic!("expected the last entry of one group: {damaged:?}")
+        let [(shard, last)] = damaged[..] else {
+            panic!("expected the last entry of one shard: {damaged:?}")
         };
-        submit(&log, group, vec![LogOp::Purge { upto: id(1, last) }]).expect("written");
+        submit(&log, shard, vec![LogOp::Purge { upto: id(1, last) }]).expect("written");
         wait_for_housekeeping(&log);
         assert_eq!(scrub_all(&log).0, []);
         drop(log);
@@ -729,7 +729,7 @@ fn scrub_finds_damaged_headers_and_footers() {
 fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
-    submit(&log, GROUPS[1], vec![append(1, 0, 300)]).expect("written");
+    submit(&log, SHARDS[1], vec![append(1, 0, 300)]).expect("written");
     let (path, at) = (work.path().join("log/segment-00000000000000000001"), 400);
     flip_bit(&path, at);
     assert_eq!(scrub_all(&log), (Vec::new(), 0), "the newest segment is not checked");
@@ -738,7 +738,7 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
     let mut write = |count: u64| {
         for _ in 0..count {
             index += 1;
-            submit(&log, GROUPS[1], vec![append(1, index, 300)]).expect("written");
+            submit(&log, SHARDS[1], vec![append(1, index, 300)]).expect("written");
         }
         index
     };
@@ -747,7 +747,7 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
         let from = ScrubPosition { segment: log.oldest_segment().header.number, offset: 0 };
         let before = log.scrub(from, 400);
         let last = write(12);
-        submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, last - 3) }]).expect("written");
+        submit(&log, SHARDS[1], vec![LogOp::Purge { upto: id(1, last - 3) }]).expect("written");
         wait_for_housekeeping(&log);
         let after = log.scrub(before.next.expect("there are more sealed segments"), u64::MAX);
         assert_eq!((before.damaged, after.damaged), (Vec::new(), Vec::new()), "round {round}");
@@ -763,14 +763,14 @@ fn cleared_log_keeps_only_the_vote_even_within_one_write() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: false };
-    submit(&log, GROUPS[1], vec![LogOp::Vote(vote)]).expect("written");
+    submit(&log, SHARDS[1], vec![LogOp::Vote(vote)]).expect("written");
     let added = [append(1, 0, 10), LogOp::Committed(Some(id(1, 0)))];
     let removed = [
         LogOp::TruncateFrom { index: 0 },
         LogOp::Purge { upto: reset_id() },
         LogOp::Committed(None),
     ];
-    submit(&log, GROUPS[1], added.into_iter().chain(removed).collect()).expect("written");
-    let start = log.start(GROUPS[1]).expect("intact");
+    submit(&log, SHARDS[1], added.into_iter().chain(removed).collect()).expect("written");
+    let start = log.start(SHARDS[1]).expect("intact");
     assert_eq!((start.vote, start.committed, start.last), (Some(vote), None, None));
 }

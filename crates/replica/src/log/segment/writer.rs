@@ -21,12 +21,12 @@ use std::time::Instant;
 
 use parking_lot::RwLock;
 use rand::TryRngCore as _;
-use tercet_machine::GroupId;
+use tercet_machine::ShardId;
 
 use super::batch::{EncodedBatch, NextIndexes, RecordBatch, RecordedChange};
 use super::disk::{LogDir, Segment};
 use super::gc::SegmentGc;
-use super::index::{PinningGroups, SegmentIndex};
+use super::index::{PinningShards, SegmentIndex};
 use super::record::{LogChange, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::scan::{ScannedLog, scan_log};
 use crate::limits::{MAX_FSYNC_BYTES, MIN_GC_SEGMENTS, PREZERO_BYTES, SMALL_WRITE_BYTES};
@@ -168,7 +168,7 @@ impl LogWriter {
         let fsync = Fsync { began, ended: Instant::now() };
         histogram.record(fsync.ended.saturating_duration_since(began));
         let entries = changes.iter().filter_map(|record| match record.change {
-            LogChange::Entry { index } => Some((record.group, index)),
+            LogChange::Entry { index } => Some((record.shard, index)),
             _ => None,
         });
         histogram.record_entries(fsync, entries);
@@ -178,8 +178,8 @@ impl LogWriter {
             self.dir.delete_gc_output()?;
         }
         let mut index = self.index.write();
-        for RecordedChange { group, change, offset } in changes {
-            index.apply(group, change, offset)?;
+        for RecordedChange { shard, change, offset } in changes {
+            index.apply(shard, change, offset)?;
         }
         index.end += bytes;
         self.end = end;
@@ -193,21 +193,21 @@ impl LogWriter {
         let index = self.index.read();
         let mut batch = RecordBatch::new(self.segment.header.salt, self.end);
         let mut next_indexes = NextIndexes::default();
-        // The last commit index of each group in this batch. An unchanged one is not written.
-        let mut committed: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
+        // The last commit index of each shard in this batch. An unchanged one is not written.
+        let mut committed: BTreeMap<ShardId, Option<LogId>> = BTreeMap::new();
         for job in jobs {
             for op in &job.ops {
-                next_indexes.apply(&index, job.group, op)?;
+                next_indexes.apply(&index, job.shard, op)?;
                 self.may_have_unneeded_segments |=
                     matches!(op, LogOp::Purge { .. } | LogOp::TruncateFrom { .. });
                 if let LogOp::Committed(id) = op {
-                    let stored = || index.groups.get(&job.group).map(|log| log.metadata.committed);
-                    let previous = committed.insert(job.group, *id).or_else(stored);
+                    let stored = || index.shards.get(&job.shard).map(|log| log.metadata.committed);
+                    let previous = committed.insert(job.shard, *id).or_else(stored);
                     if previous == Some(*id) {
                         continue;
                     }
                 }
-                batch.add(job.group, op)?;
+                batch.add(job.shard, op)?;
             }
         }
         Ok(batch)
@@ -225,7 +225,7 @@ impl LogWriter {
         self.start_gc()
     }
 
-    /// Begins to copy entries to the end of the log, if groups pin old segments, and the disk has
+    /// Begins to copy entries to the end of the log, if shards pin old segments, and the disk has
     /// room.
     fn start_gc(&mut self) -> io::Result<()> {
         let index = self.index.read();
@@ -233,24 +233,24 @@ impl LogWriter {
             return Ok(());
         }
         let min_pinned_bytes = MIN_GC_SEGMENTS * self.dir.segment_bytes();
-        let Some(pinning) = index.find_pinning_groups(min_pinned_bytes) else { return Ok(()) };
-        let PinningGroups { groups, needed_bytes, pinned_bytes } = pinning;
+        let Some(pinning) = index.find_pinning_shards(min_pinned_bytes) else { return Ok(()) };
+        let PinningShards { shards, needed_bytes, pinned_bytes } = pinning;
         // If this attempt fails, the next one waits until the log has grown by `pinned_bytes`.
         self.next_gc_at = index.end + pinned_bytes;
         if self.dir.free_bytes() < needed_bytes + min_pinned_bytes {
             tracing::error!(
-                ?groups,
+                ?shards,
                 kept_bytes = pinned_bytes,
-                "groups keep old log segments, and the disk has no room to copy their entries"
+                "shards keep old log segments, and the disk has no room to copy their entries"
             );
             return Ok(());
         }
         tracing::info!(
-            ?groups,
+            ?shards,
             kept_bytes = pinned_bytes,
-            "groups keep old segments of the log: their entries are copied to its end"
+            "shards keep old segments of the log: their entries are copied to its end"
         );
-        self.gc = Some(SegmentGc::new(self.dir.create_gc_output(random_salt()?)?, &index, &groups));
+        self.gc = Some(SegmentGc::new(self.dir.create_gc_output(random_salt()?)?, &index, &shards));
         Ok(())
     }
 
@@ -271,7 +271,7 @@ impl LogWriter {
     }
 
     /// Turns the output of garbage collection into segment `number`, if it is complete. The copied
-    /// groups then need no earlier segment. Returns whether there is a new segment.
+    /// shards then need no earlier segment. Returns whether there is a new segment.
     fn finish_gc(&mut self, number: u64) -> io::Result<bool> {
         let is_complete = |gc: &mut SegmentGc| gc.is_complete(&self.index.read());
         let Some(gc) = self.gc.take_if(is_complete) else { return Ok(false) };
@@ -305,7 +305,7 @@ impl LogWriter {
     }
 }
 
-/// Creates a segment that begins with the metadata of all groups.
+/// Creates a segment that begins with the metadata of all shards.
 fn create_segment(
     dir: &LogDir,
     index: &SegmentIndex,
@@ -313,12 +313,12 @@ fn create_segment(
 ) -> io::Result<(Arc<Segment>, u64)> {
     let salt = random_salt()?;
     let mut batch = RecordBatch::new(salt, SEGMENT_HEADER_BYTES as u64);
-    for (group, entries) in &index.groups {
+    for (shard, entries) in &index.shards {
         let vote = entries.metadata.vote.map(LogOp::Vote);
         let purge = entries.metadata.purged.map(|upto| LogOp::Purge { upto });
         let committed = Some(LogOp::Committed(entries.metadata.committed));
         for op in [vote, purge, committed].iter().flatten() {
-            batch.add(*group, op)?;
+            batch.add(*shard, op)?;
         }
     }
     let EncodedBatch { parts, end, .. } = batch.finish();

@@ -1,4 +1,4 @@
-//! Reads in a group of one node, with the real log and row store.
+//! Reads in a shard of one node, with the real log and row store.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -6,12 +6,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tercet_machine::{Context, FeatureLevel, GroupId, LoadError, RequestId, Rows};
+use tercet_machine::{Context, FeatureLevel, LoadError, RequestId, Rows, ShardId};
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::limits::TAIL_CACHE_BYTES;
-use crate::{Group, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
+use crate::{RaftGroup, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const BODY_BYTES: usize = 512 * 1024;
@@ -60,7 +60,7 @@ impl Machine for Store {
     fn save(&mut self, _: &mut Rows) {}
 }
 
-async fn start(data: &TempDir) -> (RaftNode, Group<Store>) {
+async fn start(data: &TempDir) -> (RaftNode, RaftGroup<Store>) {
     let node = RaftNode::open(RaftNodeConfig {
         node: 1,
         data_dir: data.path().to_owned(),
@@ -73,14 +73,14 @@ async fn start(data: &TempDir) -> (RaftNode, Group<Store>) {
         tls: None,
     });
     let node = node.expect("the replica opens");
-    let group = node.add_group(GroupId(1)).await.expect("the group opens");
-    (node, group)
+    let shard = node.add_shard(ShardId(1)).await.expect("the shard opens");
+    (node, shard)
 }
 
-async fn put(group: &Group<Store>, first: u32, count: u32, body: Bytes) {
+async fn put(shard: &RaftGroup<Store>, first: u32, count: u32, body: Bytes) {
     let command = Put { first, count, body };
-    let applied = group.propose_via_leader(RequestId::NONE, &command, DEADLINE).await;
-    applied.expect("the group commits");
+    let applied = shard.propose_via_leader(RequestId::NONE, &command, DEADLINE).await;
+    applied.expect("the shard commits");
 }
 
 fn body(number: u32) -> Bytes {
@@ -88,20 +88,20 @@ fn body(number: u32) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_group_commits_while_a_read_waits_for_the_disk() {
+async fn the_shard_commits_while_a_read_waits_for_the_disk() {
     let data = tempfile::tempdir().expect("a folder can be made");
-    let (_node, group) = start(&data).await;
+    let (_node, shard) = start(&data).await;
     // The first bodies leave the cache of the log.
     for number in (0..).take(2 * TAIL_CACHE_BYTES / BODY_BYTES) {
-        put(&group, number, 1, body(number)).await;
+        put(&shard, number, 1, body(number)).await;
     }
     let ((is_blocked, blocked), (unblock, unblocked)) = (oneshot::channel(), mpsc::channel());
-    let reader = group.clone();
+    let reader = shard.clone();
     // The read runs on the only worker of the runtime, which the commits need too.
     let read = tokio::spawn(async move {
         memory_only::BEFORE_DISK_READ.set(Some(Box::new(move || {
             is_blocked.send(()).expect("the test waits");
-            unblocked.recv_timeout(DEADLINE).expect("the group commits meanwhile");
+            unblocked.recv_timeout(DEADLINE).expect("the shard commits meanwhile");
         })));
         reader.read_stale(|view| {
             [0, 1].map(|number| match view.rows.get(&key(number))? {
@@ -111,10 +111,10 @@ async fn the_group_commits_while_a_read_waits_for_the_disk() {
         })
     });
     blocked.await.expect("the read needs the disk");
-    put(&group, 100, 1, body(100)).await;
-    put(&group, 0, 1, Bytes::new()).await;
+    put(&shard, 100, 1, body(100)).await;
+    put(&shard, 0, 1, Bytes::new()).await;
     unblock.send(()).expect("the read still waits");
-    let read = read.await.expect("no panic").expect("the group is readable");
+    let read = read.await.expect("no panic").expect("the shard is readable");
     assert!(read == [Ok(None), Ok(Some(Some(body(1))))], "one message is deleted, one is intact");
 }
 
@@ -150,20 +150,20 @@ async fn rows_on_disk_are_loaded_in_a_few_attempts_and_rows_in_memory_in_one() {
     ];
     for (name, read, numbers) in table {
         let data = tempfile::tempdir().expect("a folder can be made");
-        let (_node, group) = start(&data).await;
-        put(&group, 0, ROWS, body(0)).await;
+        let (_node, shard) = start(&data).await;
+        put(&shard, 0, ROWS, body(0)).await;
         let expected: Vec<Bytes> = numbers.into_iter().map(value).collect();
         let attempts = || {
             let attempts = Cell::new(0);
-            let values = group.read_stale(|view| {
+            let values = shard.read_stale(|view| {
                 attempts.set(attempts.get() + 1);
                 read(view.rows)
             });
-            assert!(values.expect("the group is readable") == Ok(expected.clone()), "{name}");
+            assert!(values.expect("the shard is readable") == Ok(expected.clone()), "{name}");
             attempts.get()
         };
         assert_eq!(attempts(), 1, "{name} in the memtable");
-        group.state().rows.checkpoint().expect("the rows are written to files");
+        shard.state().rows.checkpoint().expect("the rows are written to files");
         let cold = attempts();
         assert!((2..16).contains(&cold), "{name} on disk: {cold} attempts");
         assert_eq!(attempts(), 1, "{name} in the block cache");

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::service::error::ServiceRefusal;
 
-const KEY: Key = (GroupId(1), QueueId(7));
+const KEY: Key = (ShardId(1), QueueId(7));
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
 /// A queue without a state machine: entries are applied in order, after a random delay.

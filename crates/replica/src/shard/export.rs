@@ -1,0 +1,281 @@
+//! Exports the state of a shard at one log index, for backups and to compare replicas. The state
+//! consists of rows (key-value pairs) and bodies (the payloads of queue messages).
+//!
+//! ```text
+//!  apply is blocked:   check the index ─> send the first part ─> checkpoint (hard links)
+//!  apply continues:    hash the rows ─> send the files ─> stream the bodies from the log
+//! ```
+//! Files are sent in chunks that are identified by their SHA-256. Successive exports share most
+//! chunks: RocksDB's table files never change, and the file with the message bodies is split by
+//! body ids, not at fixed offsets. The bytes of chunks that the receiver already has are left out.
+//!
+//! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use tercet_machine::{Machine, StoreFailure};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::errors::ShardError;
+use super::handle::RaftGroup;
+use crate::limits::{
+    EXPORT_PART_BYTES, MAX_BACKUP_CHUNK_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE,
+};
+use crate::state::{BODIES_FILE, SnapshotFile, SnapshotReader, visit_all, visit_checkpoint_rows};
+
+/// How long an export waits until this replica has applied all acknowledged entries.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// One message of an export.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExportPart {
+    /// The last entry in the export.
+    pub index: u64,
+    /// The [`crate::RaftNode::state_hash`] at that index. Empty in a first part that only confirms
+    /// the index.
+    pub hash: Bytes,
+    /// The file's name. Empty in the first and the last part.
+    pub file: String,
+    /// The offset of this part in the file.
+    pub offset: u64,
+    /// The file's bytes from that offset. Empty if the receiver has the chunk already.
+    pub data: Bytes,
+    /// The length and the SHA-256 of the chunk. Set only in the first part of each chunk.
+    pub chunk: Option<(u64, Bytes)>,
+}
+
+/// The parts of an export. An error ends it.
+pub type ExportStream = mpsc::Receiver<Result<ExportPart, ShardError>>;
+
+type PartSender = mpsc::Sender<Result<ExportPart, ShardError>>;
+
+impl<M: Machine> RaftGroup<M> {
+    /// See [`crate::RaftNode::export`].
+    pub(super) fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream {
+        self.spawn_export(move |shard, parts| {
+            shard.send_export(at, &known_chunks.into_iter().collect(), parts)
+        })
+    }
+
+    /// See [`crate::RaftNode::export_hash`].
+    pub(super) fn export_hash(&self, at: Option<u64>) -> ExportStream {
+        self.spawn_export(move |shard, parts| {
+            let (index, hash) = shard.hash_current_rows(|index| confirm_index(index, at, parts))?;
+            send(parts, ExportPart { index, hash, ..ExportPart::default() })
+        })
+    }
+
+    /// See [`crate::RaftNode::pause_writes`]. Fails if this node does not lead the shard, or no
+    /// majority answers.
+    pub(super) async fn pause_writes(&self, at_most: Duration) -> Result<u64, ShardError> {
+        let at_most = at_most.min(MAX_WRITE_PAUSE);
+        self.0.in_flight.pause(at_most).await?;
+        let index = self.confirmed_index(at_most).await;
+        if index.is_err() {
+            self.0.in_flight.resume();
+        }
+        index
+    }
+
+    /// See [`crate::RaftNode::resume_writes`]. The pause also ends if this fails.
+    pub(super) async fn resume_writes(&self) -> Result<u64, ShardError> {
+        let index = self.confirmed_index(MAX_WRITE_PAUSE).await;
+        self.0.in_flight.resume();
+        index
+    }
+
+    /// The last index, after a majority has confirmed this node's leadership.
+    async fn confirmed_index(&self, at_most: Duration) -> Result<u64, ShardError> {
+        let index = timeout(at_most, self.read_index()).await;
+        index.map_err(|_| ShardError::NoMajority)?.map_err(ShardError::from)
+    }
+
+    /// The applied index, and a hash of all rows that is equal on all replicas at that index.
+    /// Blocks the caller, but not the apply loop.
+    pub fn state_hash(&self) -> Result<(u64, Bytes), ShardError> {
+        self.hash_current_rows(|_| Ok(()))
+    }
+
+    /// Runs `work` once this replica has applied all acknowledged entries.
+    fn spawn_export(
+        &self,
+        work: impl FnOnce(&Self, &PartSender) -> Result<(), ShardError> + Send + 'static,
+    ) -> ExportStream {
+        let (parts, receiver) = mpsc::channel(MAX_EXPORT_PARTS_WAITING);
+        let shard = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = shard.read_via_leader(BARRIER_TIMEOUT, |_| ()).await {
+                // Errors of sending are ignored, because they only mean that the receiver is gone.
+                let _ = parts.send(Err(error.into())).await;
+                return;
+            }
+            // `work` reads files.
+            tokio::task::spawn_blocking(move || {
+                if let Err(reason) = work(&shard, &parts) {
+                    let _ = parts.blocking_send(Err(reason));
+                }
+            });
+        });
+        receiver
+    }
+
+    fn send_export(
+        &self,
+        at: Option<u64>,
+        known_chunks: &BTreeSet<Bytes>,
+        parts: &PartSender,
+    ) -> Result<(), ShardError> {
+        // The log must not be purged until the message bodies in it are sent.
+        let _log_hold = self.0.log.hold();
+        let (index, data) = {
+            // This lock blocks the apply loop, so that the checkpoint is at `index`.
+            let _apply_lock = self.0.state.host.read();
+            let index = *self.0.state.applied_index.borrow();
+            confirm_index(index, at, parts)?;
+            let (position, data) = self.0.state.rows.checkpoint()?;
+            let checkpointed = position.applied.map_or(0, |id| id.index);
+            if checkpointed != index {
+                return Err(ShardError::WrongIndex { actual: checkpointed, expected: index });
+            }
+            (index, data)
+        };
+        let dir = data.dir().ok_or(ShardError::NotOnDisk)?;
+        let hash = hash_rows(|visit| visit_checkpoint_rows(dir, visit))?;
+        let export = Checkpoint { index, hash, reader: data.open()? };
+        // RocksDB's own log files contain no data.
+        let mut files = export.reader.files.iter().filter(|file| !file.name.starts_with("LOG"));
+        files.try_for_each(|file| export.send_file(file, known_chunks, parts))?;
+        send(parts, ExportPart { index, hash: export.hash, ..ExportPart::default() })
+    }
+
+    /// Hashes the current rows. `on_index` is called while the apply loop is blocked; the rows are
+    /// read afterwards.
+    fn hash_current_rows(
+        &self,
+        on_index: impl FnOnce(u64) -> Result<(), ShardError>,
+    ) -> Result<(u64, Bytes), ShardError> {
+        let mut apply_lock = Some(self.0.state.host.read());
+        let index = *self.0.state.applied_index.borrow();
+        on_index(index)?;
+        let hash = hash_rows(|visit| {
+            let rows = &self.0.state.rows;
+            rows.read_snapshot(&mut || drop(apply_lock.take()), &mut |rows| visit_all(rows, visit))
+        });
+        Ok((index, hash?))
+    }
+}
+
+/// If the receiver requested the export at index `at`, checks that this equals the applied `index`,
+/// and confirms it with a part that has no data.
+fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), ShardError> {
+    match at {
+        None => Ok(()),
+        Some(at) if at == index => send(parts, ExportPart { index, ..ExportPart::default() }),
+        Some(at) => Err(ShardError::WrongIndex { actual: index, expected: at }),
+    }
+}
+
+/// A checkpoint that is being sent.
+struct Checkpoint {
+    index: u64,
+    hash: Bytes,
+    reader: SnapshotReader,
+}
+
+/// Reads the piece of a chunk that begins at an offset of the file.
+type ReadPiece<'a> = &'a dyn Fn(u64) -> Result<Bytes, ShardError>;
+
+impl Checkpoint {
+    /// Sends a file. The bodies have many chunks. RocksDB's files never change, and are one chunk
+    /// each.
+    fn send_file(
+        &self,
+        file: &SnapshotFile,
+        known_chunks: &BTreeSet<Bytes>,
+        parts: &PartSender,
+    ) -> Result<(), ShardError> {
+        let read =
+            |offset, count| self.reader.read(&file.name, offset, count).map_err(ShardError::from);
+        if file.name != BODIES_FILE {
+            let read_piece = |offset| read(offset, EXPORT_PART_BYTES);
+            return self.send_chunk(file, 0..file.bytes, &read_piece, known_chunks, parts);
+        }
+        let mut start = 0;
+        while start < file.bytes {
+            let chunk = read(start, MAX_BACKUP_CHUNK_BYTES)?;
+            let read_piece = |offset: u64| {
+                let from = usize::try_from(offset - start).map_err(std::io::Error::other)?;
+                Ok(chunk.slice(from..chunk.len().min(from + EXPORT_PART_BYTES)))
+            };
+            let end = start + chunk.len() as u64;
+            self.send_chunk(file, start..end, &read_piece, known_chunks, parts)?;
+            start = end;
+        }
+        Ok(())
+    }
+
+    /// Sends a range of a file as one chunk. It is read twice: its hash comes first.
+    fn send_chunk(
+        &self,
+        file: &SnapshotFile,
+        range: Range<u64>,
+        read_piece: ReadPiece<'_>,
+        known_chunks: &BTreeSet<Bytes>,
+        parts: &PartSender,
+    ) -> Result<(), ShardError> {
+        let mut hash = Sha256::new();
+        for_each_piece(range.clone(), read_piece, &mut |_, data| {
+            hash.update(&data);
+            Ok(())
+        })?;
+        let checksum = Bytes::copy_from_slice(&hash.finalize());
+        let mut chunk = Some((range.end - range.start, checksum.clone()));
+        let mut send_part = |offset, data| {
+            let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
+            send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
+        };
+        if range.is_empty() || known_chunks.contains(&checksum) {
+            send_part(range.start, Bytes::new())
+        } else {
+            for_each_piece(range, read_piece, &mut send_part)
+        }
+    }
+}
+
+/// Passes the offset and the bytes of each piece of a range to `on_piece`.
+fn for_each_piece(
+    mut range: Range<u64>,
+    read_piece: ReadPiece<'_>,
+    on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), ShardError>,
+) -> Result<(), ShardError> {
+    while !range.is_empty() {
+        let (offset, data) = (range.start, read_piece(range.start)?);
+        range.start += data.len() as u64;
+        on_piece(offset, data)?;
+    }
+    Ok(())
+}
+
+fn send(parts: &PartSender, part: ExportPart) -> Result<(), ShardError> {
+    parts.blocking_send(Ok(part)).map_err(|_| ShardError::ReceiverGone)
+}
+
+/// Hashes a sequence of rows. `visit` must call the function that it receives with the key and the
+/// value of each row.
+pub(crate) fn hash_rows(
+    visit: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), StoreFailure>,
+) -> Result<Bytes, StoreFailure> {
+    let mut hash = Sha256::new();
+    visit(&mut |key, value| {
+        hash.update((key.len() as u64).to_be_bytes());
+        hash.update(key);
+        hash.update((value.len() as u64).to_be_bytes());
+        hash.update(value);
+    })?;
+    Ok(Bytes::copy_from_slice(&hash.finalize()))
+}

@@ -1,0 +1,156 @@
+//! Halted shards. A replica that cannot apply an entry halts before it, for example because the
+//! state machine panics or the entry is of a newer release. Other shards continue. This file gets a
+//! halted replica going again:
+//!
+//! ```text
+//!  the leader is halted    it transfers the leadership to a member that has applied the entry,
+//!                          or that runs a newer release
+//!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
+//!  all are halted          the shard waits for a release that can apply the entry
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tercet_machine::{HaltReason, LogIndex, Machine};
+use tokio::time::Instant;
+
+use super::errors::ShardError;
+use super::handle::RaftGroup;
+use super::peer_queries::hello_members;
+use super::status::ShardControl as _;
+use crate::blocking::run_blocking;
+use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
+use crate::raft_types::Snapshot;
+use crate::state::SnapshotData;
+
+/// The pause between two attempts to transfer the leadership or to get a snapshot.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a request for a snapshot may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long one chunk of the snapshot may take.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs on every replica.
+pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
+    shard.until_closed(handle_halts(&shard)).await;
+}
+
+async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
+    let mut last_attempt: Option<Instant> = None;
+    let mut was_halted = false;
+    loop {
+        // A healthy replica sleeps until it halts.
+        if !was_halted {
+            shard.0.state.on_halt.notified().await;
+        }
+        shard.0.ticker.tick().await;
+        if shard.0.proposals.is_closed() || shard.0.leadership.has_failed(&shard.0.raft) {
+            return;
+        }
+        let halted = shard.0.state.halted.lock().clone();
+        // The first attempt waits for one tick, so that the other members have time to apply the
+        // entry.
+        let has_just_halted = !std::mem::replace(&mut was_halted, halted.is_some());
+        let Some(halted) = halted.filter(|_| !has_just_halted) else { continue };
+        if last_attempt.is_some_and(|at| at.elapsed() < ATTEMPT_INTERVAL) {
+            continue;
+        }
+        last_attempt = Some(Instant::now());
+        if shard.is_leader() {
+            transfer_halted_leadership(shard, halted.index).await;
+        } else if !matches!(halted.reason, HaltReason::Unreadable(_)) {
+            // The request fails if the leader is halted too.
+            let result = request_snapshot(shard).await;
+            tracing::debug!(shard = shard.0.id.0, ?result, "a halted replica requested a snapshot");
+        }
+    }
+}
+
+/// Transfers the leadership to a member that has applied entry `index`, or runs a newer release.
+async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, index: LogIndex) {
+    let max_feature_level = shard.0.state.metadata.feature_level;
+    let voters = shard.status().voters;
+    let candidates =
+        hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
+    let candidates = candidates.filter(|(hello, node)| {
+        voters.contains(node)
+            && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
+    });
+    let best =
+        candidates.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
+    if let Some((_, node)) = best {
+        tracing::warn!(shard = shard.0.id.0, node, "halted: transferring the leadership");
+        // If this fails, the next attempt follows.
+        let _ = shard.transfer_leader(Some(node)).await;
+    }
+}
+
+async fn request_snapshot<M: Machine>(shard: &RaftGroup<M>) -> Result<(), ShardError> {
+    let leader = shard.leader().ok_or(ShardError::NoLeader)?;
+    let request = Request::FetchSnapshot { node: shard.0.node };
+    let sent = shard.call_peer(ConnectionClass::Control, &leader.address, request, REQUEST_TIMEOUT);
+    sent.await.map(drop).map_err(ShardError::from)
+}
+
+impl<M: Machine> RaftGroup<M> {
+    /// Starts sending a snapshot from this leader to a halted member.
+    pub(super) fn send_snapshot_to_halted(&self, node: u64) -> Result<(), ShardError> {
+        if !self.is_leader() {
+            return Err(ShardError::NotLeader);
+        }
+        if let Some(reason) = self.halted() {
+            return Err(ShardError::Halted(reason));
+        }
+        let member = self.members().into_iter().find(|(member, _)| *member == node);
+        let (_, address) = member.ok_or(ShardError::NotMember(node))?;
+        let permit = Arc::clone(&self.0.snapshot_send_permit).try_acquire_owned();
+        let permit =
+            permit.map_err(|_| ShardError::Snapshot("a snapshot is already being sent"))?;
+        let shard = self.clone();
+        tokio::spawn(async move {
+            match shard.send_checkpoint(&address).await {
+                Ok(()) => {
+                    tracing::info!(
+                        shard = shard.0.id.0,
+                        node,
+                        "sent a snapshot to a halted member"
+                    );
+                }
+                Err(reason) => {
+                    tracing::warn!(shard = shard.0.id.0, node, %reason, "cannot send a snapshot");
+                }
+            }
+            drop(permit);
+        });
+        Ok(())
+    }
+
+    async fn send_checkpoint(&self, address: &str) -> Result<(), ShardError> {
+        let vote = self.0.raft.server_metrics().borrow_watched().vote;
+        let rows = Arc::clone(&self.0.state.rows);
+        let checkpoint = run_blocking(move || rows.checkpoint()).await;
+        let (position, snapshot) = checkpoint?.map_err(ShardError::Store)?;
+        let snapshot = Snapshot { meta: position.meta(), snapshot };
+        let to = SnapshotRecipient { shard: self.0.id, transport: &*self.0.transport, address };
+        let sent = send_snapshot(&to, vote, snapshot, CHUNK_TIMEOUT).await;
+        sent.map(drop).map_err(|error| ShardError::Raft(error.to_string()))
+    }
+
+    /// If this replica is halted, replaces its state by the snapshot and resumes. The snapshot is
+    /// ignored unless it includes the entry at which the replica is halted.
+    pub(super) async fn continue_from(
+        &self,
+        snapshot: Snapshot<SnapshotData>,
+    ) -> Result<(), ShardError> {
+        if self.0.state.halted_at().is_none() {
+            return Ok(());
+        }
+        let rebuilt = self
+            .0
+            .raft
+            .with_state_machine(move |apply_loop| Box::pin(apply_loop.rebuild(snapshot)));
+        rebuilt.await?.map_err(ShardError::from)
+    }
+}

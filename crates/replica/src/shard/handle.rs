@@ -1,0 +1,571 @@
+//! [`RaftGroup`], the handle through which a process proposes commands to a Raft group and reads its
+//! state.
+//!
+//! The state is a state machine `M` in memory and its rows (key-value pairs) in the row store. A
+//! `Host` wraps the state machine, and adds client sessions and the outbox, which carries records
+//! to other shards. Other files of this module add further methods to `RaftGroup`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{Raft, ReadPolicy};
+use parking_lot::{Mutex, RwLockReadGuard};
+use tercet_machine::{
+    Answer, Command, Destination, FeatureLevel, Host, Layout, Machine, OutboxStatus, OutboxStream,
+    PendingRecord, RequestId, RowSource, ShardId, StoreFailure, SystemCommand, TimestampMs,
+};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::admission::{AdmissionController, NO_PRIORITY, ShardAdmission};
+use super::errors::{Leader, ProposeError, ReadError};
+use super::health::HealthState;
+use super::leadership::Leadership;
+use super::outbox_relay::OutboxBackoffs;
+use super::proposer::{Proposal, ProposalResult, bytes_of};
+use super::write_pause::InFlightSlots;
+use crate::blocking::run_in_place;
+use crate::clock::MachineClock;
+use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
+use crate::log::ShardLog;
+use crate::net::Transport;
+use crate::raft_types::{Config, LogId};
+use crate::rng;
+use crate::state::{self, ApplyLoop, ChangeListener};
+use crate::ticker::Ticker;
+
+/// How often a scan checks whether the running flush has ended.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The error for writes to a recovered shard that has not been checked yet.
+pub(super) const READ_ONLY: &str =
+    "the shard is read-only after a recovery: run `redpacket-app unlock`, which audits it first";
+
+/// The reply to a command that is durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied<R> {
+    /// The state machine's reply.
+    pub reply: R,
+    /// The command's position in the log.
+    pub commit: Commit,
+    /// The load hint of the leader's admission controller; 0 without one.
+    pub load_hint: u64,
+}
+
+/// The reply to a command from [`RaftGroup::start_proposal`]. If it is dropped before the command is in
+/// a log entry, the command is not applied.
+pub struct PendingReply(oneshot::Receiver<ProposalResult>);
+
+/// Where a committed command is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Commit {
+    /// The shard.
+    pub shard: ShardId,
+    /// Term of the entry.
+    pub term: u64,
+    /// Index of the entry.
+    pub index: u64,
+    /// The size of a majority: at least this many replicas had fsynced the entry.
+    pub replicas: u32,
+}
+
+/// The applied state at one index, for the duration of a read.
+pub struct View<'a, M> {
+    /// The state machine.
+    pub machine: &'a M,
+    /// Its rows.
+    pub rows: &'a dyn RowSource,
+    /// The time of the state machine. On the leader it is the current time; on other members it is
+    /// the timestamp of the last applied entry.
+    pub now: TimestampMs,
+    /// The last applied index.
+    pub index: u64,
+}
+
+pub(super) struct ShardInner<M: Machine> {
+    pub id: ShardId,
+    pub node: u64,
+    pub raft: Raft<Config, ApplyLoop>,
+    pub state: Arc<state::AppliedState<M>>,
+    pub log: ShardLog,
+    pub clock: Arc<MachineClock>,
+    pub leadership: Arc<Leadership>,
+    pub health: HealthState,
+    pub ticker: Ticker,
+    pub transport: Arc<dyn Transport>,
+    pub proposals: mpsc::Sender<Proposal>,
+    pub admission: ShardAdmission,
+    /// How long a command waits for others before an entry is made for it.
+    pub linger: Duration,
+    pub in_flight: InFlightSlots,
+    /// The byte budget of queued proposals, one permit for each byte.
+    pub waiting_bytes: Arc<Semaphore>,
+    pub closed: watch::Sender<bool>,
+    pub outbox_backoffs: OutboxBackoffs,
+    /// Has one permit, which is held while a snapshot is sent to a halted member.
+    pub snapshot_send_permit: Arc<Semaphore>,
+    pub tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+/// A Raft group in this process. Cheap to clone.
+pub struct RaftGroup<M: Machine>(pub(super) Arc<ShardInner<M>>);
+
+impl<M: Machine> Clone for RaftGroup<M> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<M: Machine> RaftGroup<M> {
+    /// The shard's id.
+    #[must_use]
+    pub fn id(&self) -> ShardId {
+        self.0.id
+    }
+
+    /// Proposes a command on this node, which must lead.
+    pub async fn propose(
+        &self,
+        request: RequestId,
+        command: &M::Command,
+    ) -> Result<Applied<M::Reply>, ProposeError> {
+        self.wait_for_reply(self.start_proposal(request, command)?).await
+    }
+
+    /// The first half of [`Self::propose`]: queues a command for the log, behind all earlier ones.
+    /// An error means that the command was not queued.
+    pub fn start_proposal(
+        &self,
+        request: RequestId,
+        command: &M::Command,
+    ) -> Result<PendingReply, ProposeError> {
+        self.check_feature_level(command)?;
+        self.enqueue(NO_PRIORITY, self.0.linger, request, Command::Machine(command.to_bytes()))
+    }
+
+    /// The second half of [`Self::propose`]: waits until the command is applied.
+    pub async fn wait_for_reply(
+        &self,
+        pending: PendingReply,
+    ) -> Result<Applied<M::Reply>, ProposeError> {
+        let (answer, log_id) = self.wait_for_encoded_reply(pending).await?;
+        self.decode_answer(answer, log_id, self.0.admission.load_hint())
+    }
+
+    /// Sets the listener for changed rows. Only the first call has an effect.
+    pub fn set_change_listener(&self, change_listener: Arc<dyn ChangeListener>) {
+        let _ = self.0.state.change_listener.set(change_listener);
+    }
+
+    /// Sets the admission controller of this shard. Only the first call has an effect.
+    pub fn set_admission_controller(&self, controller: Arc<dyn AdmissionController>) {
+        self.0.admission.set(controller);
+    }
+
+    /// The feature level that all members of the shard support. It is the version of the formats
+    /// that the shard may write.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.0
+            .leadership
+            .non_member_info()
+            .map_or_else(|| self.0.state.feature_level(), |info| FeatureLevel(info.feature_level))
+    }
+
+    /// Refuses a command that a member might not be able to apply.
+    pub(super) fn check_feature_level(&self, command: &M::Command) -> Result<(), ProposeError> {
+        let (required, current) = (M::required_level(command), self.feature_level());
+        if required <= current {
+            return Ok(());
+        }
+        Err(ProposeError::NotApplied(format!(
+            "the command needs feature level {}, but the shard has level {} until every member \
+             runs the newer release",
+            required.0, current.0
+        )))
+    }
+
+    /// Opens a client session, which deduplicates retried requests, for the caller `owner`. Returns
+    /// the session's id for [`RequestId`].
+    pub async fn open_session(&self, owner: u64) -> Result<u64, ProposeError> {
+        // 0 means "no session".
+        let open = SystemCommand::OpenSession { id: rng::random_u64().max(1), owner };
+        let (answer, _) = self.submit(RequestId::NONE, Command::System(open)).await?;
+        match answer {
+            Answer::Reply(reply) => tercet_machine::Reader::new(reply).u64().map_err(|error| {
+                ProposeError::Unknown(format!("the reply does not decode: {error}"))
+            }),
+            Answer::Refused(refusal) => Err(ProposeError::Refused(refusal)),
+        }
+    }
+
+    pub(super) fn decode_answer(
+        &self,
+        answer: Answer,
+        log_id: LogId,
+        load_hint: u64,
+    ) -> Result<Applied<M::Reply>, ProposeError> {
+        match answer {
+            Answer::Refused(refusal) => Err(ProposeError::Refused(refusal)),
+            Answer::Reply(reply) => {
+                let reply = M::Reply::from_bytes(&reply).map_err(|error| {
+                    ProposeError::Unknown(format!("the reply does not decode: {error}"))
+                })?;
+                let term = log_id.leader_id.term;
+                let commit = Commit {
+                    shard: self.0.id,
+                    term,
+                    index: log_id.index,
+                    replicas: self.majority(),
+                };
+                Ok(Applied { reply, commit, load_hint })
+            }
+        }
+    }
+
+    /// Refuses commands that a halted or read-only shard does not accept.
+    fn check_accepts(&self, command: &Command) -> Result<(), ProposeError> {
+        let refused = |reason: String| Err(ProposeError::NotApplied(reason));
+        if let Some(reason) = self.halted() {
+            return refused(reason);
+        }
+        // A feature level upgrade changes no data, so it is allowed while the shard is read-only.
+        if self.is_read_only()
+            && !matches!(command, Command::System(SystemCommand::SetFeatureLevel { .. }))
+        {
+            return refused(READ_ONLY.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Why this replica is halted at an entry that it cannot apply. Returns `None` if it is not
+    /// halted.
+    pub(super) fn halted(&self) -> Option<String> {
+        self.0.state.halted.lock().as_ref().map(ToString::to_string)
+    }
+
+    /// How many voters make a majority.
+    fn majority(&self) -> u32 {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        // While members change, a voter may be in both sets.
+        let voters = match membership.get_joint_config().as_slice() {
+            [voters] => voters.len(),
+            _ => membership.voter_ids().count(),
+        };
+        u32::try_from(voters / 2 + 1).unwrap_or(u32::MAX)
+    }
+
+    /// Proposes a command without a priority.
+    pub(crate) async fn submit(
+        &self,
+        request: RequestId,
+        command: Command,
+    ) -> Result<(Answer, LogId), ProposeError> {
+        self.wait_for_encoded_reply(self.enqueue(NO_PRIORITY, self.0.linger, request, command)?)
+            .await
+    }
+
+    pub(crate) async fn submit_with_priority(
+        &self,
+        priority: u64,
+        request: RequestId,
+        command: Command,
+    ) -> Result<(Answer, LogId), ProposeError> {
+        let is_background = self.0.admission.is_background(priority);
+        let linger = if is_background { BACKGROUND_LINGER } else { self.0.linger };
+        self.wait_for_encoded_reply(self.enqueue(priority, linger, request, command)?).await
+    }
+
+    /// Proposes a command that no caller waits for. It is delayed briefly, so that it can share the
+    /// next log entry.
+    pub(super) async fn submit_in_background(
+        &self,
+        command: Command,
+    ) -> Result<(Answer, LogId), ProposeError> {
+        let pending = self.enqueue(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command)?;
+        self.wait_for_encoded_reply(pending).await
+    }
+
+    /// Checks a command and queues it for the proposer. The command may wait for up to `linger` to
+    /// share a log entry with others.
+    fn enqueue(
+        &self,
+        priority: u64,
+        linger: Duration,
+        request: RequestId,
+        command: Command,
+    ) -> Result<PendingReply, ProposeError> {
+        let not_applied = |reason: &str| ProposeError::NotApplied(reason.to_owned());
+        if let Command::Machine(bytes) = &command
+            && bytes.len() > tercet_machine::limits::MAX_COMMAND_BYTES
+        {
+            return Err(not_applied("the command is larger than a log entry may be"));
+        }
+        self.check_accepts(&command)?;
+        if self.0.leadership.is_cut_off() {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        if self.is_non_member() {
+            return Err(ProposeError::NotLeader { leader: self.leader() });
+        }
+        if let (Command::Machine(_), Some(controller)) = (&command, self.0.admission.controller())
+            && self.is_leader()
+            && !controller.admit(priority)
+        {
+            return Err(ProposeError::Overloaded { load_hint: controller.load_hint() });
+        }
+        let bytes = u32::try_from(bytes_of(&command)).unwrap_or(u32::MAX);
+        let waiting_bytes = Arc::clone(&self.0.waiting_bytes)
+            .try_acquire_many_owned(bytes)
+            .map_err(|_| not_applied("too many bytes of commands are waiting"))?;
+        let (reply, reply_receiver) = oneshot::channel();
+        let due = Instant::now() + linger;
+        let proposal = Proposal { request, command, reply, waiting_bytes, due };
+        self.0.proposals.try_send(proposal).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => not_applied("too many commands are waiting"),
+            mpsc::error::TrySendError::Closed(_) => not_applied("the replica is stopping"),
+        })?;
+        Ok(PendingReply(reply_receiver))
+    }
+
+    async fn wait_for_encoded_reply(&self, pending: PendingReply) -> ProposalResult {
+        tokio::select! {
+            biased;
+            reply = pending.0 => {
+                reply.unwrap_or_else(|_| unknown("the replica stopped, or the shard is halted"))
+            }
+            () = self.0.leadership.wait_until_cut_off() => {
+                unknown("the leader has lost its majority")
+            }
+        }
+    }
+
+    /// A linearizable read on the leader: it sees every write that was acknowledged before the
+    /// call.
+    pub async fn read<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
+        if let Some(reason) = self.halted() {
+            return Err(ReadError::Stopped(reason));
+        }
+        match confirm_leadership(&self.0.raft, &self.0.leadership).await {
+            Ok(true) => self.read_stale(read),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
+                Err(ReadError::NotLeader { leader: self.leader() })
+            }
+            Ok(false) | Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                Err(ReadError::NotLeader { leader: None })
+            }
+            Err(other) => Err(ReadError::Stopped(other.to_string())),
+        }
+    }
+
+    /// The index that a replica must have applied for a linearizable read that starts now.
+    pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
+        self.read(|view| view.index).await
+    }
+
+    /// The reply that this replica has stored for an earlier attempt of the request. Returns `None`
+    /// if the request is new, or so old that its reply is no longer stored.
+    pub fn cached_reply(&self, request: RequestId) -> Option<M::Reply> {
+        let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok().flatten()?;
+        M::Reply::from_bytes(&reply).ok()
+    }
+
+    /// Whether the request is new to this replica: it would be applied, and not be answered from
+    /// its session as a duplicate.
+    #[must_use]
+    pub fn is_new(&self, request: RequestId) -> bool {
+        self.0.state.read_host().is_new(request)
+    }
+
+    /// Reads this replica's state, which may lack acknowledged writes. Fails on a non-member.
+    ///
+    /// `read` runs under the shard's lock, and never waits for the disk there. If it needs rows
+    /// that are not in memory, it sees them as missing, and runs again when they are loaded. So it
+    /// must have no side effects. This holds for all reads with a [`View`].
+    pub fn read_stale<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
+        self.check_readable()?;
+        Ok(self.with_host(|host, rows| {
+            let index = *self.0.state.applied_index.borrow();
+            read(&View { machine: host.machine(), rows, now: self.now(host), index })
+        }))
+    }
+
+    /// As [`Self::read_stale`], for long scans. It reads a snapshot of the rows, so later entries
+    /// are applied meanwhile. Blocks the calling thread.
+    pub fn scan<T>(
+        &self,
+        scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
+    ) -> Result<T, ReadError> {
+        self.check_readable()?;
+        let mut host = self.0.state.read_host();
+        // The snapshot begins with a flush, which must not wait for the previous one under the lock.
+        while self.0.state.rows.is_flushing() {
+            RwLockReadGuard::unlocked(&mut host, || std::thread::sleep(FLUSH_POLL_INTERVAL));
+        }
+        let now = self.now(&host);
+        // `read_snapshot` takes `FnMut` closures, so what they consume is wrapped in `Option`. The
+        // lock on the host is released as soon as the snapshot exists.
+        let (mut host, mut scan, mut scanned) = (Some(host), Some(scan), None);
+        let read = &mut |rows: &dyn RowSource| {
+            scanned = scan.take().map(|scan| scan(rows, now));
+            Ok(())
+        };
+        let snapshot = self.0.state.rows.read_snapshot(&mut || drop(host.take()), read);
+        let failure =
+            snapshot.err().unwrap_or_else(|| StoreFailure("no rows were read".to_owned()));
+        scanned.ok_or_else(|| ReadError::Stopped(failure.to_string()))
+    }
+
+    /// Reads bodies without the shard's lock. They may be newer than the result of an earlier read.
+    /// Other tasks continue on another thread meanwhile.
+    pub fn read_bodies<T>(&self, read: impl FnOnce(&dyn RowSource) -> T) -> T {
+        run_in_place(|| read(&*self.0.state.rows))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &state::AppliedState<M> {
+        &self.0.state
+    }
+
+    /// The time of the state machine. On the leader it is the current time; on other members it is
+    /// the timestamp of the last applied entry.
+    fn now(&self, host: &Host<M>) -> TimestampMs {
+        if self.is_leader() { self.0.clock.now().max(host.now()) } else { host.now() }
+    }
+
+    /// The time of the state machine, or this node's wall clock if that is later. Unlike
+    /// [`View::now`], it also advances on a follower of an idle shard, so it is the time by which
+    /// credentials expire. Fails as [`Self::read_stale`] does.
+    pub fn current_time(&self) -> Result<TimestampMs, ReadError> {
+        let machine_time = self.read_stale(|view| view.now)?;
+        Ok(machine_time.max(TimestampMs(self.0.clock.wall_ms())))
+    }
+
+    /// A cheaper [`Self::read_stale`] for lookups that need neither the rows nor the time.
+    pub fn with_machine<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
+        self.check_readable()?;
+        Ok(read(self.0.state.read_host().machine()))
+    }
+
+    fn check_readable(&self) -> Result<(), ReadError> {
+        if let Some(reason) = self.halted() {
+            return Err(ReadError::Stopped(reason));
+        }
+        if self.is_non_member() {
+            return Err(ReadError::NotLeader { leader: self.leader() });
+        }
+        Ok(())
+    }
+
+    /// Whether this node leads. The result may be stale.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.0.leadership.is_leader(&self.0.raft)
+    }
+
+    /// The leader, as this node sees it.
+    #[must_use]
+    pub fn leader(&self) -> Option<Leader> {
+        self.0.leadership.leader(&self.0.raft)
+    }
+
+    /// Whether this node is known not to be a member: the members have reported a membership
+    /// without it.
+    #[must_use]
+    pub fn is_non_member(&self) -> bool {
+        self.0.leadership.non_member_info().is_some()
+    }
+
+    /// The ids and addresses of the members.
+    #[must_use]
+    pub fn members(&self) -> Vec<(u64, String)> {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .membership()
+            .nodes()
+            .map(|(node, member)| (*node, member.addr.clone()))
+            .collect()
+    }
+
+    /// The ids of the members that vote.
+    pub(super) fn voters(&self) -> Vec<u64> {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().collect()
+    }
+
+    /// Whether this node leads, has applied all entries of earlier terms, and accepts writes.
+    #[must_use]
+    pub fn is_active_leader(&self) -> bool {
+        self.is_leader()
+            && !self.is_read_only()
+            && self.0.clock.is_running()
+            && self.0.state.halted_at().is_none()
+    }
+
+    /// Whether the shard refuses writes, because it was recovered and not checked yet.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.0.leadership.is_read_only()
+    }
+
+    /// Watches the last applied index. A receiver does not see every value.
+    #[must_use]
+    pub fn applied_index(&self) -> watch::Receiver<u64> {
+        self.0.state.applied_index.subscribe()
+    }
+
+    /// The outbox streams that have records.
+    #[must_use]
+    pub fn outbox_status(&self) -> Vec<OutboxStatus> {
+        self.0.state.read_host().outbox_status()
+    }
+
+    /// The next records of an outbox stream that leaves the cluster ([`ShardId::OUTSIDE`]). The
+    /// process delivers such records itself.
+    pub fn outside_records(
+        &self,
+        stream: OutboxStream,
+    ) -> Result<Vec<PendingRecord>, StoreFailure> {
+        let target = Destination { shard: ShardId::OUTSIDE, stream };
+        self.with_host(|host, rows| host.outbox_records(target, MAX_OUTBOX_DELIVERY_BYTES, rows))
+    }
+
+    /// As [`Self::read_stale`], with the host.
+    pub(super) fn with_host<T>(&self, read: impl Fn(&Host<M>, &dyn RowSource) -> T) -> T {
+        self.0.state.read(read)
+    }
+
+    /// Runs a background task until it ends or the shard closes.
+    pub(super) async fn until_closed(&self, task: impl Future<Output = ()>) {
+        tokio::select! {
+            () = task => {}
+            () = self.wait_closed() => {}
+        }
+    }
+}
+
+/// Confirms this node's leadership with a majority, and waits until the read index is applied.
+/// Returns false if no majority answered in time.
+async fn confirm_leadership(
+    raft: &Raft<Config, ApplyLoop>,
+    leadership: &Leadership,
+) -> Result<bool, RaftError<Config, LinearizableReadError<Config>>> {
+    let started = Instant::now();
+    // Boxed: openraft's futures nest so deeply that callers would reach the compiler's recursion
+    // limit.
+    let applied = Box::pin(raft.ensure_linearizable(ReadPolicy::ReadIndex)).await?;
+    // openraft may have counted an old response as a new one; see `HeartbeatAcks`.
+    Ok(leadership.is_confirmed(raft, applied.log_id().leader_id, started).await)
+}
+
+pub(super) fn unknown<T>(reason: &str) -> Result<T, ProposeError> {
+    Err(ProposeError::Unknown(reason.to_owned()))
+}

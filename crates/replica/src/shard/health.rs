@@ -1,0 +1,387 @@
+//! The health of a replica. A sick replica steps aside if a majority of the voters is healthier: it
+//! hands over its leadership, and does not campaign.
+//!
+//! ```text
+//!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step aside?
+//! ```
+//! A replica is sick if its disk is (see [`crate::disk_monitor`]), or if it applies no committed
+//! entries. Healthy replicas with a leader exchange nothing.
+//!
+//! The healthier majority can elect a leader and commit without the sick replica. Without such a
+//! majority a new leader would gain nothing, so leaders stay when all disks have the same fault.
+//!
+//! Invariant: nothing here waits for the disk. Raft itself may: it then sends no heartbeats, and
+//! the followers elect another leader.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tercet_machine::{Layout as _, Machine, ShardId};
+use tokio::time::{Instant, timeout};
+
+use super::errors::{Leader, ShardError};
+use super::handle::RaftGroup;
+use super::membership::check_caught_up;
+use super::status::{Role, ShardStatus};
+use crate::disk_health::DiskHealth;
+use crate::disk_monitor::DiskMonitor;
+use crate::limits::MAX_READY_LAG_ENTRIES;
+use crate::net::{ConnectionClass, PeerHealth, Request};
+use crate::timers::RaftTimers;
+
+/// A sick replica campaigns after all if the shard has had no leader for this multiple of the time
+/// after which a disk counts as hanging.
+const LEADERLESS_FACTOR: u32 = 2;
+
+/// The part of a [`ShardStatus`] that says whether the replica works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaHealth {
+    /// Since its start, the replica had a leader and had applied all committed entries once.
+    pub has_caught_up: bool,
+    /// No majority answers this leader, or this follower hears no leader.
+    pub is_cut_off: bool,
+    /// The replica is cut off, but other voters have a leader or may have one.
+    pub is_isolated: bool,
+    /// Entries have waited for seconds, and none was applied.
+    pub is_stalled: bool,
+    /// The replica is sick, and another voter is healthier.
+    pub has_healthier_peer: bool,
+    /// This leader refuses new data; see [`RaftGroup::check_disk_space`].
+    pub lacks_space: bool,
+}
+
+impl ShardStatus {
+    /// Why this replica makes its node unfit for requests. A fault that all nodes share is no
+    /// reason, because a load balancer would then have no node left. The text has no user data.
+    #[must_use]
+    pub fn not_ready_reason(&self) -> Option<String> {
+        let reason = if self.role == Role::Stopped {
+            "the replica has stopped"
+        } else if self.is_non_member && self.shard == ShardId::DIRECTORY {
+            "this node is not a member of the cluster"
+        } else if self.health.has_healthier_peer {
+            "the disk of this node hangs, is slow or is nearly full"
+        } else if self.health.is_isolated {
+            "this node is cut off from the others"
+        } else if self.halted.is_some() {
+            // The shard may be halted on every node while the other shards serve.
+            return None;
+        } else if !self.health.has_caught_up {
+            "the replica has not caught up with a leader yet"
+        } else if !self.is_non_member
+            && !self.health.is_stalled
+            && self.committed > self.applied + MAX_READY_LAG_ENTRIES
+        {
+            "the replica is behind"
+        } else {
+            return None;
+        };
+        Some(format!("shard {}: {reason}", self.shard.0))
+    }
+}
+
+/// What the task of this module knows about one replica and its peers.
+pub(super) struct HealthState {
+    disk: Arc<DiskMonitor>,
+    timers: RaftTimers,
+    has_caught_up: AtomicBool,
+    findings: Mutex<Findings>,
+    /// The last report of each sick member, and when it arrived.
+    sick_peers: Mutex<BTreeMap<u64, (DiskHealth, Instant)>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Findings {
+    /// Committed entries wait to be applied.
+    apply: Stall,
+    /// The entries of this leader wait to be committed or applied.
+    commit: Stall,
+    /// No voter that answers has a leader.
+    leaderless: Stall,
+    is_isolated: bool,
+    has_healthier_peer: bool,
+}
+
+/// The applied index at which entries began to wait, and when.
+#[derive(Clone, Copy, Default)]
+struct Stall(Option<(u64, Instant)>);
+
+impl Stall {
+    fn observe(&mut self, applied: u64, has_waiting_entries: bool) {
+        let unchanged = self.0.filter(|(index, _)| *index == applied);
+        self.0 = has_waiting_entries.then(|| unchanged.unwrap_or((applied, Instant::now())));
+    }
+
+    fn duration(self) -> Duration {
+        self.0.map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
+}
+
+impl HealthState {
+    pub(super) fn new(disk: Arc<DiskMonitor>, timers: RaftTimers) -> Self {
+        Self {
+            disk,
+            timers,
+            has_caught_up: AtomicBool::new(false),
+            findings: Mutex::default(),
+            sick_peers: Mutex::default(),
+        }
+    }
+
+    /// The health of this replica. A row store that applies nothing counts as a hanging disk.
+    pub(super) fn own(&self) -> DiskHealth {
+        let is_stalled = self.findings.lock().apply.duration() >= self.timers.hanging_after();
+        if is_stalled { DiskHealth::Hanging } else { self.disk.health() }
+    }
+
+    /// The health that peers compare with their own. It assumes the worst of a fault that has just
+    /// begun. Otherwise the first node to notice a shared fault would hand over its shards.
+    fn pessimistic(&self) -> DiskHealth {
+        let is_stalling = self.findings.lock().apply.duration() >= self.timers.slow_after();
+        if is_stalling || self.disk.is_suspect() { DiskHealth::Hanging } else { self.own() }
+    }
+
+    /// The health that a member has reported. A sick member repeats its report at each tick.
+    pub(super) fn of_peer(&self, node: u64) -> DiskHealth {
+        let report = self.sick_peers.lock().get(&node).copied();
+        let current = report.filter(|(_, at)| at.elapsed() < self.timers.hanging_after());
+        current.map_or(DiskHealth::Healthy, |(health, _)| health)
+    }
+}
+
+impl<M: Machine> RaftGroup<M> {
+    /// Fails if the shard must take no new data, because a full disk would stop a node that the
+    /// shard needs: the disk of the leader is nearly full, or no majority of the voters has room.
+    /// Commands that free space should still be proposed.
+    pub fn check_disk_space(&self) -> Result<(), ShardError> {
+        self.0.health.disk.refresh_space();
+        self.check_known_space()
+    }
+
+    fn check_known_space(&self) -> Result<(), ShardError> {
+        let state = &self.0.health;
+        let is_full_here = state.disk.space().is_nearly_full();
+        if !is_full_here && state.sick_peers.lock().is_empty() {
+            return Ok(());
+        }
+        let health = |node: u64| match node == self.0.node {
+            true if is_full_here => DiskHealth::NearlyFull,
+            true => DiskHealth::Healthy,
+            false => state.of_peer(node),
+        };
+        let voters = self.voters();
+        let full = voters.iter().copied().filter(|node| health(*node) == DiskHealth::NearlyFull);
+        let full: Vec<u64> = full.collect();
+        // Only a leader knows which members are alive.
+        let alive = self.alive_members();
+        let has_room = |node: &&u64| {
+            health(**node) < DiskHealth::NearlyFull && (alive.is_empty() || alive.contains(*node))
+        };
+        let has_majority = voters.iter().filter(has_room).count() > voters.len() / 2;
+        let is_leader_full = self.leader().is_some_and(|leader| full.contains(&leader.node));
+        if full.is_empty() || (has_majority && !is_leader_full) {
+            return Ok(());
+        }
+        Err(ShardError::DiskFull(full))
+    }
+
+    /// Completes `status`, in which everything but the health is set.
+    pub(super) fn replica_health(&self, status: &ShardStatus) -> ReplicaHealth {
+        let state = &self.0.health;
+        let is_current =
+            status.leader.is_some() && (status.is_non_member || status.applied >= status.committed);
+        let is_cut_off = match status.role {
+            _ if status.is_non_member => false,
+            Role::Leader => self.0.leadership.is_cut_off(),
+            _ => self.0.leadership.is_leader_silent(),
+        };
+        let findings = *state.findings.lock();
+        let stall = findings.apply.duration().max(findings.commit.duration());
+        ReplicaHealth {
+            has_caught_up: state.has_caught_up.fetch_or(is_current, Ordering::Relaxed)
+                || is_current,
+            is_cut_off,
+            is_isolated: is_cut_off && findings.is_isolated,
+            is_stalled: stall >= state.timers.hanging_after(),
+            has_healthier_peer: findings.has_healthier_peer,
+            lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
+        }
+    }
+
+    /// Records the health of the member `node`, and returns that of this replica.
+    pub(super) fn exchange_health(&self, node: u64, disk: DiskHealth) -> PeerHealth {
+        let status = self.status();
+        if disk == DiskHealth::Healthy {
+            self.0.health.sick_peers.lock().remove(&node);
+        } else if status.members.iter().any(|(member, _, _)| *member == node) {
+            self.0.health.sick_peers.lock().insert(node, (disk, Instant::now()));
+        }
+        PeerHealth {
+            disk: match status.role {
+                Role::Stopped => DiskHealth::Hanging,
+                _ => self.0.health.pessimistic(),
+            },
+            is_drained: self.0.leadership.is_drained(),
+            is_halted: status.halted.is_some(),
+            term: status.term,
+            leader: status.leader.filter(|_| !status.health.is_cut_off),
+        }
+    }
+}
+
+/// Runs on every replica until the shard closes.
+pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
+    let watch = async {
+        let mut last = DiskHealth::Healthy;
+        loop {
+            shard.0.ticker.tick().await;
+            let health = check(&shard).await;
+            if std::mem::replace(&mut last, health) != health {
+                tracing::warn!(shard = shard.0.id.0, ?health, "the health of the disk has changed");
+            }
+        }
+    };
+    shard.until_closed(watch).await;
+}
+
+/// Updates the findings, and steps aside or back. Returns the health of this replica.
+async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
+    let (state, status) = (&shard.0.health, shard.status());
+    let is_active = !status.is_non_member && status.role != Role::Stopped;
+    {
+        let (applied, is_applying) = (status.applied, is_active && status.halted.is_none());
+        let mut findings = state.findings.lock();
+        findings.apply.observe(applied, is_applying && status.committed > applied);
+        let has_proposals = status.role == Role::Leader && status.last > applied;
+        findings.commit.observe(applied, is_applying && has_proposals);
+    }
+    state.sick_peers.lock().retain(|_, (_, at)| at.elapsed() < state.timers.hanging_after());
+    let own = state.own();
+    let is_in_trouble = is_active && (own != DiskHealth::Healthy || status.health.is_cut_off);
+    let VoterAnswers { peers, silent } =
+        if is_in_trouble { query_voters(shard, &status, own).await } else { Default::default() };
+    let majority = status.voters.len() / 2 + 1;
+    let mut healthier: Vec<_> = peers.iter().filter(|(_, peer)| peer.disk < own).collect();
+    // A slow disk delays the answers to heartbeats too, which says nothing about the network.
+    let misses_leader = state.pessimistic() == DiskHealth::Healthy
+        && peers.iter().any(|(_, peer)| peer.leader.is_some() && peer.disk == DiskHealth::Healthy);
+    let is_majority_healthier = healthier.len() >= majority;
+    let has_no_leader =
+        status.health.is_cut_off && peers.iter().all(|(_, peer)| peer.leader.is_none());
+    let is_needed = {
+        let mut findings = state.findings.lock();
+        // Equal disks fill together, but one may stay just above its reserve.
+        findings.has_healthier_peer =
+            is_majority_healthier || (own != DiskHealth::NearlyFull && !healthier.is_empty());
+        findings.is_isolated = status.health.is_cut_off && (silent >= majority || misses_leader);
+        // The others may be unable to elect a leader, for example because their logs are shorter.
+        findings.leaderless.observe(0, has_no_leader);
+        findings.leaderless.duration() >= state.timers.hanging_after() * LEADERLESS_FACTOR
+    };
+    let newer_leader = newer_leader(shard.0.node, &status, &peers);
+    shard.0.leadership.set_reported_leader(newer_leader.filter(|_| own != DiskHealth::Healthy));
+
+    healthier.retain(|(_, peer)| !peer.is_drained && (!peer.is_halted || status.halted.is_some()));
+    let steps_aside = is_majority_healthier && !healthier.is_empty() && !is_needed;
+    if shard.0.leadership.set_stepped_aside(steps_aside) {
+        shard.0.leadership.update_elections(&shard.0.raft);
+    }
+    // When a shared fault ends, the last node to count as slow has no reason to hand over.
+    let is_recovering = own == DiskHealth::Slow && state.disk.is_fast();
+    if steps_aside && !is_recovering && shard.is_leader() {
+        hand_over(shard, &status, &healthier).await;
+    }
+    own
+}
+
+/// Transfers the leadership to the healthiest of `candidates` that has caught up.
+async fn hand_over<M: Machine>(
+    shard: &RaftGroup<M>,
+    status: &ShardStatus,
+    candidates: &[&(u64, PeerHealth)],
+) {
+    let matched = |node: u64| status.members.iter().find(|member| member.0 == node)?.2;
+    let caught_up = candidates.iter().filter(|(node, _)| check_caught_up(shard, *node).is_ok());
+    let best = caught_up.min_by_key(|(node, peer)| (peer.disk, Reverse(matched(*node))));
+    let Some(to) = best.map(|(node, _)| *node) else { return };
+    let result = shard.0.raft.trigger().transfer_leader(to).await;
+    tracing::warn!(shard = shard.0.id.0, to, ?result, "handing over to a healthier replica");
+}
+
+/// The leader of a term that this replica's Raft has not reached.
+fn newer_leader(node: u64, status: &ShardStatus, peers: &[(u64, PeerHealth)]) -> Option<Leader> {
+    let newer = peers.iter().filter(|(_, peer)| peer.term > status.term);
+    let (_, leader) = newer.filter_map(|(_, peer)| Some((peer.term, peer.leader?))).max()?;
+    let (_, address, _) = status.members.iter().find(|member| member.0 == leader)?;
+    (leader != node).then(|| Leader { node: leader, address: address.clone() })
+}
+
+#[derive(Default)]
+struct VoterAnswers {
+    peers: Vec<(u64, PeerHealth)>,
+    /// The voters that did not answer, although their process may be running.
+    silent: usize,
+}
+
+/// Reports this replica's health to the other voters, and collects theirs.
+async fn query_voters<M: Machine>(
+    shard: &RaftGroup<M>,
+    status: &ShardStatus,
+    disk: DiskHealth,
+) -> VoterAnswers {
+    let (node, time_limit) = (shard.0.node, shard.0.health.timers.response_timeout());
+    let others = status.members.iter().filter(|(id, _, _)| *id != node);
+    let queries =
+        others.filter(|(id, _, _)| status.voters.contains(id)).map(|(id, address, _)| async move {
+            shard.0.transport.register_peer(*id, address);
+            let (request, until) = (Request::Health { node, disk }, Instant::now() + time_limit);
+            let body = shard.call_peer(ConnectionClass::Control, address, request, time_limit);
+            let health = body.await.ok().and_then(|body| PeerHealth::from_bytes(&body).ok());
+            let time_left = until.saturating_duration_since(Instant::now());
+            let is_silent = health.is_none()
+                && timeout(time_left, shard.0.transport.wait_until_gone(address)).await.is_err();
+            (health.map(|health| (*id, health)), is_silent)
+        });
+    let answers = join_all(queries).await;
+    VoterAnswers {
+        silent: answers.iter().filter(|(_, is_silent)| *is_silent).count(),
+        peers: answers.into_iter().filter_map(|(peer, _)| peer).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fault_of_this_node_makes_it_not_ready() {
+        type Change = fn(&mut ShardStatus);
+        let table: [(Change, &str); 11] = [
+            (|_| {}, ""),
+            (|status| status.repairing = Some("damage".to_owned()), ""),
+            (|status| (status.halted, status.committed) = (Some("panic".to_owned()), 9999), ""),
+            (|status| (status.leader, status.health.is_cut_off) = (None, true), ""),
+            (|status| status.health.lacks_space = true, ""),
+            (|status| status.health.is_isolated = true, "cut off"),
+            (|status| status.health.has_healthier_peer = true, "disk"),
+            (|status| status.health.has_caught_up = false, "not caught up"),
+            (|status| status.committed = MAX_READY_LAG_ENTRIES + 1, "behind"),
+            (|status| status.role = Role::Stopped, "stopped"),
+            (|status| (status.shard, status.is_non_member) = (ShardId(0), true), "not a member"),
+        ];
+        for (change, expected) in table {
+            let health = ReplicaHealth { has_caught_up: true, ..ReplicaHealth::default() };
+            let mut status =
+                ShardStatus { shard: ShardId(1), leader: Some(1), health, ..Default::default() };
+            change(&mut status);
+            let reason = status.not_ready_reason().unwrap_or_default();
+            assert!(reason.contains(expected), "{status:?}: {reason}");
+            assert_eq!(reason.is_empty(), expected.is_empty(), "{status:?}: {reason}");
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Leadership state that Raft does not track: the leader's process is gone, this leader has lost
+//! its majority, or this node is not a member.
+//!
+//! Raft reports a leader until another one is elected. Meanwhile callers should not be sent to a
+//! dead process, or wait for a leader that is cut off, which means that no majority answers it.
+//!
+//! This state is only a hint. If it is wrong, a call is refused that could have succeeded.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::Fatal;
+use openraft::{Instant as _, Raft};
+use parking_lot::Mutex;
+use tercet_machine::ShardId;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+use super::errors::Leader;
+use crate::net::{HeartbeatAcks, MembershipInfo, TermLeader};
+use crate::raft_types::{Config, Vote};
+use crate::state::ApplyLoop;
+use crate::timers::RaftTimers;
+
+/// A leader is cut off when no majority has answered for this many leases.
+const CUT_OFF_AFTER_LEASES: u32 = 2;
+
+/// The leadership state of one replica.
+pub(super) struct Leadership {
+    shard: ShardId,
+    node: u64,
+    /// How long a majority's answer keeps the leader's position valid. It equals the longest
+    /// election timeout.
+    lease: Duration,
+    min_election_timeout: Duration,
+    /// When Raft last accepted a heartbeat or entries from a leader.
+    leader_heard_at: Mutex<Option<Instant>>,
+    heartbeat_acks: Arc<HeartbeatAcks>,
+    /// The vote of a leader that has exited.
+    exited_leader: Mutex<Option<Vote>>,
+    is_cut_off: watch::Sender<bool>,
+    /// The membership that the members report, while this node is not one of them.
+    non_member_info: watch::Sender<Option<Arc<MembershipInfo>>>,
+    /// Notified when a caller has found the known leader to be wrong, so that it is looked up
+    /// again.
+    refresh: Notify,
+    /// An operator has drained this node, so it must not become the leader.
+    is_drained: AtomicBool,
+    /// This replica is sick, and leaves the leadership to healthier ones (see `health`).
+    has_stepped_aside: AtomicBool,
+    /// The leader that peers report while this replica's Raft cannot store the new term.
+    reported_leader: watch::Sender<Option<Leader>>,
+    /// The shard was recovered, and has not been checked yet.
+    is_read_only: AtomicBool,
+    /// The first failure of any shard of the process.
+    failed: watch::Sender<Option<String>>,
+}
+
+impl Leadership {
+    pub(super) fn new(
+        shard: ShardId,
+        node: u64,
+        timers: RaftTimers,
+        failed: watch::Sender<Option<String>>,
+    ) -> Self {
+        let lease = Duration::from_millis(timers.max_election_ms);
+        Self {
+            shard,
+            node,
+            lease,
+            min_election_timeout: Duration::from_millis(timers.min_election_ms),
+            leader_heard_at: Mutex::new(None),
+            heartbeat_acks: Arc::default(),
+            exited_leader: Mutex::new(None),
+            is_cut_off: watch::Sender::new(false),
+            non_member_info: watch::Sender::new(None),
+            refresh: Notify::new(),
+            is_drained: AtomicBool::new(false),
+            has_stepped_aside: AtomicBool::new(false),
+            reported_leader: watch::Sender::new(None),
+            is_read_only: AtomicBool::new(false),
+            failed,
+        }
+    }
+
+    /// The leader, unless it is gone or cut off.
+    pub(super) fn leader(&self, raft: &Raft<Config, ApplyLoop>) -> Option<Leader> {
+        if let Some(info) = self.non_member_info() {
+            return info
+                .leader_address()
+                .map(|(node, address)| Leader { node, address: address.to_owned() });
+        }
+        if let Some(leader) = self.reported_leader() {
+            return Some(leader);
+        }
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let node = metrics.current_leader?;
+        if (node == self.node && self.is_cut_off())
+            || *self.exited_leader.lock() == Some(metrics.vote)
+        {
+            return None;
+        }
+        let member = metrics.membership_config.membership().get_node(&node)?;
+        Some(Leader { node, address: member.addr.clone() })
+    }
+
+    /// Whether this node leads and is not cut off.
+    pub(super) fn is_leader(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
+        raft.is_leader() && !self.is_cut_off() && self.reported_leader.borrow().is_none()
+    }
+
+    /// The leader that peers report, if Raft on this node is behind them.
+    pub(super) fn reported_leader(&self) -> Option<Leader> {
+        self.reported_leader.borrow().clone()
+    }
+
+    pub(super) fn set_reported_leader(&self, leader: Option<Leader>) {
+        self.reported_leader.send_if_modified(|current| {
+            let differs = *current != leader;
+            *current = leader;
+            differs
+        });
+    }
+
+    pub(super) fn watch_reported_leader(&self) -> watch::Receiver<Option<Leader>> {
+        self.reported_leader.subscribe()
+    }
+
+    /// The reported membership, if this node is not in it.
+    pub(super) fn non_member_info(&self) -> Option<Arc<MembershipInfo>> {
+        self.non_member_info.borrow().clone()
+    }
+
+    /// Sets the reported membership, which is `None` while this node is a member. Returns whether
+    /// this node has changed from member to non-member, or back.
+    pub(super) fn set_non_member_info(&self, info: Option<MembershipInfo>) -> bool {
+        let has_changed = self.non_member_info.borrow().is_some() != info.is_some();
+        self.non_member_info.send_if_modified(|current| {
+            let differs = current.as_deref() != info.as_ref();
+            if differs {
+                *current = info.map(Arc::new);
+            }
+            differs
+        });
+        has_changed
+    }
+
+    /// On a non-member, completes when a leader other than `leader` is reported.
+    pub(super) async fn wait_for_new_leader(&self, leader: Option<u64>) {
+        let mut non_member_info = self.non_member_info.subscribe();
+        // Cannot fail: `self` has the sender.
+        let _ = non_member_info
+            .wait_for(|info| info.as_ref().is_none_or(|info| info.leader != leader))
+            .await;
+    }
+
+    /// Completes when this node is a non-member, or when it is a member if `is_non_member` is
+    /// false.
+    pub(super) async fn wait_for_non_member(&self, is_non_member: bool) {
+        let mut non_member_info = self.non_member_info.subscribe();
+        let _ = non_member_info.wait_for(|info| info.is_some() == is_non_member).await;
+    }
+
+    /// Makes the task in `non_member.rs` query the members for the leader soon.
+    pub(super) fn request_refresh(&self) {
+        self.refresh.notify_one();
+    }
+
+    /// Completes after [`Self::request_refresh`].
+    pub(super) async fn refresh_requested(&self) {
+        self.refresh.notified().await;
+    }
+
+    /// Whether this node must not become the leader.
+    pub(super) fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_drained(&self, is_drained: bool) {
+        self.is_drained.store(is_drained, Ordering::Relaxed);
+    }
+
+    /// Returns whether the value has changed.
+    pub(super) fn set_stepped_aside(&self, has_stepped_aside: bool) -> bool {
+        self.has_stepped_aside.swap(has_stepped_aside, Ordering::Relaxed) != has_stepped_aside
+    }
+
+    /// Whether this node is neither drained nor has stepped aside.
+    pub(super) fn may_lead(&self) -> bool {
+        !self.is_drained() && !self.has_stepped_aside.load(Ordering::Relaxed)
+    }
+
+    /// Lets Raft campaign only if this node is a member that may lead.
+    pub(super) fn update_elections(&self, raft: &Raft<Config, ApplyLoop>) {
+        raft.runtime_config().elect(self.may_lead() && self.non_member_info.borrow().is_none());
+    }
+
+    /// Whether the shard refuses writes.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.is_read_only.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_read_only(&self, is_read_only: bool) {
+        self.is_read_only.store(is_read_only, Ordering::Relaxed);
+    }
+
+    /// Whether this node is a leader without a majority.
+    pub(super) fn is_cut_off(&self) -> bool {
+        *self.is_cut_off.borrow()
+    }
+
+    pub(super) fn set_leader_heard(&self) {
+        *self.leader_heard_at.lock() = Some(Instant::now());
+    }
+
+    /// Whether a leader's message arrived within the shortest election timeout. If so, no election
+    /// is due for at least one more lease.
+    pub(super) fn has_heard_leader(&self) -> bool {
+        self.leader_heard_at.lock().is_some_and(|at| at.elapsed() < self.min_election_timeout)
+    }
+
+    /// Whether no leader was heard for as long as it takes a leader to be cut off.
+    pub(super) fn is_leader_silent(&self) -> bool {
+        let limit = self.lease.saturating_mul(CUT_OFF_AFTER_LEASES);
+        self.leader_heard_at.lock().is_none_or(|at| at.elapsed() > limit)
+    }
+
+    /// Records that the process of the leader with this vote has exited.
+    pub(super) fn set_leader_exited(&self, vote: Vote) {
+        *self.exited_leader.lock() = Some(vote);
+    }
+
+    /// Completes when this node is a leader without a majority.
+    pub(super) async fn wait_until_cut_off(&self) {
+        let mut cut_off = self.is_cut_off.subscribe();
+        if cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_err() {
+            // The replica is gone.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// The network layer records the answers to heartbeats here.
+    pub(super) fn heartbeat_acks(&self) -> Arc<HeartbeatAcks> {
+        Arc::clone(&self.heartbeat_acks)
+    }
+
+    /// Whether a majority answers a heartbeat that was sent at `since` or later. Waits for one
+    /// lease at most.
+    pub(super) async fn is_confirmed(
+        &self,
+        raft: &Raft<Config, ApplyLoop>,
+        leader_id: TermLeader,
+        since: Instant,
+    ) -> bool {
+        let voters = {
+            let metrics = raft.server_metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.membership_config.membership().get_joint_config().clone()
+        };
+        timeout(self.lease, self.heartbeat_acks.majority(leader_id, since, &voters)).await.is_ok()
+    }
+
+    /// Whether a majority has answered within the lease. Otherwise Raft refuses proposals.
+    pub(super) fn has_lease(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
+        time_since_quorum_ack(raft).is_none_or(|silence| silence < self.lease)
+    }
+
+    /// Checks whether this node, the leader since `since`, still has a majority.
+    pub(super) fn check_quorum(&self, raft: &Raft<Config, ApplyLoop>, since: Instant) {
+        let limit = self.lease.saturating_mul(CUT_OFF_AFTER_LEASES);
+        let is_cut_off = time_since_quorum_ack(raft).is_some_and(|silence| silence > limit)
+            && since.elapsed() > limit;
+        self.set_cut_off(is_cut_off);
+    }
+
+    pub(super) fn set_cut_off(&self, is_cut_off: bool) {
+        self.is_cut_off
+            .send_if_modified(|current| std::mem::replace(current, is_cut_off) != is_cut_off);
+    }
+
+    /// Whether Raft has failed. As a side effect, a failure is reported to the process.
+    pub(super) fn has_failed(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
+        let state = raft.metrics().borrow_watched().running_state.clone();
+        state.is_err_and(|fatal| self.report_fatal(&fatal))
+    }
+
+    /// Reports why Raft has ended, unless it was a requested stop. Returns whether it is a failure.
+    /// The process keeps the first reason.
+    pub(super) fn report_fatal(&self, fatal: &Fatal<Config>) -> bool {
+        if matches!(fatal, Fatal::Stopped) {
+            return false;
+        }
+        self.failed.send_if_modified(|failed| {
+            let is_first = failed.is_none();
+            if is_first {
+                *failed = Some(format!("shard {}: {fatal}", self.shard.0));
+            }
+            is_first
+        });
+        true
+    }
+}
+
+/// The time since a majority last answered this leader. Returns `None` if this node is the only
+/// voter, or has had no answer yet.
+fn time_since_quorum_ack(raft: &Raft<Config, ApplyLoop>) -> Option<Duration> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let is_alone = metrics.membership_config.membership().voter_ids().count() < 2;
+    if is_alone { None } else { metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()) }
+}

@@ -1,0 +1,199 @@
+//! The maintenance task of a replica. On every replica it flushes rows and purges the log (see
+//! `retention`).
+//!
+//! On the leader it also runs the machine time, the clock that stamps log entries (see
+//! [`crate::clock`]). And when timers of the state machine expire, such as message leases, it
+//! proposes the commands that handle them.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tercet_machine::{Layout as _, Machine, RequestId};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::handle::RaftGroup;
+use super::retention::Retention;
+use crate::net::{ConnectionClass, Hello, Request};
+use crate::raft_types::StoredMembership;
+
+/// How often a leader checks the timers while entries are applied or a timer is about to expire.
+const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Commands for expired timers in one round, so that the other maintenance work is not starved.
+const MAX_TIMER_COMMANDS_PER_ROUND: u32 = 256;
+/// How long the leader waits for further clocks if those of the first majority disagree.
+const TIE_BREAK_TIMEOUT: Duration = Duration::from_millis(300);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two comparisons of the clocks.
+const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs on every replica until Raft stops.
+pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
+    let (mut next_comparison_at, mut retention) = (Instant::now(), Retention::default());
+    let (mut metrics, mut applied) = (shard.0.raft.server_metrics(), shard.applied_index());
+    // A leader is idle if no entry was applied and no timer expires soon. It then polls less often.
+    let (mut is_leader, mut is_idle) = (false, false);
+    loop {
+        let pause = async {
+            if is_leader && !is_idle {
+                sleep(TIMER_POLL_INTERVAL).await;
+            } else if is_leader {
+                // A new entry may set a timer.
+                tokio::select! {
+                    () = shard.0.ticker.tick() => {}
+                    _ = applied.changed() => applied.mark_changed(),
+                }
+            } else {
+                shard.0.ticker.tick().await;
+            }
+        };
+        let has_stopped = tokio::select! {
+            () = pause => false,
+            changed = metrics.changed() => changed.is_err(),
+        };
+        if shard.0.leadership.has_failed(&shard.0.raft)
+            || shard.0.proposals.is_closed()
+            || has_stopped
+        {
+            return;
+        }
+        retention.run_due(&shard).await;
+        // The role is read from the server metrics, which wake this task. openraft updates its
+        // other metrics a moment later, so they could still show the old role.
+        (is_leader, is_idle) = (metrics.borrow_watched().state.is_leader(), false);
+        if !is_leader {
+            shard.0.clock.set_running(false);
+            continue;
+        }
+        if !shard.0.clock.is_running() && !start_clock(&shard).await {
+            continue;
+        }
+        if shard.0.clock.is_running()
+            && shard.0.clock.needs_readings()
+            && Instant::now() >= next_comparison_at
+        {
+            synchronize_clock(&shard).await;
+            next_comparison_at = Instant::now() + SYNCHRONIZE_INTERVAL;
+        }
+        shard.0.clock.set_running(true);
+        let is_unchanged = !applied.borrow_and_update().has_changed();
+        is_idle = !shard.is_active_leader() || (is_unchanged && !expires_soon(&shard));
+        if !is_idle {
+            propose_due(&shard).await;
+        }
+    }
+}
+
+/// Starts the machine time of a new leader. The time continues from the last entry of earlier
+/// terms, so all those entries must be applied first. No monotonic clock has measured the time
+/// since that entry, so the voters' wall clocks are compared too. Returns false if the leadership
+/// is not confirmed, or no majority answers.
+async fn start_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    let barrier = shard.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
+    if !matches!(tokio::time::timeout(BARRIER_TIMEOUT, barrier).await, Ok(Ok(_))) {
+        return false;
+    }
+    shard.0.clock.restart(shard.0.state.machine_time());
+    synchronize_clock(shard).await
+}
+
+/// Whether a timer may expire before the next tick. Looks two ticks ahead, because a tick can be
+/// late.
+fn expires_soon<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    let soon = shard.0.clock.now().plus(2 * shard.0.ticker.period_ms());
+    !matches!(shard.with_host(|host, rows| host.machine().due(rows, soon)), Ok(None))
+}
+
+/// Proposes commands for expired timers until none is left or a proposal fails.
+async fn propose_due<M: Machine>(shard: &RaftGroup<M>) {
+    for _ in 0..MAX_TIMER_COMMANDS_PER_ROUND {
+        let now = shard.0.clock.now();
+        match shard.with_host(|host, rows| host.machine().due(rows, now)) {
+            Ok(Some(command)) => {
+                if !propose_while_leader(shard, &command).await {
+                    return;
+                }
+            }
+            Ok(None) => return,
+            Err(error) => {
+                tracing::error!(shard = shard.0.id.0, %error, "cannot read the expired timers");
+                return;
+            }
+        }
+    }
+}
+
+/// Proposes one command. Returns false if that failed, or if this node has lost the leadership.
+async fn propose_while_leader<M: Machine>(shard: &RaftGroup<M>, command: &M::Command) -> bool {
+    let mut proposed = std::pin::pin!(shard.propose(RequestId::NONE, command));
+    loop {
+        if let Ok(result) = tokio::time::timeout(TIMER_POLL_INTERVAL, &mut proposed).await {
+            return result.is_ok();
+        }
+        if !shard.0.raft.is_leader() {
+            return false;
+        }
+    }
+}
+
+/// Corrects the machine time by the voters' wall clocks. Returns false if no majority answers.
+async fn synchronize_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    let voters = {
+        let metrics = shard.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        voter_addresses(&metrics.membership_config, shard.0.node)
+    };
+    let requests =
+        voters.iter().filter(|(node, _)| *node != shard.0.node).map(|(_, address)| async move {
+            let hello = Request::Hello { node: shard.0.node };
+            let body = shard.call_peer(ConnectionClass::Control, address, hello, BARRIER_TIMEOUT);
+            Hello::from_bytes(&body.await.ok()?).ok().map(|hello| hello.wall_ms)
+        });
+    let mut requests: FuturesUnordered<_> = requests.collect();
+    let mut readings = shard.0.clock.start_readings(voters.len());
+    if requests.len() < voters.len() {
+        readings.add_own();
+    }
+    let tie_break_deadline = Instant::now() + TIE_BREAK_TIMEOUT;
+    while !readings.is_conclusive() {
+        let answer = match readings.has_majority() {
+            true => timeout_at(tie_break_deadline, requests.next()).await.ok().flatten(),
+            false => requests.next().await,
+        };
+        let Some(wall_ms) = answer else { break };
+        wall_ms.into_iter().for_each(|wall_ms| readings.add(wall_ms));
+    }
+    shard.0.clock.synchronize(&readings)
+}
+
+/// The ids and addresses of the voters. A leader can be elected without the learners, so its clock
+/// must not depend on them. During a change of members there are two sets of voters, and a leader
+/// has a majority of each. One that contains `leader` is preferred.
+fn voter_addresses(stored: &StoredMembership, leader: u64) -> Vec<(u64, String)> {
+    let membership = stored.membership();
+    let voters = membership.get_joint_config().iter().max_by_key(|set| set.contains(&leader));
+    let with_address = |node: &u64| Some((*node, membership.get_node(node)?.addr.clone()));
+    voters.into_iter().flatten().filter_map(with_address).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use openraft::Membership;
+
+    use super::{StoredMembership, voter_addresses};
+
+    #[test]
+    fn clocks_of_one_set_of_voters_are_counted() {
+        let sets = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])];
+        let membership = StoredMembership::new(None, Membership::new_with_defaults(sets, [5, 6]));
+        for (leader, expected) in [(3, [1, 2, 3]), (4, [1, 2, 4])] {
+            let voters = voter_addresses(&membership, leader);
+            assert_eq!(voters.iter().map(|(node, _)| *node).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Opens a shard: loads its state, runs the rejoin check, and starts Raft and the background tasks.
+//!
+//! The rejoin check verifies with the peers that this node has not lost entries that it
+//! acknowledged (see `rejoin_check`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use openraft::impls::BasicNode;
+use openraft::{Config as RaftConfig, Raft, SnapshotPolicy};
+use parking_lot::Mutex;
+use tercet_machine::{Machine, ShardId};
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use super::admission::ShardAdmission;
+use super::handle::{RaftGroup, ShardInner};
+use super::health::{self, HealthState};
+use super::leader_balance::preferred_leader;
+use super::leadership::Leadership;
+use super::outbox_relay::{OutboxBackoffs, OutboxSink};
+use super::proposer::Proposer;
+use super::repair::PeerLogReader;
+use super::rpc_handler::RpcHandler;
+use super::write_pause::InFlightSlots;
+use super::{
+    fast_failover, feature_level, halt, heartbeat, maintenance, non_member, outbox_relay, repair,
+};
+use crate::clock::{MachineClock, WallClock};
+use crate::disk_monitor::DiskMonitor;
+use crate::errors::StartError;
+use crate::identity::NodeMetadata;
+use crate::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
+use crate::log::ShardLog;
+use crate::net::{CatchUpThrottle, Peers, ShardRouter, Transport};
+use crate::raft_types::Config;
+use crate::state::{AppliedState, Applier, ApplyLoop, RowEngine};
+use crate::ticker::Ticker;
+use crate::timers::RaftTimers;
+
+/// The pause before each attempt to initialize a new shard.
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Everything that is needed to open a shard.
+pub(crate) struct ShardSetup {
+    pub id: ShardId,
+    pub node: u64,
+    /// The nodes that this one was started with.
+    pub nodes: BTreeMap<u64, String>,
+    /// The initial members, used only if the shard is new.
+    pub initial_members: BTreeSet<u64>,
+    pub timers: RaftTimers,
+    /// How long a command waits for others to share its log entry.
+    pub linger: Duration,
+    pub log: ShardLog,
+    pub rows: Arc<dyn RowEngine>,
+    pub disk: Arc<DiskMonitor>,
+    pub transport: Arc<dyn Transport>,
+    pub catch_up: Arc<CatchUpThrottle>,
+    pub router: Arc<ShardRouter>,
+    pub outbox_sink: Arc<dyn OutboxSink>,
+    pub wall: WallClock,
+    pub metadata: NodeMetadata,
+    /// The shard was recovered, and refuses writes until it has been checked.
+    pub is_read_only: bool,
+    /// Receives the reason if the replica fails.
+    pub failed: watch::Sender<Option<String>>,
+}
+
+impl ShardSetup {
+    /// Fails if the log or the rows are damaged, or the rejoin check fails.
+    pub(crate) async fn open<M: Machine>(self) -> Result<RaftGroup<M>, StartError> {
+        let log = self.log.clone();
+        let log_state = log.state();
+        let state = AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone())
+            .map_err(|error| StartError::load(self.id, &error))?;
+        // Rows from a backup or a snapshot can have a higher feature level than the identity file
+        // of the data directory records, so the file is updated.
+        (self.metadata.record_level)(state.feature_level())?;
+        state
+            .relocated_index
+            .store(log_state.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
+        let state = Arc::new(state);
+        let last_index = log_state.last.as_ref().map(|id| id.index);
+        let is_blank = log_state.last.is_none() && log_state.vote.is_none();
+        self.check_rejoin(last_index, is_blank).await?;
+
+        log.set_remote_log(Arc::new(PeerLogReader {
+            id: self.id,
+            node: self.node,
+            state: Arc::downgrade(&state),
+            seed_nodes: self.nodes.clone(),
+            transport: Arc::clone(&self.transport),
+        }));
+        let leadership =
+            Arc::new(Leadership::new(self.id, self.node, self.timers, self.failed.clone()));
+        leadership.set_read_only(self.is_read_only);
+        let raft =
+            self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
+        let clock = Arc::new(MachineClock::new(Arc::clone(&self.wall)));
+        let (proposals, proposal_receiver) = mpsc::channel(MAX_PROPOSALS_WAITING);
+        let (admission, in_flight) = (ShardAdmission::default(), InFlightSlots::default());
+        let proposer = Proposer {
+            raft: raft.clone(),
+            clock: Arc::clone(&clock),
+            leadership: Arc::clone(&leadership),
+            proposals: proposal_receiver,
+            pending: VecDeque::new(),
+            admission: admission.clone(),
+            in_flight: in_flight.clone(),
+        };
+        let shard = RaftGroup(Arc::new(ShardInner {
+            id: self.id,
+            node: self.node,
+            raft,
+            state,
+            log,
+            clock,
+            leadership,
+            health: HealthState::new(Arc::clone(&self.disk), self.timers),
+            ticker: Ticker::new(self.metadata.started, self.timers),
+            transport: Arc::clone(&self.transport),
+            proposals,
+            admission,
+            linger: self.linger,
+            in_flight,
+            waiting_bytes: Arc::new(Semaphore::new(MAX_PROPOSALS_WAITING_BYTES)),
+            closed: watch::Sender::new(false),
+            outbox_backoffs: OutboxBackoffs::default(),
+            snapshot_send_permit: Arc::new(Semaphore::new(1)),
+            tasks: Mutex::default(),
+        }));
+        self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
+        let mut tasks = vec![tokio::spawn(proposer.run(shard.0.closed.subscribe()))];
+        tasks.extend(self.spawn_tasks(&shard));
+        let initial: Vec<u64> = self.initial_members.iter().copied().collect();
+        if is_blank && preferred_leader(self.id, &initial) == Some(self.node) {
+            tasks.push(tokio::spawn(self.bootstrap(shard.clone())));
+        }
+        *shard.0.tasks.lock() = tasks;
+        Ok(shard)
+    }
+
+    fn spawn_tasks<M: Machine>(&self, shard: &RaftGroup<M>) -> [tokio::task::JoinHandle<()>; 9] {
+        let sink = || Arc::clone(&self.outbox_sink);
+        [
+            tokio::spawn(heartbeat::run(shard.clone())),
+            tokio::spawn(health::run(shard.clone())),
+            tokio::spawn(maintenance::run(shard.clone())),
+            tokio::spawn(fast_failover::run(shard.clone())),
+            tokio::spawn(repair::run(shard.clone())),
+            tokio::spawn(feature_level::run(shard.clone())),
+            tokio::spawn(halt::run(shard.clone())),
+            tokio::spawn(outbox_relay::run(shard.clone(), sink())),
+            tokio::spawn(non_member::run(shard.clone(), self.nodes.clone(), sink())),
+        ]
+    }
+
+    /// Not generic and not `async`, so that openraft's core is compiled only once: the body of an
+    /// `async fn` is compiled in every crate that awaits it.
+    #[inline(never)]
+    fn start_raft(
+        &self,
+        state: Arc<dyn Applier>,
+        log: &ShardLog,
+        leadership: &Leadership,
+    ) -> BoxFuture<'static, Result<Raft<Config, ApplyLoop>, StartError>> {
+        let (transport, catch_up) = (Arc::clone(&self.transport), Arc::clone(&self.catch_up));
+        let (last_index, purge_limit, heartbeat_acks) =
+            (log.last_index(), log.purge_limit(), leadership.heartbeat_acks());
+        let peers = Peers {
+            shard: self.id,
+            transport,
+            last_index,
+            purge_limit,
+            catch_up,
+            heartbeat_acks,
+            heartbeat_timeout: self.timers.response_timeout(),
+        };
+        let (node, config, log) = (self.node, self.raft_config(), log.clone());
+        Box::pin(async move {
+            let (config, apply_loop) = (Arc::new(config?), ApplyLoop::new(state, log.clone()));
+            let raft = Raft::build(node, config, peers, log, apply_loop).await;
+            let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+            raft.run();
+            Ok(raft)
+        })
+    }
+
+    fn raft_config(&self) -> Result<RaftConfig, StartError> {
+        let config = RaftConfig {
+            cluster_name: format!("shard-{}", self.id.0),
+            // openraft sends no heartbeats, but uses this interval as their timeout.
+            heartbeat_interval: self.timers.response_ms,
+            election_timeout_min: self.timers.min_election_ms,
+            election_timeout_max: self.timers.max_election_ms,
+            install_snapshot_timeout: 10_000,
+            max_payload_entries: 1024,
+            // A follower needs a snapshot only if entries that it lacks are purged.
+            replication_lag_threshold: u64::MAX / 2,
+            snapshot_policy: SnapshotPolicy::Never,
+            // `retention` decides what is purged.
+            max_in_snapshot_log_to_keep: u64::MAX,
+            // Entries are sent to followers while the leader's own fsync runs.
+            broadcast_submitted_on_append: Some(true),
+            // The task in `heartbeat.rs` sends the heartbeats instead of openraft.
+            enable_heartbeat: false,
+            enable_pre_vote: Some(true),
+            // A restarted leader must win an election: another node may have led meanwhile.
+            enable_leader_restore: Some(false),
+            ..Default::default()
+        };
+        config.validate().map_err(|error| StartError::Raft(error.to_string()))
+    }
+
+    /// Initializes a new shard, once every other node has answered that the shard is not
+    /// initialized there either. Runs only on the preferred leader (see `leader_balance`).
+    async fn bootstrap<M: Machine>(self, shard: RaftGroup<M>) {
+        loop {
+            tokio::time::sleep(BOOTSTRAP_INTERVAL).await;
+            if !shard.status().members.is_empty() || shard.0.proposals.is_closed() {
+                return;
+            }
+            let answers = self.hello_all().await;
+            if answers.iter().filter_map(|peer| peer.hello).any(|hello| hello.is_initialized) {
+                return;
+            }
+            if answers.iter().any(|peer| peer.hello.is_none()) {
+                continue;
+            }
+            let initial_members =
+                self.nodes.iter().filter(|(node, _)| self.initial_members.contains(node));
+            let members: BTreeMap<u64, BasicNode> = initial_members
+                .map(|(node, addr)| (*node, BasicNode { addr: addr.clone() }))
+                .collect();
+            if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch() {
+                tracing::warn!(shard = self.id.0, %reason, "cannot initialize the shard");
+                return;
+            }
+            match shard.0.raft.initialize(members).await {
+                Ok(()) => return,
+                Err(error) => {
+                    tracing::warn!(shard = self.id.0, %error, "cannot initialize the shard yet");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Requests to other nodes. A [`Hello`] reports a node's applied index, wall clock and supported
+//! feature level, among others. The queries return `None` for a node that did not answer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tercet_machine::{Layout as _, Machine};
+
+use super::handle::RaftGroup;
+use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, TransportError, call};
+
+const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl<M: Machine> RaftGroup<M> {
+    /// Sends a request to this shard on the node at `address`, and returns the response's body.
+    pub(super) async fn call_peer(
+        &self,
+        class: ConnectionClass,
+        address: &str,
+        request: Request,
+        time_limit: Duration,
+    ) -> Result<Bytes, TransportError> {
+        call(&*self.0.transport, class, address, request.encode(self.0.id), time_limit).await
+    }
+}
+
+/// The id and the `Hello` of each other member.
+pub(super) async fn hello_members<M: Machine>(shard: &RaftGroup<M>) -> Vec<(u64, Option<Hello>)> {
+    let members = shard.members().into_iter().filter(|(node, _)| *node != shard.0.node);
+    join_all(members.map(|(node, address)| async move { (node, hello_at(shard, &address).await) }))
+        .await
+}
+
+/// The `Hello` of the node at `address`.
+pub(super) async fn hello_at<M: Machine>(shard: &RaftGroup<M>, address: &str) -> Option<Hello> {
+    let hello = Request::Hello { node: shard.0.node };
+    let body = shard.call_peer(ConnectionClass::Control, address, hello, HELLO_TIMEOUT).await;
+    Hello::from_bytes(&body.ok()?).ok()
+}
+
+/// The membership according to the node at `address`. Also `None` if that node is not a member,
+/// or leads a membership change.
+pub(super) async fn membership_at<M: Machine>(
+    shard: &RaftGroup<M>,
+    address: &str,
+) -> Option<MembershipInfo> {
+    let request = Request::MembershipInfo;
+    let body = shard.call_peer(ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
+    MembershipInfo::from_bytes(&body.await.ok()?).ok()
+}

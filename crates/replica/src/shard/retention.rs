@@ -1,0 +1,239 @@
+//! Log retention: flushes the rows of a shard to disk, and purges the log entries that are applied
+//! to the flushed rows.
+//!
+//! Message bodies are read directly from the log. So before an entry is purged, a flush relocates
+//! the bodies in it that are still needed (live): it copies them into the row store. From oldest to
+//! newest, the log has these parts:
+//!
+//! ```text
+//!  purged | waits for relocation (the slack) | kept (KEPT_SEGMENTS)
+//! ```
+//! The kept part serves followers that were away briefly. It may be larger as long as live bodies
+//! make up at least half of it, so that a backlog of messages is not copied. For a slow member, or
+//! one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member
+//! that needs more gets a snapshot.
+//!
+//! All these sizes shrink with the volume and with its free space (see [`crate::volume`]). When
+//! space is short, the row store is compacted too. Neither needs new writes to go on.
+//!
+//! The byte limits apply to all shards together. An idle shard is flushed and purged too, because
+//! segments are deleted oldest first: its few old entries would prevent the deletion of all later
+//! segments.
+//!
+//! If an entry is damaged, the log is purged up to it at once. Its bodies are relocated or fetched
+//! from peers.
+//!
+//! Invariant: an entry is purged only after its changes are flushed and its live bodies are
+//! relocated.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tercet_machine::Machine;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::handle::RaftGroup;
+use super::membership::is_sending_snapshot;
+use crate::limits::FLUSH_AFTER_LOG_BYTES;
+
+/// How often a replica checks what it can purge.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// After it has freed space in the row store, a replica pauses this many times as long as that
+/// took, and at least for [`PURGE_INTERVAL`].
+const RECLAIM_PAUSE_FACTOR: u32 = 4;
+const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
+
+/// Flushes and purges one shard.
+pub(super) struct Retention {
+    next_purge_at: Instant,
+    has_stopped: bool,
+    /// The task that frees space in the row store. It returns whether another may free more.
+    reclaim: Option<JoinHandle<bool>>,
+    /// The applied and the relocated index when that task began.
+    reclaimed_at: Option<(u64, u64)>,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self {
+            next_purge_at: Instant::now() + PURGE_INTERVAL,
+            has_stopped: false,
+            reclaim: None,
+            reclaimed_at: None,
+        }
+    }
+}
+
+impl Retention {
+    /// Flushes and purges if that is due.
+    pub(super) async fn run_due<M: Machine>(&mut self, shard: &RaftGroup<M>) {
+        if self.has_stopped {
+            return;
+        }
+        if let Some(damage) = shard.damage() {
+            self.has_stopped = true;
+            stop(shard, &damage).await;
+            return;
+        }
+        if shard.0.state.unflushed_bytes.load(Ordering::Relaxed) > FLUSH_AFTER_LOG_BYTES {
+            flush(shard).await;
+        }
+        if Instant::now() < self.next_purge_at {
+            return;
+        }
+        self.next_purge_at = Instant::now() + PURGE_INTERVAL;
+        shard.0.log.release_idle_memory();
+        let (applied, flushed, purged) = {
+            let metrics = shard.0.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let index =
+                |id: &Option<crate::raft_types::LogId>| id.as_ref().map_or(0, |id| id.index);
+            (index(&metrics.last_applied), index(&metrics.snapshot), index(&metrics.purged))
+        };
+        if shard.0.state.needs_live_count() {
+            count_live_log_bytes(shard);
+        }
+        let relocated = shard.0.state.relocated_index.load(Ordering::Relaxed);
+        if shard.0.state.relocation_index(&shard.0.log).is_some() {
+            flush(shard).await;
+        }
+        self.reclaim_if_short(shard, (applied, relocated)).await;
+        // A damaged entry can be purged only after its bodies are relocated, so a flush is
+        // requested that relocates at least up to that entry.
+        let damaged =
+            shard.0.state.damaged_purge_index(&shard.0.log).filter(|damaged| *damaged <= applied);
+        if let Some(damaged) = damaged.filter(|damaged| *damaged > relocated) {
+            shard.0.state.max_unrelocated.fetch_min(applied - damaged, Ordering::Relaxed);
+            flush(shard).await;
+        }
+        let retention_index = shard.0.state.retention_index(&shard.0.log);
+        let purge_index = last_purgeable(retention_index, damaged, applied, flushed, relocated);
+        if purge_index <= purged || shard.0.state.is_log_held(&shard.0.log) {
+            return;
+        }
+        // For a member that needs a snapshot, entries are kept as long as the hard limit allows.
+        let purge_limit = shard.0.state.purge_limit_index(&shard.0.log).min(purge_index);
+        let purge_index = if damaged.is_none() && is_sending_snapshot(shard, purged) {
+            purge_limit
+        } else {
+            purge_index
+        };
+        if purge_index > purged
+            && let Err(error) = shard.0.raft.trigger().purge_log(purge_index).await
+        {
+            tracing::warn!(shard = shard.0.id.0, %error, "cannot purge the log");
+        }
+        // Raft itself would keep entries for a slow follower without limit. Raising `purge_limit`
+        // ends the append stream of any follower behind it, so that Raft can purge those entries.
+        shard.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
+    }
+
+    /// If the volume is short of space, frees the space of deleted rows in the background.
+    /// `indexes` are the applied and the relocated index.
+    async fn reclaim_if_short<M: Machine>(&mut self, shard: &RaftGroup<M>, indexes: (u64, u64)) {
+        if let Some(task) = self.reclaim.take_if(|task| task.is_finished())
+            && task.await.unwrap_or(false)
+        {
+            self.reclaimed_at = None;
+        }
+        let volume = &shard.0.state.metadata.volume;
+        let is_unchanged = self.reclaimed_at == Some(indexes);
+        // A checkpoint that is being read keeps the old files, so a compaction would only add new ones.
+        let is_futile = is_unchanged || shard.0.log.has_purge_hold();
+        if self.reclaim.is_some() || is_futile || !volume.space().is_short() {
+            return;
+        }
+        self.reclaimed_at = Some(indexes);
+        // This drops the last snapshot, which has hard links to old files.
+        flush(shard).await;
+        let (id, rows, volume) = (shard.0.id.0, Arc::clone(&shard.0.state.rows), volume.clone());
+        let reclaim = move || {
+            // A relocation may use its room at the same time.
+            rows.reclaim_space(&|| volume.space().copy_room() / 2).unwrap_or_else(|error| {
+                tracing::warn!(shard = id, %error, "cannot free the space of deleted rows");
+                false
+            })
+        };
+        self.reclaim = Some(tokio::spawn(async move {
+            let began = Instant::now();
+            let may_free_more = tokio::task::spawn_blocking(reclaim).await.unwrap_or(false);
+            sleep(
+                (began.elapsed() * RECLAIM_PAUSE_FACTOR).clamp(PURGE_INTERVAL, MAX_RECLAIM_PAUSE),
+            )
+            .await;
+            may_free_more
+        }));
+    }
+}
+
+/// The last entry that may be purged; 0 if there is none. All arguments are log indexes.
+fn last_purgeable(
+    retention_index: u64,
+    damaged: Option<u64>,
+    applied: u64,
+    flushed: u64,
+    relocated: u64,
+) -> u64 {
+    retention_index.max(damaged.unwrap_or(0)).min(applied).min(flushed).min(relocated)
+}
+
+/// Counts, in the background, the bytes of the bodies in the log that are still needed.
+fn count_live_log_bytes<M: Machine>(shard: &RaftGroup<M>) {
+    let (id, rows) = (shard.0.id.0, Arc::clone(&shard.0.state.rows));
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = rows.count_live_log_bytes() {
+            tracing::warn!(shard = id, %error, "cannot count the live bodies in the log");
+        }
+    });
+}
+
+/// Stops a replica with damage that cannot be repaired. The other members continue.
+pub(super) async fn stop<M: Machine>(shard: &RaftGroup<M>, damage: &str) {
+    tracing::error!(
+        shard = shard.0.id.0,
+        damage,
+        "the replica stops: its data is damaged, and the node must be replaced"
+    );
+    if shard.0.state.needs_live_count() {
+        // No shard purges the shared log until every shard has counted its live bytes.
+        count_live_log_bytes(shard);
+    }
+    if let Err(error) = shard.0.raft.shutdown().await {
+        tracing::warn!(shard = shard.0.id.0, %error, "the shard did not stop cleanly");
+    }
+}
+
+/// Makes all applied entries and repairs durable in the row store.
+pub(super) async fn flush<M: Machine>(shard: &RaftGroup<M>) {
+    shard.0.state.unflushed_bytes.store(0, Ordering::Relaxed);
+    if let Err(error) = shard.0.raft.trigger().snapshot().await {
+        tracing::warn!(shard = shard.0.id.0, %error, "cannot flush the rows");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::last_purgeable;
+
+    #[test]
+    fn purge_never_passes_what_is_flushed_and_relocated() {
+        // The damaged, applied, flushed and relocated entry, and the result at retention index 50.
+        let table = [
+            (None, 90, 90, 90, 50),
+            (None, 40, 90, 90, 40),
+            (None, 90, 30, 90, 30),
+            (None, 90, 90, 20, 20),
+            (Some(10), 90, 90, 90, 50),
+            (Some(70), 90, 90, 90, 70),
+            (Some(70), 90, 60, 90, 60),
+            (Some(70), 90, 90, 0, 0),
+        ];
+        for row @ (damaged, applied, flushed, relocated, expected) in table {
+            let index = last_purgeable(50, damaged, applied, flushed, relocated);
+            assert_eq!(index, expected, "{row:?}");
+        }
+    }
+}

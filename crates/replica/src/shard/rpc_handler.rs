@@ -1,0 +1,397 @@
+//! Handles the requests of peers to one shard. The router has already checked the sender.
+//!
+//! Votes and entries are passed to Raft. This file also receives snapshots, and serves forwarded
+//! proposals, read indexes, and data for repairs.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use openraft::Raft;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
+use parking_lot::Mutex;
+use tercet_machine::{Command, Layout as _, Machine, SystemCommand};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::errors::{ProposeError, ShardError};
+use super::handle::RaftGroup;
+use super::leader_balance;
+use super::leadership::Leadership;
+use crate::blocking::{run_blocking, run_in_place};
+use crate::codec;
+use crate::net::{
+    AppendResult, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse, Request,
+    ShardRpc, write_append_result, write_install_response, write_vote_response,
+};
+use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
+use crate::state::{ApplyLoop, SnapshotFile};
+
+/// A snapshot transfer that receives nothing for this long is deleted.
+const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The refusal of a snapshot that does not fit is delayed by this time, because the sender retries
+/// at once.
+const NO_ROOM_DELAY: Duration = Duration::from_secs(2);
+
+pub(super) struct RpcHandler<M: Machine> {
+    shard: RaftGroup<M>,
+    incoming: Arc<Mutex<Option<IncomingSnapshot>>>,
+    /// Has one permit, which is held while a snapshot is installed, so that no other transfer
+    /// touches its files.
+    install_permit: Arc<Semaphore>,
+}
+
+impl<M: Machine> RpcHandler<M> {
+    pub(super) fn new(shard: RaftGroup<M>) -> Self {
+        Self { shard, incoming: Arc::default(), install_permit: Arc::new(Semaphore::new(1)) }
+    }
+
+    async fn handle_request(
+        &self,
+        peer: PeerIdentity,
+        request: Request,
+    ) -> Result<Bytes, ShardError> {
+        let raft = &self.shard.0.raft;
+        match request {
+            Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer) => {
+                Err(ShardError::MayNotLead)
+            }
+            Request::Vote(_) | Request::PreVote(_) | Request::TransferLeader(_) => {
+                call_raft(raft, request).await
+            }
+            Request::Append(heartbeat) => {
+                let result = self.append(futures::stream::iter([heartbeat]).boxed()).next().await;
+                result
+                    .ok_or(ShardError::Protocol("the heartbeat was not answered"))?
+                    .map(|result| write_append_result(&result))
+            }
+            Request::SnapshotOffer { id, files } => {
+                match run_in_place(|| self.accept_offer(peer, id, files))? {
+                    Some(progress) => Ok(progress),
+                    None => {
+                        sleep(NO_ROOM_DELAY).await;
+                        Err(ShardError::NoRoom)
+                    }
+                }
+            }
+            Request::SnapshotChunk { id, name, offset, chunk } => {
+                run_in_place(|| self.write_chunk((peer, id), &name, offset, &chunk))
+            }
+            Request::SnapshotInstall { id, vote, meta } => {
+                self.install_snapshot((peer, id), vote, meta).await
+            }
+            Request::Propose { request, priority, is_system, command } => {
+                let command = if is_system {
+                    Command::System(SystemCommand::from_bytes(&command)?)
+                } else {
+                    Command::Machine(command)
+                };
+                let answer = self.shard.submit_with_priority(priority, request, command).await;
+                Ok(propose_response(&self.shard, answer).to_bytes())
+            }
+            Request::Hello { node } => Ok(self.hello(node).to_bytes()),
+            Request::Health { node, disk } => Ok(self.shard.exchange_health(node, disk).to_bytes()),
+            Request::ReadIndex => Ok(self.shard.read_index().await?.to_bytes()),
+            Request::Body { body } => {
+                // If the body is damaged on this replica too, the response reports it as missing.
+                Ok(self.shard.read_bodies(|rows| rows.body(body)).ok().flatten().to_bytes())
+            }
+            Request::Entry { index } => {
+                // Only committed entries are equal on all members. The commit index is taken from
+                // the log and not from Raft, because after a snapshot was installed, the log can
+                // still have uncommitted entries of a former leader below Raft's commit index.
+                let committed = self.shard.0.log.state().committed;
+                let is_committed = committed.is_some_and(|committed| index <= committed.index);
+                let entry = is_committed.then(|| self.shard.0.log.entry(index)).flatten();
+                Ok(entry.map(|entry| codec::Frame::of(&entry).join()).to_bytes())
+            }
+            Request::MembershipInfo => self
+                .shard
+                .membership_info()
+                .map(|info| info.to_bytes())
+                .ok_or(ShardError::NonMember),
+            Request::FetchSnapshot { node } => {
+                self.shard.send_snapshot_to_halted(node).map(|()| Bytes::new())
+            }
+            Request::ClaimLeadership { node } => {
+                leader_balance::grant(&self.shard, node).await.map(|()| Bytes::new())
+            }
+            Request::ForwardedCall { .. } => {
+                Err(ShardError::Protocol("a forwarded call is not for a shard"))
+            }
+        }
+    }
+
+    /// A node that is drained or has stepped aside refuses a transfer to itself. It must still
+    /// accept the announcement of a transfer to another node.
+    fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
+        *transfer.to_node_id() != self.shard.0.node || self.shard.0.leadership.may_lead()
+    }
+
+    /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.
+    /// Only one snapshot is received at a time. Returns `None` if the volume has no room for it.
+    fn accept_offer(
+        &self,
+        from: PeerIdentity,
+        id: u64,
+        files: Vec<SnapshotFile>,
+    ) -> Result<Option<Bytes>, ShardError> {
+        let leader = self.shard.leader().map(|leader| leader.node);
+        let mut incoming = self.incoming.lock();
+        if self.install_permit.available_permits() == 0 {
+            return Err(ShardError::Snapshot("a snapshot is being installed"));
+        }
+        if let Some(transfer) = incoming.as_ref()
+            && OfferDecision::of(transfer.key(), (from, id), leader)? == OfferDecision::Resume
+        {
+            return Ok(Some(transfer.progress()));
+        }
+        *incoming = None;
+        if !self.has_room(files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)) {
+            return Ok(None);
+        }
+        let mut writer = self.shard.0.state.rows.receive()?;
+        // No chunk is sent for an empty file.
+        for file in files.iter().filter(|file| file.bytes == 0) {
+            writer.append(&file.name, &[])?;
+        }
+        let transfer = incoming.insert(IncomingSnapshot { from, id, files, writer });
+        tokio::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
+        Ok(Some(transfer.progress()))
+    }
+
+    /// Whether this many more bytes of a snapshot fit on the volume. Logs an error if not.
+    fn has_room(&self, needed_bytes: u64) -> bool {
+        let room_bytes = self.shard.0.state.metadata.volume.space().snapshot_room();
+        if needed_bytes > room_bytes {
+            let shard = self.shard.0.id.0;
+            tracing::error!(shard, needed_bytes, room_bytes, "{}; add space", ShardError::NoRoom);
+        }
+        needed_bytes <= room_bytes
+    }
+
+    fn write_chunk(
+        &self,
+        key: (PeerIdentity, u64),
+        name: &str,
+        offset: u64,
+        chunk: &Bytes,
+    ) -> Result<Bytes, ShardError> {
+        let mut incoming = self.incoming.lock();
+        let Some(transfer) = incoming.as_mut().filter(|transfer| transfer.key() == key) else {
+            return Err(ShardError::Snapshot("no such snapshot transfer"));
+        };
+        if !transfer.files.iter().any(|file| contains_chunk(file, name, offset, chunk)) {
+            return Err(ShardError::Snapshot("the chunk lies outside the offered files"));
+        }
+        if transfer.writer.received(name) != offset {
+            return Err(ShardError::Snapshot("a snapshot chunk is out of order"));
+        }
+        let written = match self.has_room(chunk.len() as u64) {
+            true => transfer.writer.append(name, chunk).map_err(ShardError::from),
+            false => Err(ShardError::NoRoom),
+        };
+        if let Err(reason) = &written {
+            tracing::warn!(shard = self.shard.0.id.0, %reason, "a partial snapshot is deleted");
+            *incoming = None;
+        }
+        written.map(|()| Bytes::new())
+    }
+
+    async fn install_snapshot(
+        &self,
+        key: (PeerIdentity, u64),
+        vote: Vote,
+        meta: SnapshotMeta,
+    ) -> Result<Bytes, ShardError> {
+        if !self.shard.0.log.agrees_with_leader(&vote, meta.last_log_id.into_iter()) {
+            return Err(ShardError::Snapshot("the snapshot conflicts with committed entries"));
+        }
+        let permit = Arc::clone(&self.install_permit)
+            .try_acquire_owned()
+            .map_err(|_| ShardError::Snapshot("a snapshot is being installed"))?;
+        let finished_transfer = self.incoming.lock().take_if(|transfer| transfer.key() == key);
+        let transfer =
+            finished_transfer.ok_or(ShardError::Snapshot("no such snapshot transfer"))?;
+        let shard = self.shard.clone();
+        // The installation runs in its own task, so that it finishes even if the sender gives up.
+        let installed = tokio::spawn(async move {
+            let finished = run_blocking(move || transfer.finish()).await?;
+            let data = finished?;
+            let last = meta.last_log_id;
+            let snapshot = Snapshot { meta, snapshot: data };
+            let installed = shard.0.raft.install_full_snapshot(vote, snapshot.clone());
+            let response = installed.await?;
+            // Raft answers with another vote if it does not accept the sender as its leader.
+            if response.vote == vote {
+                // Raft ignores a snapshot that is not ahead of its log. A halted replica needs the
+                // snapshot even then, so it is also passed to the apply loop directly.
+                shard.continue_from(snapshot).await?;
+            }
+            // An empty snapshot has no last index to wait for.
+            if response.vote == vote
+                && let Some(last) = last
+            {
+                wait_for_log(&shard, last.index).await?;
+            }
+            drop(permit);
+            Ok::<_, ShardError>(response)
+        });
+        installed.await?.map(|response| write_install_response(&response.vote))
+    }
+
+    fn hello(&self, node: u64) -> Hello {
+        let metrics = self.shard.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let matched = metrics.replication.as_ref().and_then(|replication| replication.get(&node));
+        Hello {
+            is_initialized: membership.nodes().next().is_some() || self.shard.is_non_member(),
+            is_voter: membership.voter_ids().any(|voter| voter == node),
+            is_drained: self.shard.0.leadership.is_drained(),
+            acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
+            wall_ms: self.shard.0.clock.wall_ms(),
+            max_feature_level: self.shard.0.state.metadata.feature_level,
+            cluster_epoch: self.shard.0.state.metadata.epoch_guard.own(),
+            applied: *self.shard.0.state.applied_index.borrow(),
+        }
+    }
+}
+
+impl<M: Machine> ShardRpc for RpcHandler<M> {
+    fn handle(
+        &self,
+        peer: PeerIdentity,
+        request: Request,
+    ) -> BoxFuture<'_, Result<Bytes, ShardError>> {
+        Box::pin(self.handle_request(peer, request))
+    }
+
+    fn append(
+        &self,
+        requests: BoxStream<'static, AppendEntriesRequest<Config>>,
+    ) -> BoxStream<'static, Result<AppendResult, ShardError>> {
+        let log = self.shard.0.log.clone();
+        let requests = requests.take_while(move |request| {
+            let entries = request.entries.iter().map(|entry| entry.log_id);
+            let ids = request.prev_log_id.into_iter().chain(entries);
+            std::future::ready(log.agrees_with_leader(&request.vote, ids))
+        });
+        append(&self.shard.0.raft, Arc::clone(&self.shard.0.leadership), requests.boxed())
+    }
+}
+
+/// Deletes the transfer with this key if its sender has given up, so that its space is free again.
+async fn delete_when_idle(
+    incoming: Weak<Mutex<Option<IncomingSnapshot>>>,
+    key: (PeerIdentity, u64),
+) {
+    let mut last_progress = None;
+    loop {
+        sleep(TRANSFER_IDLE_TIMEOUT).await;
+        let Some(incoming) = incoming.upgrade() else { return };
+        // The lock is held while a chunk is written.
+        let Some(mut incoming) = incoming.try_lock() else { continue };
+        let Some(transfer) = incoming.as_ref().filter(|transfer| transfer.key() == key) else {
+            return;
+        };
+        let progress = Some(transfer.progress());
+        if progress == last_progress {
+            return run_in_place(|| *incoming = None);
+        }
+        last_progress = progress;
+    }
+}
+
+/// Passes a vote or a leader transfer to Raft.
+async fn call_raft(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, ShardError> {
+    match request {
+        Request::Vote(vote) => {
+            raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(ShardError::from)
+        }
+        Request::PreVote(vote) => raft
+            .pre_vote(vote)
+            .await
+            .map(|vote| write_vote_response(&vote))
+            .map_err(ShardError::from),
+        Request::TransferLeader(transfer) => raft
+            .handle_transfer_leader(transfer)
+            .await?
+            .map(|()| Bytes::new())
+            .map_err(|error| ShardError::Raft(error.to_string())),
+        _ => Err(ShardError::Protocol("not a request for Raft")),
+    }
+}
+
+fn append(
+    raft: &Raft<Config, ApplyLoop>,
+    leadership: Arc<Leadership>,
+    requests: BoxStream<'static, AppendEntriesRequest<Config>>,
+) -> BoxStream<'static, Result<AppendResult, ShardError>> {
+    let results = raft.stream_append(requests).map(move |result| {
+        // Raft has accepted the sender as its leader, and restarted its election timeout.
+        if matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
+            leadership.set_leader_heard();
+        }
+        result.map_err(ShardError::from)
+    });
+    // openraft's stream panics if it is polled after its end, which the transport may do.
+    results.fuse().boxed()
+}
+
+/// Waits until the log has durably reached index `last`, the end of an installed snapshot. Raft
+/// reports the installation earlier. If the node acknowledged the snapshot then and crashed, its
+/// log would end before an acknowledged index, and it would fail the rejoin check.
+async fn wait_for_log<M: Machine>(shard: &RaftGroup<M>, last: u64) -> Result<(), ShardError> {
+    let mut closed = shard.0.closed.subscribe();
+    tokio::select! {
+        reached = shard.0.log.wait_synced(last) => reached.map_err(ShardError::from),
+        _ = closed.wait_for(|closed| *closed) => Err(ShardError::Stopping),
+    }
+}
+
+/// Whether a chunk of the file `name` lies within `file`. The offset comes from a peer, so the end
+/// of the chunk may overflow.
+fn contains_chunk(file: &SnapshotFile, name: &str, offset: u64, chunk: &[u8]) -> bool {
+    file.name == name && offset.checked_add(chunk.len() as u64).is_some_and(|end| end <= file.bytes)
+}
+
+fn propose_response<M: Machine>(
+    shard: &RaftGroup<M>,
+    result: Result<(tercet_machine::Answer, crate::raft_types::LogId), ProposeError>,
+) -> ProposeResponse {
+    let load_hint = shard.0.admission.load_hint();
+    let is_stopping = shard.0.proposals.is_closed();
+    match result {
+        Ok((answer, log_id)) => ProposeResponse::Applied { answer, log_id, load_hint },
+        Err(ProposeError::Overloaded { load_hint }) => ProposeResponse::Overloaded { load_hint },
+        Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
+        Err(ProposeError::NotLeader { .. }) => ProposeResponse::NotLeader,
+        Err(ProposeError::NotApplied(_)) if is_stopping => ProposeResponse::NotLeader,
+        Err(ProposeError::NotApplied(reason)) => ProposeResponse::NotApplied(reason),
+        Err(ProposeError::Refused(refusal)) => ProposeResponse::NotApplied(refusal.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_must_lie_within_its_file() {
+        let file = SnapshotFile { name: "a".to_owned(), bytes: 10 };
+        for (name, offset, expected) in [
+            ("a", 0, true),
+            ("a", 6, true),
+            ("a", 7, false),
+            ("b", 0, false),
+            ("a", u64::MAX, false),
+        ] {
+            assert_eq!(contains_chunk(&file, name, offset, b"four"), expected, "{name} {offset}");
+        }
+    }
+}

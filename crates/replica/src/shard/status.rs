@@ -1,0 +1,362 @@
+//! The status of a shard, and the operations on it that do not depend on its state machine.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tercet_machine::{DeliveryReply, Machine, ShardId, SystemCommand};
+use tokio::time::Instant;
+
+use super::errors::ShardError;
+use super::export::ExportStream;
+use super::handle::RaftGroup;
+use super::health::ReplicaHealth;
+use super::leader_balance;
+use super::membership::{self, MemberChange, MemberError};
+use super::outbox_relay::{OutboxSink, deliver_to};
+use crate::state::StoreScrubStep;
+
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The role of a replica in its shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// Accepts proposals.
+    Leader,
+    /// Follows a leader and votes.
+    #[default]
+    Follower,
+    /// Requests votes.
+    Candidate,
+    /// Follows and does not vote.
+    Learner,
+    /// Has stopped.
+    Stopped,
+}
+
+impl Role {
+    /// The role in lower case.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Candidate => "candidate",
+            Self::Learner => "learner",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+/// One shard on one node. Indexes are 0 where there is nothing yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardStatus {
+    /// The shard.
+    pub shard: ShardId,
+    /// This node's role.
+    pub role: Role,
+    /// Raft term.
+    pub term: u64,
+    /// Last index in the log.
+    pub last: u64,
+    /// Last index known to be committed.
+    pub committed: u64,
+    /// Last index applied.
+    pub applied: u64,
+    /// Index of the newest snapshot.
+    pub snapshot: u64,
+    /// Everything up to this index is purged from the log.
+    pub purged: u64,
+    /// The leader's node id, if known.
+    pub leader: Option<u64>,
+    /// This node is not a member: the members have reported a membership without it.
+    pub is_non_member: bool,
+    /// Each member's id, address and last acknowledged index. Only the leader has the indexes. The
+    /// list is empty on a non-member.
+    pub members: Vec<(u64, String, Option<u64>)>,
+    /// The members that vote.
+    pub voters: Vec<u64>,
+    /// The feature level (the version of the formats) that all members support.
+    pub feature_level: u32,
+    /// The shard was recovered, and refuses writes until it has been checked.
+    pub is_read_only: bool,
+    /// Why this replica cannot apply its next entry, or why it has stopped. It is `None` in normal
+    /// operation.
+    pub halted: Option<String>,
+    /// What is damaged and being repaired, if anything. The shard serves meanwhile.
+    pub repairing: Option<String>,
+    /// Whether the replica works.
+    pub health: ReplicaHealth,
+}
+
+/// The operations on a shard, without the type of its state machine, so that a node can keep all
+/// its shards in one map. Most methods are documented at [`crate::RaftNode`].
+pub(crate) trait ShardControl: OutboxSink {
+    fn status(&self) -> ShardStatus;
+    fn state_hash(&self) -> Result<(u64, Bytes), ShardError>;
+    fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), ShardError>>;
+    fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>>;
+    fn drain(&self, is_drained: bool);
+    fn reclaim_leadership(&self);
+    fn clear_read_only(&self);
+    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
+    /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
+    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), ShardError>;
+    /// Checks the stored bodies from id `from` on, up to `max_bytes`.
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, ShardError>;
+    fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream;
+    fn export_hash(&self, at: Option<u64>) -> ExportStream;
+    fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, ShardError>>;
+    fn resume_writes(&self) -> BoxFuture<'_, Result<u64, ShardError>>;
+    fn shutdown(&self) -> BoxFuture<'_, ()>;
+}
+
+/// Computes the fields `halted` and `repairing` of a [`ShardStatus`].
+fn halted_and_repairing(
+    halted: Option<String>,
+    damaged: Option<String>,
+    stopped: Option<String>,
+) -> (Option<String>, Option<String>) {
+    match stopped {
+        // A stopped replica repairs nothing, and the damage is the reason for the stop.
+        Some(stopped) => (halted.or(damaged).or(Some(stopped)), None),
+        None => (halted, damaged),
+    }
+}
+
+impl<M: Machine> RaftGroup<M> {
+    /// Describes damage that cannot be repaired, if there is any. It stops the replica.
+    pub(super) fn damage(&self) -> Option<String> {
+        self.0.state.rows.damage().or_else(|| self.0.log.conflict())
+    }
+
+    /// Describes the damaged bodies, if there are any.
+    fn describe_damaged_bodies(&self) -> Option<String> {
+        let damaged = self.0.state.rows.quarantine();
+        let (_, reason) = damaged.first()?;
+        Some(format!(
+            "{} bodies are damaged and are fetched from the other members: {reason}",
+            damaged.len()
+        ))
+    }
+
+    /// Describes a damaged log entry, if there is one.
+    fn describe_damaged_entry(&self) -> Option<String> {
+        let index = self.0.log.damaged()?;
+        Some(format!(
+            "log entry {index} is damaged; it is purged once no follower or body needs it"
+        ))
+    }
+
+    /// The status of this replica.
+    #[must_use]
+    pub fn status(&self) -> ShardStatus {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched().clone();
+        let index = |id: &Option<crate::raft_types::LogId>| id.as_ref().map_or(0, |id| id.index);
+        let stopped = metrics
+            .running_state
+            .as_ref()
+            .err()
+            .map(|fatal| format!("the replica has stopped: {fatal}"));
+        let damaged = self.describe_damaged_bodies().or_else(|| self.describe_damaged_entry());
+        let (halted, repairing) =
+            halted_and_repairing(self.halted().or_else(|| self.damage()), damaged, stopped);
+        let acknowledged = |node: &u64| {
+            metrics.replication.as_ref().and_then(|replication| replication.get(node)).map(index)
+        };
+        let non_member_info = self.0.leadership.non_member_info();
+        let members =
+            metrics.membership_config.membership().nodes().filter(|_| non_member_info.is_none());
+        let reported_leader = self.0.leadership.reported_leader().map(|leader| leader.node);
+        let leader = reported_leader.or(metrics.current_leader);
+        let status = ShardStatus {
+            shard: self.0.id,
+            role: match metrics.state {
+                ServerState::Leader if reported_leader.is_some() => Role::Follower,
+                ServerState::Leader => Role::Leader,
+                ServerState::Follower => Role::Follower,
+                ServerState::Candidate => Role::Candidate,
+                ServerState::Learner => Role::Learner,
+                ServerState::Shutdown => Role::Stopped,
+            },
+            term: metrics.current_term,
+            last: metrics.last_log_index.unwrap_or(0),
+            committed: index(&metrics.local_committed),
+            // Not taken from Raft's metrics, which count the entries after a halt as applied.
+            applied: *self.0.state.applied_index.borrow(),
+            snapshot: index(&metrics.snapshot),
+            purged: index(&metrics.purged),
+            leader: non_member_info.as_ref().map_or(leader, |info| info.leader),
+            is_non_member: non_member_info.is_some(),
+            members: members
+                .map(|(node, member)| (*node, member.addr.clone(), acknowledged(node)))
+                .collect(),
+            voters: metrics
+                .membership_config
+                .membership()
+                .voter_ids()
+                .filter(|_| non_member_info.is_none())
+                .collect(),
+            feature_level: self.feature_level().0,
+            is_read_only: self.is_read_only(),
+            halted,
+            repairing,
+            health: ReplicaHealth::default(),
+        };
+        ShardStatus { health: self.replica_health(&status), ..status }
+    }
+}
+
+impl<M: Machine> OutboxSink for RaftGroup<M> {
+    fn deliver(
+        &self,
+        _target: ShardId,
+        deliver: SystemCommand,
+    ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
+        Box::pin(deliver_to(self, deliver))
+    }
+}
+
+impl<M: Machine> ShardControl for RaftGroup<M> {
+    fn status(&self) -> ShardStatus {
+        Self::status(self)
+    }
+
+    fn state_hash(&self) -> Result<(u64, Bytes), ShardError> {
+        Self::state_hash(self)
+    }
+
+    fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), ShardError>> {
+        Box::pin(async move {
+            let status = Self::status(self);
+            if status.role != Role::Leader {
+                return Err(ShardError::NotLeader);
+            }
+            let to = match to {
+                Some(to) => to,
+                None => membership::best_successor(self).await.ok_or(ShardError::NoSuccessor)?,
+            };
+            if !status.voters.contains(&to) {
+                return Err(ShardError::NotVoter(to));
+            }
+            if self.0.health.of_peer(to) > self.0.health.own() {
+                return Err(ShardError::SickDisk(to));
+            }
+            self.0.raft.trigger().transfer_leader(to).await.map_err(ShardError::from)
+        })
+    }
+
+    fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(membership::change(self, change))
+    }
+
+    fn drain(&self, is_drained: bool) {
+        self.0.leadership.set_drained(is_drained);
+        self.0.leadership.update_elections(&self.0.raft);
+    }
+
+    fn reclaim_leadership(&self) {
+        let shard = self.clone();
+        let task = async move { shard.until_closed(leader_balance::reclaim(&shard)).await };
+        let mut tasks = self.0.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(tokio::spawn(task));
+    }
+
+    fn clear_read_only(&self) {
+        self.0.leadership.set_read_only(false);
+    }
+
+    fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>> {
+        Box::pin(async move {
+            let (raft, state) = (&self.0.raft, &self.0.state);
+            let applied = Self::status(self).applied;
+            let upto = applied.saturating_sub(kept_entries);
+            let until = Instant::now() + FLUSH_TIMEOUT;
+            while state.relocated_index.load(Ordering::Relaxed) < upto
+                || Self::status(self).snapshot < applied
+            {
+                if Instant::now() > until {
+                    return Err(ShardError::FlushTimeout);
+                }
+                // A flush that was already running may have missed this request, so it is repeated.
+                state.max_unrelocated.store(kept_entries, Ordering::Relaxed);
+                raft.trigger().snapshot().await?;
+                tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
+            }
+            raft.trigger().purge_log(upto).await.map_err(ShardError::from)
+        })
+    }
+
+    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), ShardError> {
+        if let Some(last) = entries.last() {
+            self.0.log.record_damage(*last);
+        }
+        self.0.state.rows.scrub_entries(entries).map_err(ShardError::from)
+    }
+
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, ShardError> {
+        self.0.state.rows.scrub_store(from, max_bytes).map_err(ShardError::from)
+    }
+
+    fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream {
+        Self::export(self, at, known_chunks)
+    }
+
+    fn export_hash(&self, at: Option<u64>) -> ExportStream {
+        Self::export_hash(self, at)
+    }
+
+    fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, ShardError>> {
+        Box::pin(Self::pause_writes(self, at_most))
+    }
+
+    fn resume_writes(&self) -> BoxFuture<'_, Result<u64, ShardError>> {
+        Box::pin(Self::resume_writes(self))
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0.closed.send_replace(true);
+            if let Err(error) = self.0.raft.shutdown().await {
+                tracing::warn!(shard = self.0.id.0, %error, "the shard did not stop cleanly");
+            }
+            let tasks = std::mem::take(&mut *self.0.tasks.lock());
+            // A panic of a task is already logged.
+            let _ = join_all(tasks).await;
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repairing_replica_is_not_reported_as_halted() {
+        let table = [
+            // halted, damaged, stopped; expected: halted, repairing
+            (["", "", ""], ["", ""]),
+            (["entry 7", "", ""], ["entry 7", ""]),
+            (["", "a body", ""], ["", "a body"]),
+            (["entry 7", "a body", ""], ["entry 7", "a body"]),
+            (["", "", "disk"], ["disk", ""]),
+            (["", "a body", "disk"], ["a body", ""]),
+        ];
+        let reason = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        for ([halted, damaged, stopped], [expected_halted, expected_repairing]) in table {
+            let actual = halted_and_repairing(reason(halted), reason(damaged), reason(stopped));
+            assert_eq!(
+                actual,
+                (reason(expected_halted), reason(expected_repairing)),
+                "{halted} {damaged} {stopped}"
+            );
+        }
+    }
+}
