@@ -50,7 +50,7 @@ impl Credentials {
     }
 
     /// Reads a file that contains the id and the secret, separated by white space. Fails if the
-    /// file is unreadable or malformed, or if users outside its owner and shard have access to it.
+    /// file is unreadable or malformed, or if users outside its owner and group have access to it.
     pub fn read(file: &Path) -> Result<Self, KeyFileError> {
         let to_error = |reason: String| KeyFileError { file: file.display().to_string(), reason };
         let metadata = std::fs::metadata(file).map_err(|error| to_error(error.to_string()))?;

@@ -72,7 +72,7 @@ pub struct Config {
     /// more than once.
     #[arg(long, value_enum, requires = "tls")]
     pub tls_open: Vec<OpenListener>,
-    /// File with the operator's key pair, "AKID… SECRET", which has all permissions and is used to
+    /// File with the operator's key pair, "AKID... SECRET", which has all permissions and is used to
     /// create other key pairs. The same on every node; only its owner may read it.
     #[arg(long)]
     pub operator_key: Option<PathBuf>,

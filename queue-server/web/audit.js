@@ -2,14 +2,7 @@
 
 import { html, useState } from "../../vendor/preact.js";
 import { get } from "./api.js";
-import {
-  Badge,
-  Card,
-  ErrorNote,
-  ShardDot,
-  HealthCard,
-  PageHeader,
-} from "./components.js";
+import { Badge, Card, ErrorNote, ShardDot, HealthCard, PageHeader } from "./components.js";
 import { formatCount, formatTime } from "./format.js";
 
 const TIMEOUT_MS = 70_000;
@@ -60,8 +53,8 @@ export function AuditPage({ cluster }) {
       </button>
     <//>
     <p class="note">
-      The audit reads every row of every replica. It adds disk load, and pauses
-      each shard for a moment.
+      The audit reads every row of every replica. It adds disk load, and pauses each shard for a
+      moment.
     </p>
     <${ErrorNote} error=${error} />
     ${cluster && html`<${HealthCard} cluster=${cluster} />`}

@@ -82,8 +82,8 @@ export function ReceiveDialog({ queue, onClose }) {
   return html`
     <${FormDialog} title="Receive a message from ${queue}" actions=${actions} onClose=${onClose}>
       <p class="muted">
-        This is a real receive: consumers do not get the message until you release it or its visibility
-        timeout ends, and it counts toward the dead-letter limit.
+        This is a real receive: consumers do not get the message until you release it or its
+        visibility timeout ends, and it counts toward the dead-letter limit.
       </p>
       ${lease && html`<${MessageBody} body=${lease.message.body} />`}
     <//>

@@ -58,7 +58,7 @@ pub(crate) struct App {
     pub(crate) account_passwords: PasswordVerifier,
     pub(crate) passkeys: Passkeys,
     pub(crate) origin: Option<PublicOrigin>,
-    /// Counts wrong guesses of packet passwords.
+    /// Counts wrong guesses of passphrases.
     pub(crate) guesses: GuessLimiter<UserId>,
     /// The open event streams of phones.
     pub(crate) subscribers: Subscribers,
@@ -223,7 +223,7 @@ impl App {
     }
 
     /// Checks that a caller with this token may put this amount into a wallet. Only trusted
-    /// programs (`--program-key`) may, unless the node runs with `--open-registration`. Refuses:
+    /// programs (`--program-key-file`) may, unless the node runs with `--open-registration`. Refuses:
     /// `BadField`, `FundingClosed`, `FundTooLarge`.
     pub(crate) fn check_funding(&self, fen: i64, token: Option<&str>) -> Result<(), RequestError> {
         if fen < 0 {

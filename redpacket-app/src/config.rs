@@ -108,7 +108,7 @@ pub struct Config {
     pub session_key_file: Option<PathBuf>,
     /// File with the credential of a program, NAME.SECRET. The program may use the ledger's
     /// service, fund wallets and act for every user. Can be given more than once.
-    #[arg(long = "program-key")]
+    #[arg(long = "program-key-file")]
     pub program_keys: Vec<PathBuf>,
     /// Lifetime of a session in days, counted from the sign-in.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=400))]
@@ -318,9 +318,6 @@ mod tests {
     fn parse(line: &str) -> Config {
         Config::try_parse_from(line.split_whitespace()).expect("the flags are valid")
     }
-
-    #[test]
-    fn member_is_a_number_and_an_address() {}
 
     #[test]
     fn contradictory_flags_are_refused_with_a_reason() {

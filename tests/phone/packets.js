@@ -271,9 +271,7 @@ export async function waitForSuspendedCredit({ ben, chen, chat, app }) {
 
   await app("account", "set-limit", user, "99999");
   // The exit code is 1 while there are any.
-  const { stdout } = await app("ledger", "suspense", "list", "-o", "json").catch(
-    (error) => error,
-  );
+  const { stdout } = await app("ledger", "suspense", "list", "-o", "json").catch((error) => error);
   const [{ shard, number }] = JSON.parse(stdout);
   await app("ledger", "suspense", "retry", String(shard), String(number));
   assert.equal(await ben.arrivedShare(), 1688);

@@ -350,7 +350,7 @@ class Fifo(Case):
         self.refused(invalid, "this queue type", send, url, "a", DelaySeconds=1, **ids)
         self.refused(invalid, "this queue type", send, create(), "a", **ids)
         entries = [{"Id": "1", "MessageBody": "a", **ids}, {"Id": "2", "MessageBody": "b"}]
-        self.refused(invalid, "ShardId", sqs.send_message_batch, QueueUrl=url, Entries=entries)
+        self.refused(invalid, "GroupId", sqs.send_message_batch, QueueUrl=url, Entries=entries)
         self.assertEqual(counts(url), [0, 0, 0])
 
     def test_a_repeated_receive_attempt_gets_the_same_handles(self):

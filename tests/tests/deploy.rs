@@ -171,9 +171,9 @@ fn dashboards_and_alerts_are_valid_and_match_their_generator() {
         }
     }
     let alerts: Value = serde_json::from_str(&read("deploy/grafana/alerts.json")).expect("JSON");
-    let shards = alerts["shards"].as_array().expect("shards of rules");
-    assert_eq!(shards.len(), 2, "one shard for the queue and one for the app");
-    for rule in shards.iter().flat_map(|shard| shard["rules"].as_array().expect("rules")) {
+    let groups = alerts["groups"].as_array().expect("groups of rules");
+    assert_eq!(groups.len(), 2, "one group for the queue and one for the app");
+    for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
         for field in ["alert", "expr", "for"] {
             assert!(rule[field].is_string(), "{rule} lacks {field}");
         }

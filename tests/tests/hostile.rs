@@ -7,7 +7,7 @@
 //!
 //! The golden bytes are the expected encodings of each command, reply and row in the golden tests
 //! of the stored formats. The inputs start from them, because random bytes never reach a decoder's
-//! rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7` repeats a seed. `fuzz/`
+//! rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7` repeats a seed. `tests/fuzz/`
 //! does the same with coverage feedback.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

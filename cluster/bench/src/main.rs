@@ -134,7 +134,7 @@ mod tests {
             ("soak --faults fire", false),
             ("soak --payments --users 100 --app-flag --linger-ms=2", true),
             ("soak --payments --size 200", false),
-            ("backlog --messages 1000 --shards fifo --delay 20m -o json", true),
+            ("backlog --messages 1000 --groups fifo --delay 20m -o json", true),
             ("simulate --seeds 1000 --from 7 --jobs 2", true),
             ("", false),
         ] {

@@ -494,7 +494,7 @@ pub(crate) mod tests {
             json["reasons"][0],
             "node 3 is down: cannot be reached; start it, or replace it"
         );
-        let shard = &json["nodes"][1]["groups"][0];
+        let shard = &json["nodes"][1]["shards"][0];
         let fields = ["shard", "role", "term", "committed", "applied", "behind", "halted"];
         let expected = json!([1, "follower", 4, 90, 90, 10, ""]);
         assert_eq!(json!(fields.map(|field| shard[field].clone())), expected);

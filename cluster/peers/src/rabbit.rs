@@ -191,7 +191,7 @@ pub(crate) async fn create_queue(address: &str) -> Result<(), String> {
         let mut arguments = FieldTable::default();
         arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
         let members = i32::try_from(SERVERS).unwrap_or(i32::MAX);
-        arguments.insert("x-quorum-initial-shard-size".into(), AMQPValue::LongInt(members));
+        arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(members));
         let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
         channel.queue_declare(QUEUE.into(), durable, arguments).await?;
         connection.close(REPLY_SUCCESS, "".into()).await

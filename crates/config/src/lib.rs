@@ -24,6 +24,10 @@ enum ConfigError {
     NotMember(String),
     #[error("cannot resolve {0}, the address of this node; name the one to listen on with --grpc")]
     Unresolved(String),
+    #[error(
+        "{0}, the address of this node, resolves to loopback; name the one to listen on with --grpc"
+    )]
+    Loopback(String),
 }
 
 /// A member is not written as `ID=HOST:PORT`.
@@ -45,7 +49,8 @@ pub fn command<C: Parser>() -> Command {
         let delimiter = matches!(arg.get_action(), ArgAction::Append).then_some(',');
         let has_default = ["grpc", "http"].contains(&arg.get_id().as_str());
         let is_required = arg.is_required_set() && !has_default;
-        arg.env(format!("TERCET_{name}")).value_delimiter(delimiter).required(is_required)
+        let arg = arg.env(format!("TERCET_{name}")).hide_env_values(true);
+        arg.value_delimiter(delimiter).required(is_required)
     })
 }
 
@@ -117,6 +122,13 @@ fn default_addresses(given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
         let (_, own) = own.ok_or_else(|| ConfigError::NotMember(node.to_string()))?;
         let resolved = own.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
         let grpc = resolved.ok_or_else(|| ConfigError::Unresolved(own.clone()))?;
+        // On Debian the name of a host often resolves to 127.0.1.1, which no other node reaches.
+        if grpc.ip().is_loopback()
+            && own.parse::<SocketAddr>().is_err()
+            && !own.starts_with("localhost:")
+        {
+            return Err(ConfigError::Loopback(own.clone()));
+        }
         flags.push(format!("--grpc={grpc}").into());
         grpc
     };

@@ -3,7 +3,8 @@
 //! Fields are numbered in the order of their declaration, and a field with the value zero, `None` or
 //! empty is left out. So equal values have equal bytes, and a type gains a field like this:
 //!
-//! 1. Append it, and let zero mean the old behaviour. Never remove or reorder a field.
+//! 1. Append it, and let zero mean the old behaviour. Never remove or reorder a field. An enum
+//!    with data has no zero, so a new field that contains one must be an `Option`.
 //! 2. Give it another value only at a new feature level (see [`crate::Machine::required_level`]).
 //!    Until then old and new releases write the same bytes.
 //!

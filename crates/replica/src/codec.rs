@@ -17,7 +17,7 @@ use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::{EntryPayload, Membership};
 use tercet_machine::{DecodeError, Layout, Reader, Writer};
 
-use crate::limits::MAX_NODE_ADDRESS_BYTES;
+use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES};
 use crate::raft_types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, Vote};
 
 const BLANK: u8 = 0;
@@ -199,6 +199,9 @@ impl From<&Membership<u64, BasicNode>> for MembershipLayout {
 
 fn read_membership(input: &mut Reader) -> Result<Membership<u64, BasicNode>, DecodeError> {
     let MembershipLayout { configs, nodes } = MembershipLayout::decode(input)?;
+    if configs.len() > 2 || nodes.len() > MAX_MEMBERS {
+        return Err(DecodeError::Invalid("size of the membership"));
+    }
     if nodes.iter().any(|(_, addr)| addr.len() > MAX_NODE_ADDRESS_BYTES) {
         return Err(DecodeError::Invalid("node address"));
     }

@@ -11,11 +11,6 @@ pub const MAX_BALANCE_FEN: i64 = 4_000_000_000_000_000_000;
 pub const MAX_BATCH_ITEMS: usize = 8192;
 /// Maximum number of rows that one operation reads.
 pub const MAX_KEYS_PER_OPERATION: usize = 8;
-/// Fewest bytes of an operation in a batch: two flags, a tag and one 128-bit id.
-pub const MIN_BATCH_ITEM_BYTES: usize = 19;
-/// Maximum number of operations that are decoded from one command. It is above [`MAX_BATCH_ITEMS`],
-/// so that an oversized batch is refused instead of failing to decode.
-pub const MAX_BATCH_ITEMS_DECODED: usize = MAX_COMMAND_BYTES / MIN_BATCH_ITEM_BYTES;
 /// Maximum bytes of an operation in a batch, without the description of a packet.
 pub const MAX_BATCH_ITEM_BYTES: usize = 256;
 /// Maximum bytes of the description of a packet. The ledger only stores it.
@@ -67,7 +62,6 @@ const _: () = assert!(MAX_AMOUNT_FEN < MAX_BALANCE_FEN);
 const _: () = assert!(MAX_BATCH_ITEMS * MAX_KEYS_PER_OPERATION <= MAX_ROWS_PER_COMMAND);
 // A tick reads three rows for each hold: the hold and its two accounts.
 const _: () = assert!(MAX_TICK_HOLDS * 3 <= MAX_ROWS_PER_COMMAND);
-const _: () = assert!(MAX_BATCH_ITEMS < MAX_BATCH_ITEMS_DECODED);
 const _: () = assert!(MAX_BATCH_ITEMS * MAX_BATCH_ITEM_BYTES <= MAX_COMMAND_BYTES);
 // The fields of `PlaceOrder` other than its two texts take less than 64 bytes.
 const _: () =

@@ -1,4 +1,4 @@
-//! Rate limits by key, such as a user or an address, and a limit for guessed packet passwords.
+//! Rate limits by key, such as a user or an address, and a limit for guessed passphrases.
 //!
 //! Load shedding protects the node from the total load. These limits keep a single client from
 //! using up the capacity of all others.

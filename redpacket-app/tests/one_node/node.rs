@@ -69,7 +69,7 @@ fn spawn_process(data: &Path, grpc: &str, http: &str, flags: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_redpacket-app"))
         .arg("server")
         .env("TERCET_SESSION_KEY", SESSION_KEY)
-        .arg("--program-key")
+        .arg("--program-key-file")
         .arg(credential)
         .args(["--node", "1", "--grpc", grpc, "--http", http, "--member", &format!("1={grpc}")])
         .args(["--queue", &format!("127.0.0.1:{}", free_port()), "--data"])

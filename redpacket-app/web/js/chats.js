@@ -92,7 +92,7 @@ function Members({ chat }) {
 }
 
 /** Loads the members only when it is expanded: a user may be in hundreds of chats. */
-function ContactShard({ chat, isFirst }) {
+function ContactGroup({ chat, isFirst }) {
   const [isOpen, setOpen] = useState(isFirst);
   return html`
     <details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
@@ -107,7 +107,7 @@ export function Contacts() {
   return html`
     <${Screen} title=${t("contacts")} tab="contacts">
       <p class="hint">${t(chats?.length === 0 ? "noContacts" : "contactsHint")}</p>
-      ${chats?.map((chat, index) => html`<${ContactShard} key=${chat.chat} chat=${chat} isFirst=${index === 0} />`)}
+      ${chats?.map((chat, index) => html`<${ContactGroup} key=${chat.chat} chat=${chat} isFirst=${index === 0} />`)}
     <//>
   `;
 }

@@ -140,7 +140,7 @@ fn check_session_key(install_root: &Path, scripts: &Path) {
     let key = fs::read_to_string(&file).expect("the key was created");
     assert_eq!(variables(&key)["TERCET_SESSION_KEY"].len(), 64);
     let mode = fs::metadata(&file).expect("the key file exists").permissions().mode() & 0o777;
-    assert_eq!(mode, 0o640, "only the owner and the service's shard may read the key");
+    assert_eq!(mode, 0o640, "only the owner and the service's group may read the key");
     run("postinst", "configure");
     assert_eq!(
         fs::read_to_string(&file).expect("the key file exists"),

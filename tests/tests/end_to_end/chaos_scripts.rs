@@ -91,7 +91,7 @@ fn delayed_replication_traffic_leaves_the_cluster_healthy() {
     let refused = run_script(&cluster, "net", &["ring"]);
     assert!(
         refused.status.code() == Some(CANNOT_INJECT)
-            && refused.stderr.starts_with(b"error: node 1 has no shard id"),
+            && refused.stderr.starts_with(b"error: node 1 has no group id"),
         "{refused:?}"
     );
 }

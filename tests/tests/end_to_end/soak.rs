@@ -107,7 +107,7 @@ fn soak_that_is_interrupted_during_a_fault_removes_its_cluster() {
 #[test]
 fn backlog_comes_out_of_its_copy_after_a_restart() {
     let dir = temp_dir();
-    let line = "backlog --messages 2048 --shards fifo --delay 2s --rate 20 -o json";
+    let line = "backlog --messages 2048 --groups fifo --delay 2s --rate 20 -o json";
     let output = bench(dir.path(), line).output().expect("run it");
     assert_nothing_is_left(dir.path());
     assert!(output.status.success(), "{}", output_text(&output));

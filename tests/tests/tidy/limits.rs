@@ -103,7 +103,7 @@ fn detects_wrong_missing_and_unchecked_limits() {
     let page = "## Limits\n\n| item | limit |\n|---|---|\n\
                 | size of a call | 1,000 messages, 2 KiB |\n| delay | 2 hours |\n| new | 7 |\n\n\
                 | other table | 1 |\n";
-    let rows = [row!("size", 1_000, 2_048), row!("delay", 3_600), row!("visibility timeout", 60)];
+    let rows = [row!("size", 1_000, 2_048), row!("delay", 3_600), row!("lease", 60)];
     let expected = [
         "docs/promises.md: `delay` has [7200], the code [3600]",
         "docs/promises.md: `lease` has [], the code [60]",

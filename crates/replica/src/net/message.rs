@@ -695,11 +695,8 @@ mod tests {
             status_row(Ok(Bytes::new()), "00"),
             status_row(Ok(hi()), "00 6869"),
             status_row(Err("hi".to_owned()), "01 6869"),
-            layout_row(&hello, &format!("01 00 00 00 {EIGHT} 00000002 {NINE} 0000000000000000")),
-            layout_row(
-                &recovered,
-                &format!("01 01 00 01 {NINE} {EIGHT} 00000002 {NINE} 000100000000beef"),
-            ),
+            layout_row(&hello, "0401 1008 0402 0409"),
+            layout_row(&recovered, "0401 0401 0809 0408 0402 0409 04effc81fffefe3e"),
             layout_row(&applied(Answer::Reply(hi())), &format!("00 00 {HI} {LOG_ID} {NINE}")),
             refused_row(SessionRefusal::RequestTooOld, "01"),
             refused_row(SessionRefusal::TooManySessions, "02"),

@@ -288,7 +288,7 @@ mod tests {
         assert!((&mut response).now_or_never().is_none(), "the shard is silent");
         router.close();
         let response = response.now_or_never().expect("the call has ended");
-        assert_eq!(read_response(response), Err("the node has stopped".to_owned()));
+        assert_eq!(read_response(response), Err("the replica is stopping".to_owned()));
     }
 
     #[tokio::test]

@@ -2,11 +2,11 @@
 //! module that handles it (in the right column).
 //!
 //! ```text
-//!  command ──> QueueMachine ── by name ──> create, set attributes, delete    queue_admin
+//!  command ──> QueueMachine ── by name ──> create, set attributes, delete    queue::admin
 //!                   ├── by id ──> send, receive, settle, purge, rewind, ...   send, receive, ...
 //!                   ├── tick ───> the queues of its items                     tick
-//!                   ├── topics ─> topics, subscriptions, redrives             topic_admin
-//!                   └── migrations to other shards                            migration_source
+//!                   ├── topics ─> topics, subscriptions, redrives             topic::admin
+//!                   └── migrations to other shards                            migration::source
 //! ```
 
 use bytes::Bytes;

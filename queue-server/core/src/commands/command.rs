@@ -23,7 +23,7 @@ pub enum Command {
     /// Refuses: `NameInvalid`, `QueueExists`, the ranges of attributes, `DeadLetterQueueIsItself`,
     /// `DeadLetterQueueMissing`, `TooManyQueues`, `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
-    /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`, `TokenFenced`.
+    /// `MetadataOutOfRange`, `ShardOutOfRange`, `TooMuchMetadata`, `QueueMigrated`, `TokenFenced`.
     #[bilrost(tag(1), message)]
     CreateQueue {
         /// Its name.
@@ -38,7 +38,7 @@ pub enum Command {
     /// Refuses: `NameInvalid`, `QueueMissing`, the ranges of attributes, `DeadLetterQueueIsItself`,
     /// `DeadLetterQueueMissing` (if the policy is changed), `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
-    /// `MetadataOutOfRange`, `GroupOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
+    /// `MetadataOutOfRange`, `ShardOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
     /// `QueueMigrating`.
     #[bilrost(tag(2), message)]
     SetQueueAttributes {
@@ -148,8 +148,8 @@ pub enum Command {
     /// Starts to migrate a queue to another shard while it is used. Reply: `Done`.
     /// Ticks continue the migration.
     ///
-    /// Refuses: `NameInvalid`, `QueueMissing`, `TooManyQueues`, `GroupOutOfRange`,
-    /// `RedriveRunning`, `QueueMigrated`, `QueueMigrating`, `MigrationToSameGroup`.
+    /// Refuses: `NameInvalid`, `QueueMissing`, `TooManyQueues`, `ShardOutOfRange`,
+    /// `RedriveRunning`, `QueueMigrated`, `QueueMigrating`, `MigrationToSameShard`.
     #[bilrost(tag(14), message)]
     MigrateQueue {
         /// The queue's name.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tercet_machine::{Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs};
 
-use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_SECRET_BYTES};
+use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS};
 use crate::model::names::{is_name_prefix, is_queue_name};
 use crate::model::partition::split_partition_name;
 use crate::model::secret::Secret;

@@ -123,10 +123,7 @@ impl MessageRow {
 
     /// Whether it equals what [`Self::plain`] returns.
     pub(crate) fn is_plain(&self) -> bool {
-        let was_moved_or_delayed =
-            self.origin.is_some() || self.published.is_some() || self.enqueued != self.sent;
-        let has_only_body = self.headers.is_empty() && self.attribute_bytes == 0;
-        self.is_in_default_lane() && has_only_body && !was_moved_or_delayed
+        *self == Self::plain(self.id, self.sent, self.body_bytes)
     }
 }
 

@@ -21,7 +21,7 @@ impl Secret {
         &self.0
     }
 
-    fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         (1..=MAX_SECRET_BYTES).contains(&self.0.len())
     }
 }

@@ -25,8 +25,7 @@ use crate::collections::packed_map::{PackedMap, narrow};
 use crate::collections::range_set::RangeSet;
 use crate::collections::run_map::{MessageRun, RunMap};
 use crate::limits::{MAX_PAGE_PIECES, PAGE};
-use crate::model::ids::split_position;
-use crate::model::ids::{MessageId, QueueId};
+use crate::model::ids::{MessageId, QueueId, split_position};
 use crate::storage::keys::{self, pack_of, pack_start};
 
 const WORD_BITS: usize = 64;
@@ -303,6 +302,9 @@ impl MessageIndex {
 
     /// Loads a row of ids.
     pub(crate) fn load_ids(&mut self, page: u64, row: IdsRow) -> Result<(), DecodeError> {
+        if row.bitmap.as_ref().is_some_and(|bitmap| bitmap.0.len() > MAX_PAGE_PIECES / WORD_BITS) {
+            return Err(DecodeError::Invalid("bitmap"));
+        }
         let page_start = page_span(page).0;
         let mut previous_end = 0;
         self.pages.put(page, PageSummary { packing: row.packing, ..self.pages.get(page) });

@@ -18,6 +18,8 @@ impl Queue {
     /// rewind. A leased message is dropped when its lease ends. Returns the number of messages.
     pub(crate) fn purge(&mut self, now: TimestampMs, rows: &mut Rows) -> u64 {
         let visible = self.lanes.visible();
+        // This comes first, because it releases reservations of lanes.
+        let half = self.drop_half_messages(rows);
         self.lanes.purge();
         self.retained.drop_all();
         self.counters.dead_letter_blocked = None;
@@ -27,7 +29,7 @@ impl Queue {
             self.counters.stale_delays = self.counters.stale_delays.saturating_add(delayed);
             self.counters.delay_generation = self.counters.delay_generation.saturating_add(1);
         }
-        let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
+        let dropped = visible.saturating_add(delayed).saturating_add(half);
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
         // Parked leases, which no consumer holds, end now. A message in transit to another
         // shard is skipped here. It is dropped later if that shard rejects it.

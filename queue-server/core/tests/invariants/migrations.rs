@@ -2,7 +2,7 @@
 //!
 //! The queue `orders` moves from the shard `local` to the shard `remote`. The shards exchange
 //! outbox records, which the tests deliver by hand. At the *cutover*, the source stops serving the
-//! queue. See `src/migration.rs` for the phases.
+//! queue. See `src/migration/state.rs` for the phases.
 
 use bytes::Bytes;
 use tercet_machine::{

@@ -1,5 +1,5 @@
 //! The life of a name: the directory and three shards exchange outbox records, which the tests
-//! deliver by hand. See `src/name_records.rs` for the protocol.
+//! deliver by hand. See `src/directory/name_records.rs` for the protocol.
 
 use proptest::prelude::*;
 use tercet_machine::{

@@ -122,7 +122,7 @@ fn metadata_changes_by_key_together_with_the_other_attributes() {
 }
 
 #[test]
-fn metadata_is_limited_for_a_queue_and_for_its_replication_shard() {
+fn metadata_is_limited_for_a_queue_and_for_its_shard() {
     let (mut test, _) = TestShard::with_queue(Attributes::default());
     let value = "v".repeat(MAX_METADATA_BYTES_PER_QUEUE - 1);
     let many = (0..257).map(|key: u32| (key.to_string(), Some(String::new()))).collect();

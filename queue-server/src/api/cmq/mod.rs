@@ -1,7 +1,8 @@
 //! What the two protocols of CMQ (Tencent's Cloud Message Queue), HTTP and TCP, have in common: the
 //! actions on messages, the errors and the limits.
 //!
-//! If the producer neither commits nor rolls back, the server requests the decision with a
+//! A *half message* is sent in a transaction, and stays invisible until its producer commits it. If
+//! the producer neither commits nor rolls back, the server requests the decision with a
 //! *transaction check*.
 
 mod error_map;

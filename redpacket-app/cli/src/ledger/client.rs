@@ -148,7 +148,7 @@ fn credential_error(was_sent: bool) -> Error {
     Error::Other(if was_sent {
         format!(
             "the app nodes do not know the credential in {CREDENTIAL_VARIABLE}; start \
-             each of them with --program-key FILE"
+             each of them with --program-key-file FILE"
         )
     } else {
         format!("the cluster requires a credential; set {CREDENTIAL_VARIABLE} to that of a program")

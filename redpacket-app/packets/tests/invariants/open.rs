@@ -54,7 +54,7 @@ fn a_repeated_open_always_returns_the_same_share() {
 }
 
 #[test]
-fn the_sender_can_open_a_shard_packet() {
+fn the_sender_can_open_a_group_packet() {
     let mut shard = TestShard::with_users(1);
     let packet = shard.send(lucky(1, 5, 1));
     let credit = shard.open(packet, SENDER.0).expect("members can open it");

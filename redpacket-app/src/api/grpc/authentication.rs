@@ -7,13 +7,12 @@
 //! | calls of phones | a session token or a program credential |
 //! | calls of merchants | a merchant's key |
 //! | `Ledger`, registering users and merchants | a program credential |
-//! | `Admin.Audit` | an operator (next row), or the certificate of a queue node, for its console |
 //! | all others, also future ones | the certificate of an operator or an app node; without TLS an address of this machine |
 //!
 //! The services then check that a token or key is still in use, and that it belongs to the user or
 //! merchant in the request.
 //!
-//! A *program* is a trusted backend client with a credential from `--program-key`.
+//! A *program* is a trusted backend client with a credential from `--program-key-file`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
