@@ -90,8 +90,8 @@ pub enum TopicCommand {
     /// `Published`.
     ///
     /// Refuses: `CountOutOfRange`, `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`,
-    /// `SendTooLarge`, `QueueFull`, `NumbersExhausted`, `TopicMissing`, `TagsOutOfRange`,
-    /// `RoutingKeyOutOfRange`, `NoSubscription`, `NothingMatches`, `PublishTooLarge`.
+    /// `SendTooLarge`, `TopicMissing`, `TagsOutOfRange`, `RoutingKeyOutOfRange`, `QueueFull`,
+    /// `NumbersExhausted`, `NoSubscription`, `NothingMatches`, `PublishTooLarge`.
     #[bilrost(tag(26), message)]
     Publish {
         /// The topic.

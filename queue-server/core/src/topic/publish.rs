@@ -43,15 +43,15 @@ impl QueueMachine {
         refusals.min().map_or(Ok(()), Err)?;
         let bytes = messages.iter().map(publication_bytes).fold(0, usize::saturating_add);
         Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)?;
-        let matches = topic.map(|topic| self.matches(topic, messages)).unwrap_or_default();
+        let topic = topic.ok_or(Refusal::TopicMissing)?;
+        // Matching costs the size of the keys times the subscriptions, so their size is checked first.
+        let refusals = messages.iter().filter_map(|message| check_keys(message).err());
+        refusals.min().map_or(Ok(()), Err)?;
+        let matches = self.matches(topic, messages);
         for (queue, indexes) in &matches {
             self.check_subscription_queue(context, *queue, indexes.len())?;
         }
-        let ids = topic
-            .map_or(Ok(Vec::new()), |topic| message_ids(context, id, topic, messages.len()))?;
-        let topic = topic.ok_or(Refusal::TopicMissing)?;
-        let refusals = messages.iter().filter_map(|message| check_keys(message).err());
-        refusals.min().map_or(Ok(()), Err)?;
+        let ids = message_ids(context, id, topic, messages.len())?;
         Refusal::NoSubscription.unless(!topic.subscriptions.is_empty())?;
         let matched_indexes: BTreeSet<usize> =
             matches.iter().flat_map(|(_, indexes)| indexes).copied().collect();

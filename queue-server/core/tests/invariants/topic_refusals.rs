@@ -266,8 +266,11 @@ fn publish_refusals_are_checked_in_order() {
     assert_refused(
         &mut test,
         command(topic, vec![publication("x", &[&"t".repeat(17)])]),
-        Refusal::NumbersExhausted,
+        // Oversized keys are refused before any subscription is looked at.
+        Refusal::TagsOutOfRange,
     );
+    let matching = command(topic, vec![publication("x", &["t"])]);
+    assert_refused(&mut test, matching, Refusal::NumbersExhausted);
 }
 
 #[test]
