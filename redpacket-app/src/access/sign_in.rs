@@ -44,8 +44,8 @@ pub(crate) struct SignInForm {
 
 /// Creates a user with a wallet and a login.
 ///
-/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `UsernameTaken`; as
-/// [`App::register`]. Errors: `Busy`.
+/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `UsernameTaken`,
+/// `LockedOut`; as [`App::register`]. Errors: `Busy`.
 pub(crate) async fn sign_up(
     app: &App,
     form: &SignInForm,
@@ -58,8 +58,14 @@ pub(crate) async fn sign_up(
     // A repeat derives the same user id, so it completes an interrupted sign-up.
     let parts = [&recovery_hash[..], username.as_bytes(), b" ", form.name.as_bytes()];
     let user = UserId(derive_id(&parts));
-    if app.logins.find(&username).await?.is_some_and(|(owner, _)| owner != user) {
-        return Err(Refusal::UsernameTaken.into());
+    if let Some((owner, login)) = app.logins.find(&username).await? {
+        // A repeat has the same password. Otherwise the recovery code would be a second password.
+        let counter = username_attempt_counter(&username);
+        if owner != user
+            || !app.account_passwords.verify(counter, &login.password_hash, &form.password).await?
+        {
+            return Err(Refusal::UsernameTaken.into());
+        }
     }
     let password_hash = app.account_passwords.hash(&form.password).await?;
     // The login is written last, so an account with a login is always complete.

@@ -79,13 +79,19 @@ fn read_page(
         let StatementLine { number, change, balance, entry, .. } = line;
         let subject = subject_of(shards, line)?;
         let order = subject.order.map_or_else(String::new, |order| format!("{:032x}", order.0));
-        let (kind, order_number) = (kind_name(line), subject.order_number.replace('"', "\"\""));
+        let (kind, order_number) = (kind_name(line), csv_text(&subject.order_number));
         let (number, at, change, balance) = (number.0, entry.at.0, change.0, balance.0);
         // Writing to a String cannot fail.
-        let _ =
-            writeln!(rows, "{kind},{number},{at},{order},\"{order_number}\",{change},{balance}");
+        let _ = writeln!(rows, "{kind},{number},{at},{order},{order_number},{change},{balance}");
     }
     Ok((rows, page.next.map(|next| StatementQuery { cursor: Some(next), ..query })))
+}
+
+/// Quotes a text. One that a spreadsheet would run as a formula gets an apostrophe in front.
+fn csv_text(text: &str) -> String {
+    let is_formula =
+        text.starts_with(|first: char| first.is_whitespace() || "=+-@".contains(first));
+    format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
 /// Midnight in China at the start of a day such as `2026-02-17`.
@@ -101,6 +107,14 @@ fn start_of_day(day: &str) -> Option<TimestampMs> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_order_number_is_never_a_formula() {
+        for (text, expected) in [("a-1", r#""a-1""#), ("=1+1", r#""'=1+1""#), ("@\"", r#""'@""""#)]
+        {
+            assert_eq!(csv_text(text), expected);
+        }
+    }
 
     #[test]
     fn day_starts_at_midnight_in_china() {

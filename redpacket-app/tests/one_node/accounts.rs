@@ -66,6 +66,7 @@ fn sign_up_is_checked_and_can_be_repeated() {
     assert_eq!(first.user, repeat.user);
     for (username, field, value, refusal) in [
         ("ANN", "recovery_code", json!(NEW_RECOVERY_CODE), (409, codes::USERNAME_TAKEN)),
+        ("Ann", "password", json!(NEW_PASSWORD), (409, codes::USERNAME_TAKEN)),
         ("ann", "name", json!("Eve"), (409, codes::USERNAME_TAKEN)),
         ("eve", "username", json!("e v e"), (400, codes::USERNAME_INVALID)),
         ("eve", "password", json!("short"), (400, codes::ACCOUNT_PASSWORD_WEAK)),
