@@ -28,6 +28,10 @@ enum ConfigError {
         "{0}, the address of this node, resolves to loopback; name the one to listen on with --grpc"
     )]
     Loopback(String),
+    #[error(
+        "the gRPC port plus {HTTP_PORT_OFFSET} is not a port; name the HTTP address with --http"
+    )]
+    NoHttpPort,
 }
 
 /// A member is not written as `ID=HOST:PORT`.
@@ -46,11 +50,17 @@ pub fn command<C: Parser>() -> Command {
     );
     C::command().arg(file).mut_args(|arg| {
         let name = arg.get_long().unwrap_or_default().replace('-', "_").to_uppercase();
-        let delimiter = matches!(arg.get_action(), ArgAction::Append).then_some(',');
+        let variable = format!("TERCET_{name}");
+        // An empty variable counts as absent. Only in a variable does a comma separate values.
+        let value = std::env::var_os(&variable);
+        let is_list = value.is_some() && matches!(arg.get_action(), ArgAction::Append);
         let has_default = ["grpc", "http"].contains(&arg.get_id().as_str());
         let is_required = arg.is_required_set() && !has_default;
-        let arg = arg.env(format!("TERCET_{name}")).hide_env_values(true);
-        arg.value_delimiter(delimiter).required(is_required)
+        let arg = arg.required(is_required);
+        if value.is_some_and(|value| value.is_empty()) {
+            return arg;
+        }
+        arg.env(variable).hide_env_values(true).value_delimiter(is_list.then_some(','))
     })
 }
 
@@ -84,9 +94,14 @@ fn file_flags(command: &Command, given: &ArgMatches) -> Result<Vec<OsString>, Co
         if source.is_some_and(|source| source != ValueSource::DefaultValue) {
             continue;
         }
+        let is_list = matches!(arg.get_action(), ArgAction::Append);
         match value {
             Value::Boolean(is_set) if !arg.get_action().takes_values() => {
                 flags.extend(is_set.then(|| format!("--{key}").into()));
+            }
+            Value::Boolean(_) => return Err(invalid(format!("{key} is not a switch"))),
+            Value::Array(_) | Value::Table(_) if !is_list => {
+                return Err(invalid(format!("{key} takes one value")));
             }
             value => flags.extend(texts(value).iter().map(|text| format!("--{key}={text}").into())),
         }
@@ -133,7 +148,11 @@ fn default_addresses(given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
         grpc
     };
     if !given.contains_id("http") {
-        address.set_port(address.port().wrapping_add(HTTP_PORT_OFFSET));
+        // With port 0 the system chooses both ports.
+        if address.port() != 0 {
+            let port = address.port().checked_add(HTTP_PORT_OFFSET);
+            address.set_port(port.ok_or(ConfigError::NoHttpPort)?);
+        }
         flags.push(format!("--http={address}").into());
     }
     Ok(flags)
@@ -210,6 +229,9 @@ mod tests {
             ("node = 1\nrate = 'fast'", "--rate"),
             ("node = 1\nplain = 'yes'", "--plain"),
             ("node = 3", "node 3 is not among the members"),
+            ("node = 1\nrate = []", "rate takes one value"),
+            ("node = 1\nrate = false", "rate is not a switch"),
+            ("node = 1\ngrpc = '127.0.0.1:65500'", "with --http"),
             ("", "--node"),
             ("node =", "line 1"),
         ] {
