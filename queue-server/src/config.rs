@@ -53,7 +53,7 @@ pub struct Config {
     /// system's. May be given more than once.
     #[arg(long)]
     pub push_ca: Vec<PathBuf>,
-    /// Accept CMQ's key pair AKIDlocal / local, with all permissions. For local clusters.
+    /// Accept the key pair AKIDlocal / local, with all permissions. For local clusters.
     #[arg(long)]
     pub local_key: bool,
     /// Accept gRPC calls without a key pair, with all permissions. For local clusters.
@@ -79,6 +79,10 @@ pub struct Config {
     /// Calls per second that one key pair may make at this node; 0 = unlimited.
     #[arg(long, default_value_t = 0, value_name = "CALLS")]
     pub key_rate: u32,
+    /// Accept SQS settings for a protection that Tercet lacks. They are stored and returned, and have
+    /// no effect. By default they are refused. Repeatable.
+    #[arg(long, value_enum, value_name = "PROTECTION")]
+    pub ignore: Vec<Protection>,
     /// Initial member of the cluster, this node included: ID=GRPC_ADDRESS. Once per member.
     #[arg(long = "member", value_parser = parse_member, required = true)]
     pub members: Vec<(u64, String)>,
@@ -147,6 +151,15 @@ pub enum PushAllow {
     Loopback,
     /// Addresses of private networks.
     Private,
+}
+
+/// A protection that clients of SQS can ask for, and that Tercet does not give.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Protection {
+    /// A KMS key, or encryption that SQS manages.
+    Encryption,
+    /// A queue policy with a statement that denies access.
+    DenyPolicy,
 }
 
 impl Config {

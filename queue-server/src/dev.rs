@@ -142,7 +142,7 @@ pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
     ];
     // With `--plain` any host name is accepted, such as that of a container.
     let fixed_flags = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
-                       --min-disk-free-bytes=134217728";
+                       --min-disk-free-bytes=134217728 --ignore=encryption --ignore=deny-policy";
     let flags = flags.iter().map(String::as_str).chain(fixed_flags.split_whitespace());
     let config = Config::try_parse_from(flags);
     let config = config.map_err(|error| RunError::Config(error.to_string()))?;

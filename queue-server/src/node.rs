@@ -14,7 +14,7 @@ use tercet_queue_core::{DirectoryMachine, QueueMachine};
 use tercet_replica::{RaftGroup, RaftNode, Role, ShardStatus, StartError};
 use tokio::time::sleep;
 
-use crate::config::Config;
+use crate::config::{Config, Protection};
 use crate::service::metrics::request_counters::RequestCounters;
 use crate::tls_listeners::TlsListeners;
 
@@ -28,6 +28,8 @@ pub(crate) struct Node {
     name: String,
     replica: Arc<RaftNode>,
     shard_count: u32,
+    /// See [`Config::ignore`].
+    pub(crate) ignored_protections: Vec<Protection>,
     request_counters: Arc<RequestCounters>,
     tls_listeners: Arc<TlsListeners>,
     shutdown: Shutdown,
@@ -47,6 +49,7 @@ impl Node {
             name: config.name(),
             replica,
             shard_count: config.shards,
+            ignored_protections: config.ignore.clone(),
             request_counters: Arc::default(),
             tls_listeners,
             shutdown: Shutdown::default(),
@@ -61,7 +64,8 @@ impl Node {
         let directory = self.replica.add_shard::<DirectoryMachine>(ShardId::DIRECTORY).await?;
         // `open_shards` is called once, so the directory is not set yet.
         let _ = self.directory.set(directory);
-        for id in (1..=config.shards).map(ShardId) {
+        // The highest id comes first, so that the data directory shows the number of shards.
+        for id in (1..=config.shards).rev().map(ShardId) {
             let shard = self
                 .replica
                 .add_shard_with_members::<QueueMachine>(id, config.initial_members(id))

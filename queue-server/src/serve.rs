@@ -132,6 +132,7 @@ pub(crate) async fn serve(
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
+    check_shard_count(&replica, &config)?;
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
     }
@@ -203,6 +204,18 @@ pub(crate) async fn serve(
         Ok(Ok(result)) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),
+    }
+}
+
+/// With fewer shards than the cluster has, queues would be missing, also from backups.
+fn check_shard_count(replica: &RaftNode, config: &Config) -> Result<(), RunError> {
+    let stored = replica.stored_shards().map_err(StartError::from)?;
+    match stored.last().filter(|last| **last != ShardId::DIRECTORY) {
+        Some(ShardId(count)) if *count != config.shards => Err(RunError::Config(format!(
+            "the data directory is of a cluster with {count} shards, not {}: start with --shards {count}",
+            config.shards
+        ))),
+        _ => Ok(()),
     }
 }
 

@@ -153,7 +153,7 @@ class Queues(Case):
                 "MessageRetentionPeriod": "345600",
                 "QueueArn": f"arn:aws:sqs:{region}:000000000000:{url.rsplit('/', 1)[1]}",
                 "ReceiveMessageWaitTimeSeconds": "0",
-                "SqsManagedSseEnabled": "true",
+                "SqsManagedSseEnabled": "false",
                 "VisibilityTimeout": "30",
             },
         )
@@ -161,7 +161,18 @@ class Queues(Case):
         def set_attributes(**given):
             sqs.set_queue_attributes(QueueUrl=url, Attributes=given)
 
-        changed = {"VisibilityTimeout": "0", "Policy": '{"Id": "p"}', "KmsMasterKeyId": "k"}
+        deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:*"}
+        for setting, given in [
+            ("encryption", {"KmsMasterKeyId": "k"}),
+            ("encryption", {"SqsManagedSseEnabled": "true"}),
+            ("deny-policy", {"Policy": json.dumps({"Statement": deny})}),
+            ("deny-policy", {"Policy": json.dumps({"Statement": [{"Effect": "Allow"}, deny]})}),
+        ]:
+            refusal = ("InvalidAttributeValue", f"--ignore {setting}")
+            self.refused(*refusal, set_attributes, **given)
+            self.refused(*refusal, sqs.create_queue, QueueName=unique(), Attributes=given)
+
+        changed = {"VisibilityTimeout": "0", "Policy": '{"Id": "p"}'}
         set_attributes(**changed)
         bad = {"VisibilityTimeout": "1", "MaximumMessageSize": "1023"}
         self.refused("InvalidAttributeValue", "MaximumMessageSize", set_attributes, **bad)

@@ -127,7 +127,10 @@ impl QueueService {
             Ok(()) => operation.run(self).boxed().await,
             Err(error) => Err(error),
         };
-        if let Some(audit) = audit {
+        // The client repeats a redirected call at once, with a request id of the right shard.
+        let is_redirect =
+            matches!(&result, Err(ServiceError::NotApplied { hint, .. }) if hint.shard.is_some());
+        if let Some(audit) = audit.filter(|_| !is_redirect) {
             audit.finish(&result, result.as_ref().ok().and_then(O::audit_subject_from_reply));
         }
         self.request_durations().record(caller, O::NAME, started, &result);

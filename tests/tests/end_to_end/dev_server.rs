@@ -199,3 +199,13 @@ fn the_command_finds_the_server_on_its_default_ports() {
         assert!(text.contains(part), "{part} is missing in: {text}");
     }
 }
+
+#[test]
+fn a_request_for_encryption_is_stored_and_returned() {
+    let server = DevServer::start(&[]);
+    let create = r#"{"QueueName": "q", "Attributes": {"KmsMasterKeyId": "alias/k"}}"#;
+    assert!(server.sqs("a:b", "CreateQueue", create).ends_with(" 200"));
+    let get = r#"{"QueueUrl": "http://h/000000000000/q", "AttributeNames": ["All"]}"#;
+    let attributes = server.sqs("a:b", "GetQueueAttributes", get);
+    assert!(attributes.contains(r#""KmsMasterKeyId":"alias/k""#), "{attributes}");
+}

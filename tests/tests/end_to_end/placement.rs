@@ -1,4 +1,4 @@
-//! shards that have replicas on only some of the nodes. A cluster grows from three nodes to
+//! Shards that have replicas on only some of the nodes. A cluster grows from three nodes to
 //! five under load. Each shard keeps three replicas, and each node serves each queue over gRPC and
 //! over the HTTP API of Tencent's CMQ.
 //!

@@ -1,10 +1,11 @@
 //! Restarts of single nodes and of the whole cluster, and the lock on a data directory.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_client::{Client, NewMessage, QueueAttributes, Receive};
-use tercet_tests::local::LocalCluster;
+use tercet_tests::local::{LocalCluster, binary};
 use tercet_tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,6 +91,21 @@ fn second_process_on_a_data_directory_is_refused() {
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("the data directory is in use by another process"), "{text}");
     assert!(node.http_get("/readyz").is_some_and(|page| page.contains(" 200 ")), "{}", node.log());
+}
+
+#[test]
+fn another_number_of_shards_is_refused() {
+    let cluster = LocalCluster::start();
+    cluster.run_ok(&["dev", "down"]);
+    for shards in ["1", "3"] {
+        let mut command = Command::new("timeout");
+        command.arg("20").arg(binary("tercet")).args(["server", "--node", "1", "--shards", shards]);
+        command.args(["--grpc", "127.0.0.1:0", "--member", "1=127.0.0.1:1", "--data"]);
+        let output = command.arg(cluster.path().join("1")).output().expect("run the server");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!(text.contains("start with --shards 2"), "{text}");
+    }
 }
 
 #[test]

@@ -134,11 +134,13 @@ impl ActionCall<'_> {
     /// node serves every queue.
     pub(super) async fn query_queue_route(&self) -> CmqResult<Fields> {
         self.cmq.check_queue_exists(&self.queue()?).await?;
-        Ok(self.routes())
+        self.routes()
     }
 
-    pub(super) fn routes(&self) -> Fields {
-        Fields::from_iter([("addr".to_owned(), self.cmq.tcp_addresses.clone().into())])
+    pub(super) fn routes(&self) -> CmqResult<Fields> {
+        let addresses = self.cmq.tcp_addresses.clone();
+        CmqError::ensure(!addresses.is_empty(), codes::ACTION.about("for routes without --tcp"))?;
+        Ok(Fields::from_iter([("addr".to_owned(), addresses.into())]))
     }
 
     fn attributes(&self) -> CmqResult<QueueAttributes> {

@@ -101,7 +101,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn query_topic_route(&self) -> CmqResult<Fields> {
         self.cmq.check_topic_exists(&self.topic()?).await?;
-        Ok(self.routes())
+        self.routes()
     }
 
     pub(super) async fn publish_message(&self) -> CmqResult<Fields> {

@@ -13,6 +13,7 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::queue_in_arn;
 use super::request::{json_tree, scalar};
+use crate::config::Protection;
 
 pub(super) const MAX_MESSAGE_BYTES: u32 = 1_048_576;
 pub(super) const MAX_VISIBILITY_S: u32 = 43_200;
@@ -23,6 +24,7 @@ const MAX_ALLOWED_SOURCES: usize = 10;
 const CONTENT_DEDUPLICATION: &str = "ContentBasedDeduplication";
 const THROUGHPUT_LIMIT: &str = "FifoThroughputLimit";
 const ALLOW_POLICY: &str = "RedriveAllowPolicy";
+const POLICY: &str = "Policy";
 const KMS_KEY: &str = "KmsMasterKeyId";
 const KMS_PERIOD: &str = "KmsDataKeyReusePeriodSeconds";
 const KMS_PERIOD_DEFAULT: &str = "300";
@@ -101,7 +103,7 @@ impl SqsAttributeChange {
                 parse_allowed_sources(value)?;
                 self.store(name, value);
             }
-            "Policy" => {
+            POLICY => {
                 json_tree(value.as_bytes()).map_err(|_| invalid())?;
                 self.store(name, value);
             }
@@ -127,6 +129,29 @@ impl SqsAttributeChange {
             }
             "DeduplicationScope" | THROUGHPUT_LIMIT => return Err(invalid()),
             _ => return Err(unknown_attribute(name)),
+        }
+        Ok(())
+    }
+
+    /// Refuses a protection that would have no effect, unless it is among the `ignored` ones.
+    fn check_protections(&self, ignored: &[Protection]) -> SqsResult<()> {
+        let value = |name| stored_attribute(&self.set, name);
+        for (name, protection, is_requested) in [
+            (KMS_KEY, Protection::Encryption, !value(KMS_KEY).is_empty()),
+            (MANAGED_SSE, Protection::Encryption, value(MANAGED_SSE) == "true"),
+            (POLICY, Protection::DenyPolicy, has_deny_statement(value(POLICY))),
+        ] {
+            if is_requested && !ignored.contains(&protection) {
+                let (lack, setting) = match protection {
+                    Protection::Encryption => ("does not encrypt messages", "encryption"),
+                    Protection::DenyPolicy => ("does not enforce Deny statements", "deny-policy"),
+                };
+                let reason = format!(
+                    "Tercet {lack}. An operator can let it store the attribute without effect, \
+                     with the setting --ignore {setting}."
+                );
+                return Err(invalid_attribute(name, &reason));
+            }
         }
         Ok(())
     }
@@ -214,10 +239,10 @@ impl SqsCall<'_> {
             ("MaximumMessageSize", attributes.max_message_bytes().to_string()),
             ("RedrivePolicy", policy.unwrap_or_default()),
             stored_or(ALLOW_POLICY, ""),
-            stored_or("Policy", ""),
+            stored_or(POLICY, ""),
             stored_or(KMS_KEY, ""),
             stored_or(KMS_PERIOD, KMS_PERIOD_DEFAULT),
-            stored_or(MANAGED_SSE, "true"),
+            stored_or(MANAGED_SSE, "false"),
         ]);
         if is_fifo(queue) {
             let scope = if attributes.dedup_per_group() { "messageGroup" } else { "queue" };
@@ -267,6 +292,7 @@ impl SqsCall<'_> {
             change.add(queue, name, value)?;
         }
         change.choose_encryption()?;
+        change.check_protections(&self.service.node().ignored_protections)?;
         let changed_attributes = change.applied_to(current.clone());
         if stored_attribute(&changed_attributes, THROUGHPUT_LIMIT) == "perMessageGroupId"
             && !changed_attributes.dedup_per_group()
@@ -356,6 +382,15 @@ fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
 
 fn unknown_attribute(name: &str) -> SqsError {
     SqsErrorKind::InvalidAttributeName.because(format!("Unknown Attribute {}.", echo(name)))
+}
+
+/// `Statement` is a list, or one statement by itself.
+fn has_deny_statement(policy: &str) -> bool {
+    let policy: Value = serde_json::from_str(policy).unwrap_or_default();
+    let statements = &policy["Statement"];
+    let statements = statements.as_array().map_or(std::slice::from_ref(statements), Vec::as_slice);
+    let mut effects = statements.iter().filter_map(|statement| statement["Effect"].as_str());
+    effects.any(|effect| effect.eq_ignore_ascii_case("Deny"))
 }
 
 fn invalid_attribute(name: &str, reason: &str) -> SqsError {
