@@ -68,7 +68,7 @@ pub(crate) enum TercetCommand {
     /// Nodes: add, remove, replace, drain.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// shards and their leaders.
+    /// Shards and their leaders.
     #[command(subcommand)]
     Shard(ShardCommand),
     /// Key pairs of programs, and their permissions.

@@ -219,7 +219,8 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
         }
     }
     if cluster.nodes().next().is_none() {
-        return Err(Error::Other(format!("no node responds: {reason}")));
+        let hint = if reason.contains("key pair") { "; name one with --key FILE" } else { "" };
+        return Err(Error::Other(format!("no node responds: {reason}{hint}")));
     }
     add_unreachable(&mut cluster, &unreachable, are_members_known);
     Ok(cluster)

@@ -56,8 +56,12 @@ async fn fetch_and_compare(
     AuditArgs { full }: AuditArgs,
 ) -> Result<(AuditReply, bool), Error> {
     let mut last_error = Error::NoApp;
-    for address in cluster.addresses(NodeKind::App) {
-        let client = AuditsClient::new(tercet_cli::connection::authorized(&address)?);
+    // A node that hangs would hold up the audit for a minute, so it is tried last.
+    let nodes = cluster.of(NodeKind::App);
+    let mut nodes: Vec<_> = nodes.iter().zip(admin::fetch_statuses(nodes).await).collect();
+    nodes.sort_by_key(|(_, view)| view.reply.is_err());
+    for (node, _) in nodes {
+        let client = AuditsClient::new(tercet_cli::connection::authorized(&node.grpc)?);
         let call = |job| {
             let mut client = client.clone();
             async move { client.audit(AuditRequest { full, job }).await }

@@ -169,12 +169,13 @@ fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
 fn print_restore_steps(output: Output, directory: &Path, manifest: &Manifest) {
     let directory = directory.display();
     let (queue, app) = (queue_shards(manifest.queue.len()), manifest.app.len());
+    let app_flag = if app > 0 { " --app" } else { "" };
     let text = format!(
         "Restore this backup ({queue} queue shards, {app} app shards) into a new cluster:
   1. Check it:             tercet backup verify {directory}
   2. Copy it to every node of the new cluster.
   3. Start every node with empty data and TERCET_RESTORE={directory} in its environment.
-On this machine:           TERCET_RESTORE={directory} tercet dev up --dir NEW"
+On this machine:           TERCET_RESTORE={directory} tercet dev up{app_flag} --queue-shards {queue} --dir NEW"
     );
     let record = Record::default()
         .with("directory", directory.to_string())

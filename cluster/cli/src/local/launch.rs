@@ -35,6 +35,8 @@ pub(super) fn launch(
     let key = Some(directory.operator_key()).filter(|key| key.exists());
     let security = Security { certs: cert::node_certificates(directory, kind, entry)?, key };
     let mut command = Command::new(&binary);
+    // The settings of a local cluster are in its directory.
+    command.env_remove("TERCET_CONFIG");
     // The path is made absolute, because the node has another working directory than this command.
     if let Some(backup) = std::env::var_os(RESTORE_VARIABLE).filter(|backup| !backup.is_empty()) {
         command.env(

@@ -28,7 +28,7 @@ pub(crate) enum QueueCommand {
     Create {
         /// Name of the queue.
         queue: String,
-        /// Number of partitions, each in a shard of its own, for more load than one shard can take.
+        /// Number of partitions, spread over the shards, for more load than one shard can take.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
         partitions: u32,
         #[command(flatten)]
