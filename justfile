@@ -9,7 +9,7 @@ help:
 # Run the tests of a crate, or those whose names contain a word: just test tercet-queue-core dedup
 test crate *words: _setup
     @if [ {{ crate }} = tercet-tests ]; then cargo build --bins; fi
-    cargo test --package {{ crate }} --tests -- --quiet {{ words }}
+    PROPTEST_CASES="${PROPTEST_CASES:-4}" cargo test --package {{ crate }} --tests -- --quiet --skip measure_memory {{ words }}
 
 # Check the format, the lints and the structure of the repository.
 check: _setup

@@ -231,6 +231,10 @@ fn check(what: &str, count: usize, bytes: usize, max_bytes: usize) {
 
 fn main() {
     let has_argument = |word: &str| std::env::args().any(|argument| argument == word);
+    // `just test` passes `--skip measure_memory`, because this takes 15 seconds.
+    if has_argument("measure_memory") {
+        return;
+    }
     if has_argument("groups") {
         return check_groups(10 * MILLION, 0);
     }

@@ -18,14 +18,14 @@ mod limits;
 mod packed_batch;
 
 use bytes::Bytes;
-use redpacket_ledger::{BatchItem, Command, Operation, OrderId};
 use libfuzzer_sys::fuzz_target;
-use tercet_machine::Layout as _;
-use redpacket_packets::PacketTerms;
 use prost::Message;
+use redpacket_ledger::{BatchItem, Command, Operation, OrderId};
+use redpacket_packets::PacketTerms;
 use redpacket_proto::ledger::v1::*;
 use redpacket_proto::packet::v1::SendPacketRequest;
 use redpacket_proto::pay::v1::PlaceOrderRequest;
+use tercet_machine::Layout as _;
 
 /// Checks that a batch of these operations survives a round trip through its encoding in the Raft
 /// log. Each operation comes with its flag `is_linked`.

@@ -9,13 +9,13 @@
 #![no_main]
 
 use bytes::Bytes;
-use redpacket_ledger::LedgerMachine;
 use libfuzzer_sys::fuzz_target;
-use tercet_machine::{
-    Command, EntryWriter, FeatureLevel, ShardId, Host, Layout as _, LogIndex, Machine, MemoryStore,
-    OutboxStream, RequestId, SystemCommand, TimestampMs,
-};
+use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
+use tercet_machine::{
+    Command, EntryWriter, FeatureLevel, Host, Layout as _, LogIndex, Machine, MemoryStore,
+    OutboxStream, RequestId, ShardId, SystemCommand, TimestampMs,
+};
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
 
 const MAX_ENTRIES: u64 = 64;

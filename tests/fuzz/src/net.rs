@@ -6,8 +6,8 @@ mod message;
 mod vectored;
 
 use bytes::Bytes;
-use tercet_machine::Layout as _;
 use message::{Hello, ProposeResponse, Request};
+use tercet_machine::Layout as _;
 
 /// The number of files comes from the sender's own snapshot, not from the response.
 const SNAPSHOT_FILES: usize = 2;

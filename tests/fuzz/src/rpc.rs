@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use tercet_proto::{admin, ledger, packet, pay, queue};
+use redpacket_proto::{ledger, packet, pay};
+use tercet_proto::{admin, queue};
 
 use crate::service::convert;
 
@@ -49,9 +50,9 @@ pub(crate) fn queue(bytes: Bytes) {
 
 /// The messages of the payment app and of operators, credentials, and error details.
 pub(crate) fn others(bytes: Bytes) {
-    let _ = round_trip::<redpacket_ledger::v1::TransferRequest>(&bytes);
-    let _ = round_trip::<redpacket_ledger::v1::BatchRequest>(&bytes);
-    let _ = round_trip::<redpacket_ledger::v1::HoldRequest>(&bytes);
+    let _ = round_trip::<ledger::v1::TransferRequest>(&bytes);
+    let _ = round_trip::<ledger::v1::BatchRequest>(&bytes);
+    let _ = round_trip::<ledger::v1::HoldRequest>(&bytes);
     let _ = round_trip::<packet::v1::SendPacketRequest>(&bytes);
     let _ = round_trip::<packet::v1::OpenRequest>(&bytes);
     let _ = round_trip::<pay::v1::PlaceOrderRequest>(&bytes);
@@ -60,5 +61,6 @@ pub(crate) fn others(bytes: Bytes) {
         let _ = tercet_proto::credentials::Credentials::from_header(text);
     }
     let status = tonic::Status::with_details(tonic::Code::Unknown, "", bytes);
-    let _ = (tercet_proto::outcome::outcome_of(&status), tercet_proto::outcome::failure_of(&status));
+    let _ =
+        (tercet_proto::outcome::outcome_of(&status), tercet_proto::outcome::failure_of(&status));
 }
