@@ -23,12 +23,15 @@ use crate::admin::{self, NodeView};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::limits::{FIRST_PAUSE_TIMEOUT, PAUSE_ATTEMPTS};
+use crate::limits::{FIRST_PAUSE_TIMEOUT, PAUSE_ATTEMPTS, STATUS_POLL_INTERVAL};
 use crate::output::Progress;
 use crate::units::millis;
 
 /// Maximum size of a message in the stream of a copy.
 const MAX_PART_BYTES: usize = 8 * 1024 * 1024;
+
+/// How long the source of a copy may lag without applying an entry.
+const SOURCE_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A shard to copy.
 struct ShardSource<'a> {
@@ -75,6 +78,7 @@ async fn try_begin_copies(
         futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
     let mut shards = shard_sources(NodeKind::Queue, cluster, &queue, older)?;
     shards.extend(shard_sources(NodeKind::App, cluster, &app, older)?);
+    try_join_all(shards.iter().map(wait_for_source)).await?;
     // Connects before the pause, to keep it short. Each copy has its own connection, because the
     // copies are read one after another.
     let connect = |entry: &NodeEntry| {
@@ -118,6 +122,31 @@ async fn try_begin_copies(
     let resume_indexes: Result<Vec<u64>, Error> = resume_indexes.await.into_iter().collect();
     let (pause, pause_indexes, copies) = (began.elapsed(), pause_indexes?, copies?);
     if pause_indexes == resume_indexes? { Ok((copies, pause)) } else { Err(pause_expired()) }
+}
+
+/// Waits until the source has applied what the leader has committed by now. After a heavy load a
+/// follower can be further behind than any pause is long. Fails if the source makes no progress.
+async fn wait_for_source(shard: &ShardSource<'_>) -> Result<(), Error> {
+    let status_at = async |node: &NodeEntry| {
+        let status = admin::fetch_statuses(std::slice::from_ref(node)).await.pop()?.reply.ok()?;
+        status.shards.into_iter().find(|replica| replica.shard == shard.shard)
+    };
+    let committed = status_at(shard.leader).await.map_or(0, |leader| leader.committed_index);
+    let (mut applied, mut advanced) = (0, Instant::now());
+    loop {
+        match status_at(shard.source).await {
+            Some(source) if source.applied_index >= committed => return Ok(()),
+            Some(source) if source.applied_index > applied => {
+                (applied, advanced) = (source.applied_index, Instant::now());
+            }
+            _ if advanced.elapsed() > SOURCE_STALL_TIMEOUT => {
+                let reason = format!("node {} does not catch up", shard.source.node);
+                return Err(Error::call(&shard.name())(reason));
+            }
+            _ => {}
+        }
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
 }
 
 fn pause_expired() -> Error {
