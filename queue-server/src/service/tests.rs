@@ -469,3 +469,11 @@ async fn a_deletion_includes_the_partitions_of_an_interrupted_scaling() {
     let shard = node.service.router().shard(tercet_machine::ShardId(1)).expect("it exists");
     assert_eq!(shard.with_machine(|machine| machine.queue_names().count()), Ok(0));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_has_no_status_until_its_shards_are_open() {
+    let (node, config) = TestNode::starting();
+    assert!(node.service.status().is_err());
+    node.service.node().open_shards(&config).await.expect("the shards open");
+    assert_eq!(node.service.status().expect("a status").shards.len(), 2);
+}

@@ -143,7 +143,7 @@ macro_rules! leader_calls {
         /// Runs a call that another node has forwarded to this one.
         pub(super) async fn run_forwarded(service: &QueueService, call: &ForwardedCall) -> ServiceResult<Vec<u8>> {
             match call.name.as_str() {
-                NODE_STATUS => Ok(service.status().encode_to_vec()),
+                NODE_STATUS => Ok(service.status()?.encode_to_vec()),
                 $(stringify!($request) => decode_and_run::<$request>(service, call).await,)*
                 _ => Err(ServiceError::not_applied("this release does not support the call")),
             }

@@ -60,7 +60,7 @@ impl ServiceOperation for StatusRequest {
     type Reply = StatusReply;
 
     async fn run(self, service: &QueueService) -> ServiceResult<StatusReply> {
-        Ok(service.status())
+        service.status()
     }
 
     fn redact(mut reply: StatusReply, caller: &Caller) -> StatusReply {

@@ -32,20 +32,25 @@ pub(crate) struct LedShard {
 }
 
 impl QueueService {
-    pub(in crate::service) fn status(&self) -> StatusReply {
+    /// Fails until all shards are open. A status with only some of them would make the cluster look
+    /// healthy, and a backup look complete.
+    pub(in crate::service) fn status(&self) -> ServiceResult<StatusReply> {
         let node = self.node();
+        if node.shards().len() < node.shard_ids().len() {
+            return Err(ServiceError::not_applied("the node is still opening its shards"));
+        }
         let kind = |shard| match shard {
             ShardId::DIRECTORY => ShardKind::Directory,
             _ => ShardKind::Queue,
         };
         let identity = &node.tls_listeners().identity;
         let is_full = node.directory().map(|shard| shard.with_machine(DirectoryMachine::is_full));
-        StatusReply {
+        Ok(StatusReply {
             node_replacement: node.replacement_status(),
             blocked: overview::blocked(node),
             directory_full: is_full == Some(Ok(true)),
             ..tercet_telemetry::node_status(node.replica(), identity, |node| node.to_string(), kind)
-        }
+        })
     }
 
     /// The status of every node of the cluster, or why there is none.
