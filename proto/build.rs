@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const CONTRACTS: [&str; 9] = [
+const CONTRACTS: [&str; 10] = [
     "tercet/queue/v1/queue.proto",
     "tercet/queue/v1/topic.proto",
     "tercet/queue/v1/history.proto",
@@ -19,6 +19,7 @@ const CONTRACTS: [&str; 9] = [
     "tercet/admin/v1/backup.proto",
     "tercet/admin/v1/keys.proto",
     "tercet/admin/v1/members.proto",
+    "tercet/admin/v1/quotas.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -58,11 +58,17 @@ const SCRIPT_COMMAND_LINES: &str = "
     shard transfer-leader 1 --to 2
     shard rebalance --replicas 5
     key create --grant orders*=send,receive --grant *=manage
+    key create --name billing --expires 90d --grant *=read
+    key update AKIDx --name billing --expires 2030-01-01T00:00:00Z
+    key update AKIDx --expires never
     key init F
     key list
     key rotate AKIDx --overlap 1m
     key grant AKIDx --grant q=send
     key revoke AKIDx --yes
+    quota set team-* --queues 10 --stored-bytes 10GiB --sends-per-second none
+    quota list
+    quota delete team-*
     cert init F --valid-for 100d
     cert issue F --ca A --node 2 --host H --host 10.0.0.2
     cert issue F --ca A --client ops --valid-for 30d
@@ -120,6 +126,10 @@ fn contradictions_and_missing_values_are_refused() {
         "subscription create t s",
         "subscription create t s --queue q --url u",
         "subscription update t s",
+        "key update AKIDx",
+        "key create --expires 90",
+        "quota set team-*",
+        "quota set team-* --stored-bytes much",
         "cert issue F --ca A",
         "cert issue F --ca A --node 2 --client ops",
         "cert issue F --ca A --client ops --valid-for 10000d",

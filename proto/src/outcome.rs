@@ -40,7 +40,7 @@ pub const SHARD: &str = "tercet-shard";
 pub const SESSION_REFUSALS: u16 = 10_000;
 /// The start of the error numbers of the API layer: limits, names and key pairs.
 pub const API_REFUSALS: u16 = 20_000;
-/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`] or [`crate::codec::MAX_FIELDS`]. Clients
+/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`], or has too many fields. Clients
 /// check the size before they send, because an oversized call would close the `Exchange` stream
 /// that other calls share.
 pub const CALL_TOO_LARGE: u16 = API_REFUSALS + 1;

@@ -88,6 +88,7 @@ impl Client {
     /// Names of the queues that send their dead letters to `queue`.
     pub async fn dead_letter_sources(&self, queue: &str) -> Result<Vec<String>, Error> {
         let mut request = ListDeadLetterSourcesRequest {
+            scope: None,
             queue: queue.to_owned(),
             after: String::new(),
             limit: SOURCES_PER_PAGE,

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use tercet_proto::limits as wire;
 
+/// Protobuf fields of one call. A full batch has about 3,000. A server ends a stream on which a call
+/// has far more.
+pub(crate) const MAX_FIELDS: usize = 16 * 1024;
 /// The server remembers the replies of this many sequence numbers of a session. While request N has
 /// no reply, the client does not send request `N + SESSION_WINDOW` or a later one.
 pub const SESSION_WINDOW: u64 = wire::SESSION_WINDOW as u64;

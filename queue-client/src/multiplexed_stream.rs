@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tercet_proto::codec::MAX_FIELDS;
 use tercet_proto::credentials::Authorized;
 use tercet_proto::outcome::{self, Hint};
 use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::limits::{MAX_CALL_BYTES, STREAM_BACKLOG};
+use crate::limits::{MAX_CALL_BYTES, MAX_FIELDS, STREAM_BACKLOG};
 
 /// An open stream.
 #[derive(Debug)]

@@ -49,7 +49,11 @@ impl Client {
         limit: u32,
     ) -> Result<ListQueuesReply, Error> {
         let (search, after) = (search.to_owned(), after.to_owned());
-        self.run(ListQueuesRequest { search, after, limit, prefix: String::new() }, DIRECTORY).await
+        self.run(
+            ListQueuesRequest { search, after, limit, ..ListQueuesRequest::default() },
+            DIRECTORY,
+        )
+        .await
     }
 
     /// The attributes and counters of a queue.

@@ -53,7 +53,7 @@ impl Client {
         limit: u32,
     ) -> Result<ListTopicsReply, Error> {
         let (search, after) = (search.to_owned(), after.to_owned());
-        self.run(ListTopicsRequest { search, after, limit }, DIRECTORY).await
+        self.run(ListTopicsRequest { search, after, limit, scope: None }, DIRECTORY).await
     }
 
     /// The attributes of a topic.

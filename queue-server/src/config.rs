@@ -76,6 +76,15 @@ pub struct Config {
     /// create other key pairs. The same on every node; only its owner may read it.
     #[arg(long)]
     pub operator_key: Option<PathBuf>,
+    /// File with the cluster key, under which the secrets of key pairs and subscriptions are stored.
+    /// The same on every node; only its owner may read it. If it is given more than once, the first
+    /// encrypts new secrets, and all decrypt.
+    #[arg(long = "cluster-key", value_name = "FILE")]
+    pub cluster_keys: Vec<PathBuf>,
+    /// Address or network of trusted proxies, such as 10.0.0.0/8. They may name their clients by the
+    /// PROXY protocol or by X-Forwarded-* headers, and must do one of both. Repeatable.
+    #[arg(long = "proxy", value_name = "NETWORK")]
+    pub proxies: Vec<tercet_net::ProxyNetwork>,
     /// Calls per second that one key pair may make at this node; 0 = unlimited.
     #[arg(long, default_value_t = 0, value_name = "CALLS")]
     pub key_rate: u32,
@@ -131,6 +140,9 @@ pub struct Config {
     /// The node is the test server `tercet dev`, which may listen anywhere without TLS and keys.
     #[arg(skip)]
     pub is_dev: bool,
+    /// The origins of the web pages that may call the test server.
+    #[arg(skip)]
+    pub cors: Vec<String>,
 }
 
 /// A listener that may accept callers without a certificate.

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::api::sqs_queue_request;
 use crate::config::Config;
 use crate::serve::{Listeners, RunError, io, serve};
-use crate::service::{Caller, LOCAL_KEY, QueueService};
+use crate::service::{Caller, LOCAL_KEY, Origin, QueueService};
 
 /// A file system in memory that every Linux has.
 const MEMORY_DIR: &str = "/dev/shm";
@@ -47,6 +47,10 @@ pub struct DevOptions {
     /// key create` makes others. By default any key and signature is accepted.
     #[arg(long)]
     keys: bool,
+    /// Let the web pages of this origin call the server, such as `http://localhost:3000`, or `*` for
+    /// all. By default their requests are refused. Repeatable.
+    #[arg(long, env = "TERCET_DEV_CORS", value_name = "ORIGIN", value_delimiter = ',', value_parser = parse_origin)]
+    cors: Vec<String>,
     /// Address to listen on. With 0.0.0.0 every machine that can reach this one has full access.
     #[arg(long, env = "TERCET_DEV_HOST", value_name = "IP", default_value = "127.0.0.1")]
     host: IpAddr,
@@ -67,6 +71,14 @@ pub struct DevOptions {
     /// Whether the addresses are printed as JSON.
     #[arg(skip)]
     pub json: bool,
+}
+
+/// Browsers send an origin without a path, and in lower case.
+fn parse_origin(text: &str) -> Result<String, &'static str> {
+    let origin = text.trim_end_matches('/').to_ascii_lowercase();
+    let is_host = |(_, host): (&str, &str)| host.parse::<http::uri::Authority>().is_ok();
+    let is_valid = origin == "*" || origin.split_once("://").is_some_and(is_host);
+    is_valid.then_some(origin).ok_or("expected SCHEME://HOST[:PORT], or *")
 }
 
 impl DevOptions {
@@ -140,9 +152,9 @@ pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
         format!("--tcp-route={}", addresses.tcp),
         (if options.keys { "--local-key" } else { "--keyless" }).to_owned(),
     ];
-    // With `--plain` any host name is accepted, such as that of a container.
     let fixed_flags = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
-                       --min-disk-free-bytes=134217728 --ignore=encryption --ignore=deny-policy";
+                       --min-disk-free-bytes=134217728 --ignore=encryption --ignore=deny-policy \
+                       --proxy=0.0.0.0/0 --proxy=::/0";
     let flags = flags.iter().map(String::as_str).chain(fixed_flags.split_whitespace());
     let config = Config::try_parse_from(flags);
     let config = config.map_err(|error| RunError::Config(error.to_string()))?;
@@ -164,7 +176,8 @@ pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
         }
         .boxed_local()
     };
-    let config = Config { is_dev: true, shutdown_delay_ms: 0, ..config };
+    let config =
+        Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config };
     serve(config, Listeners { grpc, http, tcp: Some(tcp) }, Box::new(until_signal)).await
 }
 
@@ -216,10 +229,13 @@ async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), R
         if service.check_queue_exists(name).await.is_ok() {
             continue;
         }
-        service.call(&Caller::keyless("dev"), sqs_queue_request(name)).await.map_err(|error| {
-            let reason = tonic::Status::from(error);
-            RunError::Config(format!("cannot create queue {name:?}: {}", reason.message()))
-        })?;
+        service
+            .call(&Caller::keyless("dev", Origin::LOCAL), sqs_queue_request(name))
+            .await
+            .map_err(|error| {
+                let reason = tonic::Status::from(error);
+                RunError::Config(format!("cannot create queue {name:?}: {}", reason.message()))
+            })?;
     }
     Ok(())
 }

@@ -10,12 +10,14 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
-use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_queue_core::{DirectoryMachine, EncryptedSecret, QueueMachine};
 use tercet_replica::{RaftGroup, RaftNode, Role, ShardStatus, StartError};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::config::{Config, Protection};
 use crate::service::metrics::request_counters::RequestCounters;
+use crate::service::{ClusterKeys, Quotas};
 use crate::tls_listeners::TlsListeners;
 
 /// Pause before the next attempt to reopen a shard that this node has left.
@@ -30,6 +32,8 @@ pub(crate) struct Node {
     shard_count: u32,
     /// See [`Config::ignore`].
     pub(crate) ignored_protections: Vec<Protection>,
+    pub(crate) cluster_keys: ClusterKeys,
+    pub(crate) quotas: Quotas,
     request_counters: Arc<RequestCounters>,
     tls_listeners: Arc<TlsListeners>,
     shutdown: Shutdown,
@@ -44,12 +48,15 @@ impl Node {
         config: &Config,
         replica: Arc<RaftNode>,
         tls_listeners: Arc<TlsListeners>,
+        cluster_keys: ClusterKeys,
     ) -> Self {
         Self {
             name: config.name(),
             replica,
             shard_count: config.shards,
             ignored_protections: config.ignore.clone(),
+            cluster_keys,
+            quotas: Quotas::default(),
             request_counters: Arc::default(),
             tls_listeners,
             shutdown: Shutdown::default(),
@@ -59,18 +66,31 @@ impl Node {
         }
     }
 
-    /// Opens the directory and every shard of queues, whether this node is a member or not.
-    pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
-        let directory = self.replica.add_shard::<DirectoryMachine>(ShardId::DIRECTORY).await?;
-        // `open_shards` is called once, so the directory is not set yet.
-        let _ = self.directory.set(directory);
-        // The highest id comes first, so that the data directory shows the number of shards.
-        for id in (1..=config.shards).rev().map(ShardId) {
-            let shard = self
-                .replica
-                .add_shard_with_members::<QueueMachine>(id, config.initial_members(id))
-                .await?;
-            self.queue_shards.write().insert(id, shard);
+    /// Opens the directory and every shard of queues, whether this node is a member or not. They open
+    /// side by side, and each serves as soon as it is open.
+    pub(crate) async fn open_shards(self: &Arc<Self>, config: &Config) -> Result<(), StartError> {
+        let open = |id: ShardId| {
+            let (node, members) = (Arc::clone(self), config.initial_members(id));
+            async move {
+                if id == ShardId::DIRECTORY {
+                    // `open_shards` is called once, so the directory is not set yet.
+                    let _ = node.directory.set(node.replica.add_shard(id).await?);
+                } else {
+                    let shard = node.replica.add_shard_with_members(id, members).await?;
+                    node.queue_shards.write().insert(id, shard);
+                }
+                Ok::<(), StartError>(())
+            }
+        };
+        let mut ids: Vec<ShardId> = (0..=config.shards).map(ShardId).collect();
+        // The highest id is stored first, so that the data directory shows the number of shards.
+        let stored = self.replica.stored_shards()?;
+        if let Some(highest) = ids.pop_if(|highest| !stored.contains(highest)) {
+            open(highest).await?;
+        }
+        let mut opening: JoinSet<_> = ids.into_iter().map(open).collect();
+        while let Some(opened) = opening.join_next().await {
+            opened.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
         }
         self.replica.start_serving();
         self.replica.reclaim_leadership();
@@ -163,6 +183,20 @@ impl Node {
         }
         reasons.extend(shards.iter().filter_map(ShardStatus::not_ready_reason));
         reasons
+    }
+
+    /// The number of secrets in this node's replicas that its cluster keys cannot decrypt.
+    pub(crate) fn undecryptable_secrets(&self) -> u32 {
+        let is_foreign = |secret: &&EncryptedSecret| !self.cluster_keys.can_decrypt(secret);
+        let of_pairs = self.directory().map(|directory| {
+            directory.with_machine(|machine| {
+                machine.key_pairs().map(|pair| &pair.secret).filter(is_foreign).count()
+            })
+        });
+        let of_pushes = self.shards().into_iter().map(|shard| {
+            shard.with_machine(|machine| machine.push_secrets().filter(is_foreign).count())
+        });
+        of_pushes.chain(of_pairs).flatten().sum::<usize>().try_into().unwrap_or(u32::MAX)
     }
 
     /// The shards that are halted on this node, as lines for `/readyz`.

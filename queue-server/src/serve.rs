@@ -18,15 +18,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::{
-    CallAuthentication, Cmq, CmqHttp, Console, MAX_CONNECTIONS, Sqs, http_router,
-    refuse_cross_site, serve_grpc, serve_http, serve_tcp,
+    CallAuthentication, Cmq, CmqHttp, Console, MAX_CONNECTIONS, Sqs, guard, http_router,
+    serve_grpc, serve_http, serve_tcp,
 };
 use crate::config::Config;
 use crate::node::Node;
 use crate::node_replacement;
 use crate::push;
 use crate::restore::restore;
-use crate::service::{ForwardedCalls, KeyRing, QueueService, read_operator_key};
+use crate::service::{
+    ClusterKeys, ForwardedCalls, KeyFileError, KeyRing, QueueService, read_operator_key,
+};
 use crate::tls_listeners::TlsListeners;
 
 /// Time for the gRPC server to write its last responses at shutdown.
@@ -46,6 +48,9 @@ pub(crate) enum RunError {
     /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
+    /// A key file cannot be used.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
     /// The replica does not start.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -72,7 +77,7 @@ impl RunError {
     pub(crate) const fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 70,
-            Self::Config(_) | Self::Start(_) | Self::Io { .. } | Self::Server(_) => 1,
+            _ => 1,
         }
     }
 }
@@ -114,12 +119,8 @@ pub(crate) async fn serve(
     listeners: Listeners,
     run_until: RunUntil,
 ) -> Result<(), RunError> {
-    let operator_key_pair = config
-        .operator_key
-        .as_deref()
-        .map(read_operator_key)
-        .transpose()
-        .map_err(RunError::Config)?;
+    let operator_key_pair = config.operator_key.as_deref().map(read_operator_key).transpose()?;
+    let cluster_keys = ClusterKeys::read(&config)?;
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
@@ -139,13 +140,20 @@ pub(crate) async fn serve(
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
-    let node = Arc::new(Node::new(&config, Arc::clone(&replica), Arc::clone(&tls_listeners)));
+    let node = Arc::new(Node::new(
+        &config,
+        Arc::clone(&replica),
+        Arc::clone(&tls_listeners),
+        cluster_keys,
+    ));
     tokio::spawn(tls_listeners.identity.clone().watch());
     let (stop, stopped) = watch::channel(false);
     let keys =
         KeyRing::new(Arc::clone(&node), operator_key_pair, config.local_key, config.key_rate);
     let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
+    tokio::spawn(Arc::clone(&keys).record_uses());
     let service = QueueService::new(Arc::clone(&node));
+    tokio::spawn(service.clone().monitor_quotas());
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless);
     let grpc = (grpc, limiter.clone());
@@ -159,12 +167,7 @@ pub(crate) async fn serve(
         tokio::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
     }
     let http_routes = http_router(service.clone(), metrics_access);
-    let mut http_routes = sqs.in_front_of(http_routes.merge(cmq_http).merge(console));
-    // A loopback listener refuses requests for foreign host names. With --plain it must accept
-    // them, because a proxy may forward such requests.
-    if config.http.ip().is_loopback() && !config.plain {
-        http_routes = refuse_cross_site(http_routes);
-    }
+    let http_routes = guard(sqs.in_front_of(http_routes.merge(cmq_http).merge(console)), &config);
     tokio::spawn(serve_http(
         (http, tls_listeners.http.clone()),
         limiter,
@@ -178,6 +181,14 @@ pub(crate) async fn serve(
             tokio::spawn(async move { node.reopen_after_removal(shard).await });
         });
         tokio::spawn(Arc::clone(&node).prune_request_counters());
+        let count = node.undecryptable_secrets();
+        if count > 0 {
+            tracing::warn!(
+                count,
+                "secrets cannot be decrypted: their key pairs are refused, and their subscriptions \
+                 keep their messages. Start with the --cluster-key that encrypted them, or rotate them"
+            );
+        }
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
             .filter(|replace_after| !replace_after.is_zero());
         tokio::spawn(node_replacement::run(service.clone(), replace_after));

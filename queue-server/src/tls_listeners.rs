@@ -29,9 +29,11 @@ impl TlsListeners {
             }
         };
         Ok(Self {
-            grpc: with_tls("grpc", Protocol::Grpc, OpenListener::Grpc),
-            http: with_tls_unless_plain("http", Protocol::Http, OpenListener::Http),
-            tcp: with_tls_unless_plain("tcp", Protocol::CmqTcp, OpenListener::Tcp),
+            grpc: with_tls("grpc", Protocol::Grpc, OpenListener::Grpc).behind(&config.proxies),
+            http: with_tls_unless_plain("http", Protocol::Http, OpenListener::Http)
+                .behind(&config.proxies),
+            tcp: with_tls_unless_plain("tcp", Protocol::CmqTcp, OpenListener::Tcp)
+                .behind(&config.proxies),
             identity,
         })
     }

@@ -13,18 +13,59 @@ const OUTCOMES = {
 /** @param {string} outcome a key of OUTCOMES @param {string} text */
 const failure = (outcome, text) => new Error(`${OUTCOMES[outcome]}: ${text}`);
 
+const AUTHORIZATION_KEY = "tercet-authorization";
+
+/** The header with the key pair, or "" if there is none. */
+let authorization = "";
+try {
+  authorization = sessionStorage.getItem(AUTHORIZATION_KEY) ?? "";
+} catch {
+  // Browsers that block storage throw on every access.
+}
+
+/** @param {string} value */
+function setAuthorization(value) {
+  authorization = value;
+  try {
+    if (value) sessionStorage.setItem(AUTHORIZATION_KEY, value);
+    else sessionStorage.removeItem(AUTHORIZATION_KEY);
+  } catch {
+    // The key pair lasts until the page is reloaded.
+  }
+}
+
+/** @type {(reason: string) => void} */
+let sessionEndListener = () => {};
+
+/** Sets the function that is called when a key pair is needed. @param {(reason: string) => void} listener */
+export function onSessionEnd(listener) {
+  sessionEndListener = listener;
+}
+
+/** @param {string} reason */
+function endSession(reason) {
+  setAuthorization("");
+  sessionEndListener(reason);
+}
+
 /** @param {string} path @param {RequestInit} init @param {number} timeoutMs */
-async function request(path, init, timeoutMs) {
+async function request(path, init, timeoutMs, sent = authorization) {
   // Without a valid response, the outcome of a change is unknown.
   const fallback = init.method === "POST" ? "unknown" : "unreachable";
   // The page's own URL may contain credentials, which fetch refuses.
   const url = `${location.origin}/console/api/${path}`;
+  const headers = new Headers(init.headers);
+  if (sent) headers.set("authorization", sent);
   let response, text;
   try {
-    response = await fetch(url, { ...init, signal: AbortSignal.timeout(timeoutMs) });
+    response = await fetch(url, { ...init, headers, signal: AbortSignal.timeout(timeoutMs) });
     text = await response.text();
   } catch (error) {
     throw failure(fallback, error.message);
+  }
+  // A late response to an earlier key pair must not end the current session.
+  if (response.status === 401 && sent === authorization) {
+    endSession(sent && "The key pair is no longer accepted. Sign in again.");
   }
   let body;
   try {
@@ -43,9 +84,23 @@ export function get(path, query = {}, timeoutMs = 4000) {
 }
 
 /** Makes a change. @param {string} path @param {object} body */
-export function post(path, body) {
+export function post(path, body, sent = authorization) {
   const headers = { "content-type": "application/json" };
-  return request(path, { method: "POST", headers, body: JSON.stringify(body) }, 12_000);
+  return request(path, { method: "POST", headers, body: JSON.stringify(body) }, 12_000, sent);
+}
+
+/** Checks a key pair, and uses it for all later requests. @param {string} id @param {string} secret */
+export async function signIn(id, secret) {
+  const bytes = new TextEncoder().encode(`${id}:${secret}`);
+  const value = `Basic ${btoa(String.fromCharCode(...bytes))}`;
+  await post("sign-in", {}, value);
+  setAuthorization(value);
+}
+
+/** Forgets the key pair. The request only adds a line to the audit log, so it may fail. */
+export function signOut() {
+  post("sign-out", {}).catch(() => {});
+  endSession("");
 }
 
 /**

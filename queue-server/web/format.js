@@ -10,6 +10,7 @@ const TIME = new Intl.DateTimeFormat("en-GB", {
   fractionalSecondDigits: 3,
 });
 const DATE = new Intl.DateTimeFormat("en-GB", { year: "numeric", month: "short", day: "numeric" });
+const MINUTE = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 
 /** Shown in place of a missing value. */
 export const NONE = "–";
@@ -46,6 +47,9 @@ export const formatTime = (ms) => (ms ? TIME.format(ms) : NONE);
 
 /** @param {number} ms Unix time; 0 is none */
 export const formatDateTime = (ms) => (ms ? `${DATE.format(ms)}, ${TIME.format(ms)}` : NONE);
+
+/** The date and the time, without seconds. @param {number} ms Unix time; 0 is none */
+export const formatMinute = (ms) => (ms ? MINUTE.format(ms) : NONE);
 
 /** @param {number} count @param {string} noun */
 export const plural = (count, noun) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;

@@ -2,11 +2,11 @@
 
 import { html, useState } from "../../vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
-import { Card, ErrorNote, PageHeader, Pager, Properties, Table } from "./components.js";
-import { formatDateTime } from "./format.js";
+import { Badge, Card, ErrorNote, PageHeader, Pager, Properties, Table } from "./components.js";
+import { formatMinute } from "./format.js";
 import { Checkbox, DialogButton, Field, FormDialog } from "./forms.js";
 
-const PERMISSIONS = ["send", "receive", "manage"];
+const PERMISSIONS = ["read", "send", "receive", "manage"];
 
 /** A grant as `tercet key` writes it. */
 const formatGrant = (grant) =>
@@ -34,13 +34,25 @@ function NewSecret({ id, secret }) {
 }
 
 function CreateKeyDialog({ onClose }) {
-  const create = async (grant) => html`<${NewSecret} ...${await post("key/create", { grant })} />`;
+  async function create({ name = "", expires_days, ...grant }) {
+    return html`<${NewSecret} ...${await post("key/create", { name, expires_days, grant })} />`;
+  }
   return html`<${FormDialog}
     title="Create a key pair"
     actions=${[["Create", create]]}
     isFinal
     onClose=${onClose}
   >
+    <div class="fields">
+      <${Field} label="Name: what it is for" name="name" maxlength="80" />
+      <${Field}
+        label="Days until it expires"
+        name="expires_days"
+        type="number"
+        min="1"
+        placeholder="never"
+      />
+    </div>
     <${GrantFields} />
   <//>`;
 }
@@ -111,14 +123,32 @@ function Actions({ id }) {
   </div>`;
 }
 
+function Expiry({ ms }) {
+  if (!ms) return "never";
+  return html`${formatMinute(ms)} ${ms <= Date.now() && html`<${Badge} kind="bad">expired<//>`}`;
+}
+
+function SecretStatus({ undecryptable, rotated_ms, created_ms }) {
+  if (undecryptable) return html`<${Badge} kind="bad">cannot be decrypted; rotate it<//>`;
+  return formatMinute(rotated_ms || created_ms);
+}
+
 const COLUMNS = [
-  { title: "Key id", cell: ({ id }) => html`<code>${id}</code>` },
+  {
+    title: "Key pair",
+    cell: ({ id, name }) => html`${name && html`<div>${name}</div>`}<code>${id}</code>`,
+  },
   {
     title: "Permissions",
     class: "wrap",
     cell: ({ grants }) => grants.map(formatGrant).join(" ") || "none",
   },
-  { title: "Secret created", cell: (key) => formatDateTime(key.rotated_ms || key.created_ms) },
+  { title: "Secret created", cell: (key) => html`<${SecretStatus} ...${key} />` },
+  { title: "Expires", cell: (key) => html`<${Expiry} ms=${key.expires_ms} />` },
+  {
+    title: "Last used",
+    cell: (key) => (key.last_used_ms ? formatMinute(key.last_used_ms) : "never"),
+  },
   { title: "Actions", cell: ({ id }) => html`<${Actions} id=${id} />` },
 ];
 

@@ -1,15 +1,18 @@
 // The frame of the console: navigation, routing by the URL's fragment, and the cluster's health.
 
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
-import { get, usePolling } from "./api.js";
+import { get, onSessionEnd, usePolling } from "./api.js";
 import { AuditPage } from "./audit.js";
 import { ClusterPage } from "./cluster.js";
+import { ErrorNote } from "./components.js";
 import { route } from "./format.js";
 import { KeysPage } from "./keys.js";
 import { MessagePage } from "./message.js";
 import { QueuePage } from "./queue.js";
 import { QueuesPage } from "./queues.js";
+import { QuotasPage } from "./quotas.js";
 import { recordCounter } from "./rates.js";
+import { SignedInKey, SignInPage } from "./sign-in.js";
 import { TopicPage, TopicsPage } from "./topics.js";
 
 /** Short enough to show a failed node within a second. */
@@ -25,8 +28,9 @@ const PAGES = new Map([
   ["message", { title: "Message", component: MessagePage, tab: "queues" }],
   ["topics", { title: "Topics", component: TopicsPage }],
   ["topic", { title: "Topic", component: TopicPage, tab: "topics" }],
-  ["keys", { title: "Keys", component: KeysPage }],
-  ["audit", { title: "Audit", component: AuditPage }],
+  ["quotas", { title: "Quotas", component: QuotasPage }],
+  ["keys", { title: "Keys", component: KeysPage, needsAdmin: true }],
+  ["audit", { title: "Audit", component: AuditPage, needsAdmin: true }],
 ]);
 
 /** The page's name and its parameters. An invalid route opens the first page. @param {string} hash */
@@ -81,16 +85,18 @@ function ThemeSelect() {
   </label>`;
 }
 
-function App() {
+function Console() {
   const [hash, setHash] = useState(location.hash);
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   useEffect(() => {
-    addEventListener("hashchange", () => {
+    const showPage = () => {
       setHash(location.hash);
       // Keyboard users continue at the top of the new page.
       main.current?.focus({ preventScroll: true });
       scrollTo(0, 0);
-    });
+    };
+    addEventListener("hashchange", showPage);
+    return () => removeEventListener("hashchange", showPage);
   }, []);
   const [name, ...params] = parseRoute(hash);
   const page = PAGES.get(name);
@@ -104,7 +110,7 @@ function App() {
   const cluster = data && error ? withOwnNodeDown(data) : data;
   const health = error ? "disconnected" : (cluster?.health ?? "loading");
   const tabs = [...PAGES]
-    .filter(([, { tab }]) => !tab)
+    .filter(([, { tab, needsAdmin }]) => !tab && (!needsAdmin || cluster?.caller.is_admin))
     .map(([tab, { title }]) => {
       const isCurrent = tab === (page?.tab ?? name);
       return html`<a href=${route(tab)} aria-current=${isCurrent ? "page" : undefined}
@@ -126,9 +132,11 @@ function App() {
       <span class="health ${health}" role="status" aria-label="Health of the cluster"
         >${health}</span
       >
+      <${SignedInKey} caller=${cluster?.caller} />
     </header>
     <main id="main" tabindex="-1" ref=${main}>
-      ${error && html`<p class="note bad" role="alert">The node that serves this page does not respond, so the data may be out of date. Wait, or open the console of another node.</p>`}
+      <${ErrorNote} error=${!data && error} />
+      ${data && error && html`<p class="note bad" role="alert">The node that serves this page does not respond, so the data may be out of date. Wait, or open the console of another node.</p>`}
       <${page?.component} key=${hash} params=${params} cluster=${cluster} />
     </main>
     <footer>
@@ -136,6 +144,15 @@ function App() {
       <${ThemeSelect} />
     </footer>
   `;
+}
+
+/** The sign-in page replaces the console, which stops all polling. */
+function App() {
+  // Why the last session has ended; null unless a key pair is needed.
+  const [reason, setReason] = useState(/** @type {string | null} */ (null));
+  useLayoutEffect(() => onSessionEnd(setReason), []);
+  if (reason === null) return html`<${Console} />`;
+  return html`<${SignInPage} reason=${reason} onSignedIn=${() => setReason(null)} />`;
 }
 
 render(html`<${App} />`, /** @type {HTMLElement} */ (document.getElementById("app")));

@@ -10,14 +10,13 @@ use redpacket_ledger::limits::MAX_BALANCE_FEN;
 use redpacket_packets::limits::{MAX_SHARE_FEN, MAX_SHARES, MIN_SHARE_FEN};
 use tercet_config::parse_member;
 use tercet_machine::{FeatureLevel, ShardId};
-use tercet_net::{ListenerFlags, check_listeners};
+use tercet_net::{ListenerFlags, ProxyNetwork, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
 use crate::access::keys::ClusterKeys;
 use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
-use crate::access::proxies::ProxyNetwork;
 use crate::app::Secrets;
 use crate::limits::{DEFAULT_PACKET_RETENTION_MS, MAX_SHARDS, PACKET_SHARDS_BASE};
 use crate::pay::PacketLimits;
@@ -140,8 +139,8 @@ pub struct Config {
     /// Maximum new users per minute at this node; 0: unlimited.
     #[arg(long, default_value_t = 6000)]
     pub new_users_per_minute: u32,
-    /// Network of trusted reverse proxies, such as 10.0.0.0/8. Their X-Forwarded-For header gives
-    /// the client's address. Can be given more than once.
+    /// Network of trusted reverse proxies, such as 10.0.0.0/8. They give the client's address in
+    /// X-Forwarded-For or by the PROXY protocol. Can be given more than once.
     #[arg(long = "proxy")]
     pub proxies: Vec<ProxyNetwork>,
     /// Largest average share of a new packet, in fen.

@@ -24,6 +24,7 @@ impl TlsSetup {
         } else {
             identity.acceptor("http", Protocol::Http, allows_anonymous(TlsListener::Http))
         };
+        let (grpc, http) = (grpc.behind(&config.proxies), http.behind(&config.proxies));
         Ok(Self { identity, grpc, http })
     }
 }

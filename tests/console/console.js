@@ -233,7 +233,7 @@ async function managesTopicsAndSubscriptions() {
 async function managesKeys() {
   await follow("Keys");
   await press("Create key pair");
-  await submit("Create", { "Queues and topics": "work*", send: true });
+  await submit("Create", { Name: "billing", Days: "90", "Queues and topics": "work*", send: true });
   await expectText("Copy the secret now");
   const [id, secret] = await dialog.locator("code").allTextContents();
   await check("new-key");
@@ -241,10 +241,10 @@ async function managesKeys() {
   await press(`Permissions of ${id}`);
   await submit("Save", { "Queues and topics": "dead", receive: true, manage: true });
   await expectText("dead=receive,manage");
-  assert.deepEqual((await tercet("key", "list"))[0].grants.sort(), [
-    "dead=receive,manage",
-    "work*=send",
-  ]);
+  const [key] = await tercet("key", "list");
+  assert.equal(key.name, "billing");
+  assert.equal(Math.round((key.expires_ms - Date.now()) / 86_400_000), 90);
+  assert.deepEqual(key.grants.sort(), ["dead=receive,manage", "work*=send"]);
   await check("keys");
   assert.ok(!(await page.content()).includes(secret), "the secret is shown only once");
   await press(`Rotate ${id}`);
@@ -256,6 +256,48 @@ async function managesKeys() {
   await submit("Revoke");
   await expectText("There are no key pairs yet.");
   assert.deepEqual(await tercet("key", "list"), []);
+}
+
+async function showsQuotas() {
+  await follow("Quotas");
+  await expectText("tercet quota set");
+  await tercet("quota", "set", "work*", "--queues", "5", "--stored-bytes", "10GiB");
+  await expectText("1 of 5");
+  await expectText("of 10 GiB");
+  await check("quotas");
+  await tercet("quota", "delete", "work*");
+  await expectText("There are no quotas yet.");
+}
+
+/** The cluster needs no key pair, so the responses of one that does are imitated. */
+async function signsInAndOut() {
+  const caller = { id: "AKIDx", name: "on call", is_admin: false };
+  await page.route("**/console/api/**", async (route) => {
+    if (route.request().headers().authorization !== `Basic ${btoa("AKIDx:right")}`) {
+      const error = { outcome: "refused", text: "wrong key pair" };
+      return route.fulfill({ status: 401, json: { error } });
+    }
+    if (!route.request().url().includes("/api/cluster?")) return route.continue();
+    const cluster = await (await route.fetch()).json();
+    return route.fulfill({ json: { ...cluster, caller } });
+  });
+  const signIn = async (secret) => {
+    await page.getByLabel("Key id").fill("AKIDx");
+    await page.getByLabel("Secret").fill(secret);
+    await press("Sign in");
+  };
+  await signIn("wrong");
+  await expectText("wrong key pair");
+  await check("sign-in");
+  await signIn("right");
+  await expectText("on call");
+  assert.equal(await page.getByRole("link", { name: /^(Keys|Audit)$/ }).count(), 0);
+  await page.reload();
+  await press("Sign out");
+  await expectHeading("Sign in to Tercet");
+  assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await page.reload();
 }
 
 async function deletesAQueue() {
@@ -319,6 +361,8 @@ try {
     purgesOnlyAfterTheNameIsTyped,
     managesTopicsAndSubscriptions,
     managesKeys,
+    showsQuotas,
+    signsInAndOut,
     deletesAQueue,
     comparesTheReplicas,
     showsFailedNodes,

@@ -161,6 +161,7 @@ export async function recoverAccount({ ann, tablet, recoveryCode }) {
   await tablet.fill({ "Recovery code": newCode, "New digits": "246802", "Once more": "246802" });
   await tablet.inspect("pay-password");
   await tablet.press("Save");
+  await tablet.sees("Last recovery of this account");
   await tablet.follow("Recovery code");
   await tablet.fill({ Password: "a new password", "Payment password": "246802" });
   await tablet.press("Create a new code");

@@ -144,6 +144,21 @@ impl SingleNode {
         Self { dir, child, grpc, http, tcp }
     }
 
+    /// Kills the node, and starts it again on its data with the operator's key and these flags.
+    #[must_use]
+    pub fn restart_with_keys(mut self, extra_args: &[&str]) -> Self {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        let dir = std::mem::replace(&mut self.dir, temp_dir());
+        Self::spawn(
+            Command::new(binary("tercet")),
+            dir,
+            Keys::Operator,
+            Some(&self.grpc),
+            extra_args,
+        )
+    }
+
     /// Waits until `/readyz` reports that the node is ready.
     #[must_use]
     pub fn wait_until_ready(self) -> Self {

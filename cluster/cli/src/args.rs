@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::key::{self, KeyCommand};
 use crate::node::{self, NodeCommand, ShardCommand};
 use crate::queue::{self, QueueCommand};
+use crate::quota::{self, QuotaCommand};
 use crate::recover::{self, RecoverCommand};
 use crate::status;
 use crate::support_bundle;
@@ -74,6 +75,9 @@ pub(crate) enum TercetCommand {
     /// Key pairs of programs, and their permissions.
     #[command(subcommand)]
     Key(KeyCommand),
+    /// Limits for the queues and topics that match a pattern.
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Certificates of nodes and clients.
     #[command(subcommand)]
     Cert(CertCommand),
@@ -169,6 +173,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
         TercetCommand::Key(command) => key::run(options, command).await,
+        TercetCommand::Quota(command) => quota::run(options, command).await,
         TercetCommand::Cert(command) => cert::run(options, command).await,
         TercetCommand::Backup(command) => Box::pin(backup::run(options, command)).await,
         TercetCommand::Recover(command) => recover::run(options, command).await,

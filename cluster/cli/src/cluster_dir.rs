@@ -15,6 +15,9 @@ pub use tercet_admin::backup::NodeKind;
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
 
+/// The name of the cluster key's file, which is in the folder of the operator's key pair.
+pub(crate) const CLUSTER_KEY_FILE: &str = "cluster.key";
+
 const FILE: &str = "cluster.json";
 const TEMPORARY_FILE: &str = "cluster.json.new";
 const LOCK: &str = "cluster.lock";
@@ -183,6 +186,11 @@ impl ClusterDir {
     /// The path of the operator's key pair. The file exists if the cluster requires keys.
     pub(crate) fn operator_key(&self) -> PathBuf {
         self.path.join("operator.key")
+    }
+
+    /// The path of the key that encrypts the stored secrets.
+    pub(crate) fn cluster_key(&self) -> PathBuf {
+        self.path.join(CLUSTER_KEY_FILE)
     }
 
     /// The directory of the certificate authority. It exists if the cluster uses TLS.

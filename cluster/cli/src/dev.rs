@@ -26,7 +26,7 @@ pub(crate) enum DevCommand {
         /// Use TLS with a new certificate authority, and require client certificates.
         #[arg(long)]
         tls: bool,
-        /// Require key pairs, and create one for the operator.
+        /// Require key pairs, and create the operator's key pair and the cluster key.
         #[arg(long)]
         keys: bool,
     },
@@ -64,6 +64,7 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
             }
             if keys {
                 key::create_operator_key(&directory.operator_key())?;
+                key::create_cluster_key(&directory.cluster_key())?;
             }
             let cluster = local::up(&directory, &layout).await?;
             output.list(&node_records(&directory, &cluster));

@@ -7,17 +7,16 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{ArgGroup, Subcommand};
 use tercet_proto::admin::v1::keys_client::KeysClient;
 use tercet_proto::admin::v1::{
     CreateKeyRequest, GrantKeyRequest, Key, KeyGrant, ListKeysRequest, RevokeKeyRequest,
-    RotateKeyRequest,
+    RotateKeyRequest, UpdateKeyRequest,
 };
 use tercet_proto::credentials::Authorized;
 use tonic::Status;
 
-use crate::cluster_dir::NodeKind;
-use crate::connection;
+use crate::cluster_dir::CLUSTER_KEY_FILE;
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
@@ -27,28 +26,53 @@ use crate::units::{self, millis};
 /// Commands of `tercet key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Create the operator's key pair for a new cluster, and write it to a file. The key pair has
-    /// all permissions. Pass the file to each node with --operator-key.
+    /// Create the key files of a new cluster: the operator's key pair, and cluster.key beside it.
+    ///
+    /// The key pair has all permissions. The cluster key encrypts the stored secrets. Pass the
+    /// files to every node with --operator-key and --cluster-key. An existing file is kept.
     #[command(after_help = "Example: tercet key init operator.key")]
     Init {
-        /// The new file.
+        /// The file of the operator's key pair.
         file: PathBuf,
     },
     /// Create a key pair and print its id and secret.
     #[command(after_help = "Examples:
   tercet key create --grant 'orders*=send,receive'
+  tercet key create --name dashboard --expires 90d --grant '*=read'
 
 To use the key pair with --key, save it in a file with mode 600:
   (umask 077 && tercet key create --grant 'orders*=send,receive' > orders.key)")]
     Create {
-        /// Permissions: PATTERN=send,receive,manage. `orders*` matches a prefix, `*` everything.
-        /// Without any, the key can only read the status of nodes. Repeatable.
+        /// What the key pair is for.
+        #[arg(long, value_name = "TEXT")]
+        name: Option<String>,
+        /// When it expires: a duration from now such as 90d, or an RFC 3339 time. Default: never.
+        #[arg(long, value_name = "WHEN", value_parser = units::expiry_ms)]
+        expires: Option<u64>,
+        /// Permissions: PATTERN=read,send,receive,manage. `orders*` matches a prefix, `*`
+        /// everything. `read` shows settings and counts, but no messages; every other permission
+        /// includes it. Without any, the key can only read the status of nodes. Repeatable.
         #[arg(long = "grant", value_name = "GRANT", value_parser = parse_grant)]
         grants: Vec<KeyGrant>,
     },
     /// List all key pairs without their secrets.
     #[command(after_help = "Example: tercet key list")]
     List,
+    /// Change the name or the expiry of a key pair.
+    #[command(after_help = "Examples:
+  tercet key update AKIDx --name billing --expires 90d
+  tercet key update AKIDx --expires never")]
+    #[command(group = ArgGroup::new("change").required(true).multiple(true))]
+    Update {
+        /// Id of the key pair.
+        id: String,
+        /// What the key pair is for.
+        #[arg(long, value_name = "TEXT", group = "change")]
+        name: Option<String>,
+        /// When it expires: a duration from now such as 90d, an RFC 3339 time, or `never`.
+        #[arg(long, value_name = "WHEN", value_parser = units::expiry_ms, group = "change")]
+        expires: Option<u64>,
+    },
     /// Create a new secret for a key pair and print it.
     #[command(after_help = "Example: tercet key rotate AKIDx --overlap 1h")]
     Rotate {
@@ -77,16 +101,18 @@ To use the key pair with --key, save it in a file with mode 600:
     },
 }
 
-/// Parses `PATTERN=send,receive,manage`. The list of permissions may be empty.
+/// Parses `PATTERN=read,send,receive,manage`. The list of permissions may be empty.
 fn parse_grant(text: &str) -> Result<KeyGrant, String> {
-    let (pattern, permissions) = text.split_once('=').ok_or("write PATTERN=send,receive,manage")?;
+    let (pattern, permissions) =
+        text.split_once('=').ok_or("write PATTERN=read,send,receive,manage")?;
     let mut grant = KeyGrant { pattern: pattern.to_owned(), ..KeyGrant::default() };
     for permission in permissions.split(',').filter(|_| !permissions.is_empty()) {
         match permission {
+            "read" => grant.read = true,
             "send" => grant.send = true,
             "receive" => grant.receive = true,
             "manage" => grant.manage = true,
-            other => return Err(format!("{other:?} is not one of send, receive, manage")),
+            other => return Err(format!("{other:?} is not one of read, send, receive, manage")),
         }
     }
     Ok(grant)
@@ -98,16 +124,14 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
     let to_error = |status: Status| Error::call::<&str>("key")(status.message());
     match command {
         KeyCommand::Init { file } => {
-            let name = file.display().to_string();
-            if !create_operator_key(&file)? {
-                return Err(Error::Other(format!("{name} exists; choose a new file")));
-            }
-            let text = format!("operator's key pair written to {name}");
-            output.result(&text, &Record::default().with("file", name));
+            let (text, record) = init(&file)?;
+            output.result(&text, &record);
         }
-        KeyCommand::Create { grants } => {
+        KeyCommand::Create { name, expires, grants } => {
             let mut client = connect(options).await?;
-            let key = client.create_key(CreateKeyRequest { grants }).await.map_err(to_error)?;
+            let (name, expires_ms) = (name.unwrap_or_default(), expires.unwrap_or_default());
+            let request = CreateKeyRequest { grants, name, expires_ms };
+            let key = client.create_key(request).await.map_err(to_error)?;
             let key = key.into_inner();
             let text = format!("{} {}", key.id, key.secret);
             output.result(&text, &Record::default().with("id", key.id).with("secret", key.secret));
@@ -115,6 +139,12 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
         KeyCommand::List => {
             let keys = list(&connect(options).await?).await.map_err(to_error)?;
             output.list(&keys.iter().map(key_record).collect::<Vec<_>>());
+        }
+        KeyCommand::Update { id, name, expires } => {
+            let mut client = connect(options).await?;
+            let request = UpdateKeyRequest { id: id.clone(), name, expires_ms: expires };
+            client.update_key(request).await.map_err(to_error)?;
+            output.list(&records_of(&client, &id).await.map_err(to_error)?);
         }
         KeyCommand::Rotate { id, overlap } => {
             let mut client = connect(options).await?;
@@ -127,9 +157,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
             let mut client = connect(options).await?;
             let request = GrantKeyRequest { id: id.clone(), grants };
             client.grant_key(request).await.map_err(to_error)?;
-            let keys = list(&client).await.map_err(to_error)?;
-            let key = keys.iter().filter(|key| key.id == id);
-            output.list(&key.map(key_record).collect::<Vec<_>>());
+            output.list(&records_of(&client, &id).await.map_err(to_error)?);
         }
         KeyCommand::Revoke { id, confirmation } => {
             let mut client = connect(options).await?;
@@ -154,41 +182,80 @@ async fn list(client: &KeysClient<Authorized>) -> Result<Vec<Key>, Status> {
     keys.await
 }
 
-/// A connection to the first queue node that can be reached.
-async fn connect(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error> {
-    let cluster = options.cluster.nodes().await?;
-    let mut last_error = Err(Error::Other("the cluster has no queue nodes".to_owned()));
-    for node in cluster.of(NodeKind::Queue) {
-        match connection::connected(&node.grpc).await {
-            Ok(channel) => return Ok(KeysClient::new(channel)),
-            Err(error) => last_error = Err(error),
-        }
-    }
-    last_error
+/// The row of one key pair, as `key list` shows it.
+async fn records_of(client: &KeysClient<Authorized>, id: &str) -> Result<Vec<Record>, Status> {
+    Ok(list(client).await?.iter().filter(|key| key.id == id).map(key_record).collect())
 }
 
-/// Writes a new key pair for the operator to `file`. Returns `false`, and changes nothing, if the
-/// file exists.
+async fn connect(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error> {
+    options.cluster.queue_channel().await.map(KeysClient::new)
+}
+
+/// Creates the key files that are missing. Returns the result for people and for scripts.
+fn init(file: &Path) -> Result<(String, Record), Error> {
+    if file.ends_with(CLUSTER_KEY_FILE) {
+        let reason = format!("{CLUSTER_KEY_FILE} is the cluster key's file; choose another name");
+        return Err(Error::InvalidArgument(reason));
+    }
+    let cluster_file = file.with_file_name(CLUSTER_KEY_FILE);
+    let (name, cluster_name) = (file.display().to_string(), cluster_file.display().to_string());
+    let (is_new, is_new_cluster) = (create_operator_key(file)?, create_cluster_key(&cluster_file)?);
+    if !is_new && !is_new_cluster {
+        return Err(Error::Other(format!("{name} exists; choose a new file")));
+    }
+    let verb = |is_new| if is_new { "written to" } else { "kept in" };
+    let text = format!(
+        "operator's key pair {} {name}; pass it to every node with --operator-key\n\
+         cluster key {} {cluster_name}; pass it to every node with --cluster-key, and keep a copy \
+         apart from the backups",
+        verb(is_new),
+        verb(is_new_cluster),
+    );
+    Ok((text, Record::default().with("file", name).with("cluster_key_file", cluster_name)))
+}
+
+/// Writes a new key pair for the operator to `file`. Returns `false` if the file exists.
 pub(crate) fn create_operator_key(file: &Path) -> Result<bool, Error> {
+    create_private(file, &format!("AKIDoperator {:032x}\n", rand::random::<u128>()))
+}
+
+/// Writes a new cluster key of 256 bits to `file`. Returns `false` if the file exists.
+pub(crate) fn create_cluster_key(file: &Path) -> Result<bool, Error> {
+    let [high, low] = rand::random::<[u128; 2]>();
+    create_private(file, &format!("{high:032x}{low:032x}\n"))
+}
+
+/// Creates a file with mode 600. Returns `false`, and changes nothing, if the file exists.
+fn create_private(file: &Path, text: &str) -> Result<bool, Error> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(file);
     let mut output = match created {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(false),
         created => created.map_err(Error::on(file))?,
     };
-    let text = format!("AKIDoperator {:032x}\n", rand::random::<u128>());
     output.write_all(text.as_bytes()).and_then(|()| output.sync_all()).map_err(Error::on(file))?;
     Ok(true)
 }
 
 fn key_record(key: &Key) -> Record {
     let grants = key.grants.iter().map(|grant| {
-        let permissions =
-            [(grant.send, "send"), (grant.receive, "receive"), (grant.manage, "manage")];
+        let permissions = [
+            (grant.read, "read"),
+            (grant.send, "send"),
+            (grant.receive, "receive"),
+            (grant.manage, "manage"),
+        ];
         let permissions =
             permissions.iter().filter(|(is_given, _)| *is_given).map(|(_, name)| *name);
         format!("{}={}", grant.pattern, permissions.collect::<Vec<_>>().join(","))
     });
-    Record::default().with("id", key.id.as_str()).with("grants", grants.collect::<Vec<_>>())
+    let undecryptable = if key.undecryptable { "yes; rotate it" } else { "-" };
+    Record::default()
+        .with("id", key.id.as_str())
+        .with("name", key.name.as_str())
+        .with("grants", grants.collect::<Vec<_>>())
+        .with_time("expires_ms", key.expires_ms)
+        .with_time("last_used_ms", key.last_used_ms)
+        .with_text("undecryptable", key.undecryptable, undecryptable)
 }
 
 #[cfg(test)]
@@ -197,8 +264,12 @@ mod tests {
 
     #[test]
     fn a_grant_is_a_pattern_with_permissions() {
-        let send_and_receive =
-            KeyGrant { pattern: "or*".to_owned(), send: true, receive: true, manage: false };
+        let send_and_receive = KeyGrant {
+            pattern: "or*".to_owned(),
+            send: true,
+            receive: true,
+            ..KeyGrant::default()
+        };
         assert_eq!(parse_grant("or*=send,receive"), Ok(send_and_receive.clone()));
         let no_permissions = KeyGrant { pattern: "or*".to_owned(), ..KeyGrant::default() };
         assert_eq!(parse_grant("or*="), Ok(no_permissions));
@@ -207,5 +278,23 @@ mod tests {
         }
         let key = Key { id: "AKIDx".to_owned(), grants: vec![send_and_receive], ..Key::default() };
         assert_eq!(key_record(&key).json()["grants"][0], "or*=send,receive");
+        assert_eq!(parse_grant("*=read").map(|grant| grant.read), Ok(true));
+    }
+
+    #[test]
+    fn init_creates_only_the_missing_files() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let [operator, cluster] =
+            ["operator.key", CLUSTER_KEY_FILE].map(|name| directory.path().join(name));
+        let read = |file: &Path| std::fs::read_to_string(file).expect("the file exists");
+        assert!(init(&cluster).is_err());
+        create_operator_key(&operator).expect("the key pair is written");
+        let key_pair = read(&operator);
+        init(&operator).expect("the cluster key is missing");
+        let cluster_key = read(&cluster);
+        assert_eq!(cluster_key.trim().len(), 64);
+        assert!(init(&operator).is_err());
+        init(&directory.path().join("other.key")).expect("the key pair is missing");
+        assert_eq!((read(&operator), read(&cluster)), (key_pair, cluster_key));
     }
 }

@@ -5,7 +5,7 @@
 //!  args ──> queue, topic                     queues, topics, subscriptions, messages
 //!      ├──> status, top, node                health, nodes, shards
 //!      ├──> backup, recover, check           operation
-//!      ├──> key, cert                        access
+//!      ├──> key, cert, quota                 access
 //!      └──> dev                              test server, local clusters (local, cluster_dir)
 //!  target       selects the cluster ──> connection
 //!  output       tables, JSON, progress, questions
@@ -29,6 +29,7 @@ pub mod local;
 mod node;
 pub mod output;
 mod queue;
+mod quota;
 mod recover;
 mod status;
 mod support_bundle;

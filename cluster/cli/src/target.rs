@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use futures::future::join_all;
 use tercet_client::Client;
 use tercet_proto::admin::v1::{ShardKind, StatusReply};
+use tercet_proto::credentials::Authorized;
 
 use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
@@ -138,6 +139,19 @@ impl ClusterOptions {
                 })
             }
         }
+    }
+
+    /// A connection to the first queue node that can be reached.
+    pub(crate) async fn queue_channel(&self) -> Result<Authorized, Error> {
+        let cluster = self.nodes().await?;
+        let mut last_error = Err(Error::Other("the cluster has no queue nodes".to_owned()));
+        for node in cluster.of(NodeKind::Queue) {
+            match connection::connected(&node.grpc).await {
+                Ok(channel) => return Ok(channel),
+                Err(error) => last_error = Err(error),
+            }
+        }
+        last_error
     }
 
     /// A client of the cluster's queues.

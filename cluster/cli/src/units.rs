@@ -1,10 +1,22 @@
-//! Durations and times in the form that operators write and read.
+//! Durations, times and sizes in the form that operators write and read.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The end of the year 9999 in milliseconds of Unix time. RFC 3339 cannot express a later time.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 pub(crate) const SECONDS_PER_DAY: u64 = 86_400;
+/// The units of sizes and their bytes. The binary ones are first, in ascending order.
+const SIZE_UNITS: [(&str, u64); 9] = [
+    ("B", 1),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", 1 << 30),
+    ("TiB", 1 << 40),
+    ("kB", 1_000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
+];
 
 /// Parses `30s`, `24h` or `1d 12h`.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -31,6 +43,43 @@ pub fn time_ms(text: &str) -> Result<u64, String> {
     time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(millis).ok_or_else(|| {
         "write a time such as 2026-01-31T08:00:00Z, or a duration before now such as -1h".to_owned()
     })
+}
+
+/// Parses an RFC 3339 time, a duration from now such as `90d`, or `never`. Returns milliseconds of
+/// Unix time, and 0 for `never`.
+pub(crate) fn expiry_ms(text: &str) -> Result<u64, String> {
+    if text == "never" {
+        return Ok(0);
+    }
+    let time = match humantime::parse_duration(text) {
+        Ok(duration) => SystemTime::now().checked_add(duration),
+        Err(_) => humantime::parse_rfc3339_weak(text).ok(),
+    };
+    let time_ms = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(millis);
+    time_ms.filter(|time_ms| (1..=MAX_TIME_MS).contains(time_ms)).ok_or_else(|| {
+        "write a duration such as 90d, a time such as 2030-01-31T08:00:00Z, or never".to_owned()
+    })
+}
+
+/// Parses a size such as `10GiB` or `500MB`. A number without a unit is bytes.
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+    let number = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
+    let unit = text.strip_prefix(number).filter(|unit| !unit.is_empty()).unwrap_or("B");
+    let unit = SIZE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
+    unit.and_then(|(_, unit_bytes)| number.trim_end().parse::<u64>().ok()?.checked_mul(*unit_bytes))
+        .ok_or_else(|| "write a whole number and a unit, such as 500MiB or 10GiB".to_owned())
+}
+
+/// Formats a size in a binary unit, rounded down to one decimal place.
+pub(crate) fn format_bytes(bytes: u64) -> String {
+    let unit = SIZE_UNITS
+        .into_iter()
+        .rfind(|(name, unit_bytes)| name.ends_with("iB") && bytes >= *unit_bytes);
+    let (name, unit_bytes) = unit.unwrap_or(("B", 1));
+    match (bytes / unit_bytes, bytes % unit_bytes * 10 / unit_bytes) {
+        (whole, 0) => format!("{whole} {name}"),
+        (whole, tenths) => format!("{whole}.{tenths} {name}"),
+    }
 }
 
 /// Milliseconds of a duration.
@@ -63,6 +112,32 @@ mod tests {
         }
         for (ms, expected) in [(0, "0s"), (250, "250ms"), (61_900, "1m 1s")] {
             assert_eq!(format_duration_ms(ms), expected);
+        }
+    }
+
+    #[test]
+    fn sizes_have_binary_or_decimal_units() {
+        for (text, size, formatted) in [
+            ("0", 0, "0 B"),
+            ("1536B", 1536, "1.5 KiB"),
+            ("5MB", 5_000_000, "4.7 MiB"),
+            ("10GiB", 10 << 30, "10 GiB"),
+        ] {
+            assert_eq!(bytes(text), Ok(size));
+            assert_eq!(format_bytes(size), formatted);
+        }
+        for text in ["", "GiB", "1.5GiB", "10G", "-1", "99999999999TiB"] {
+            assert!(bytes(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn an_expiry_is_a_time_a_duration_or_never() {
+        assert_eq!(expiry_ms("never"), Ok(0));
+        assert_eq!(expiry_ms("2026-01-01T00:00:00Z"), Ok(1_767_225_600_000));
+        assert!(expiry_ms("90d").expect("a duration") > time_ms("-0s").expect("now"));
+        for text in ["", "90", "-1h", "1970-01-01T00:00:00Z"] {
+            assert!(expiry_ms(text).is_err(), "{text:?}");
         }
     }
 

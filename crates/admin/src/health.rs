@@ -70,6 +70,15 @@ impl HealthReport {
             let reason = "all names are in use, so no queue or topic can be created; delete some";
             self.reasons.push(reason.to_owned());
         }
+        for (node, status) in
+            responding.iter().filter(|(_, status)| status.undecryptable_secrets > 0)
+        {
+            self.warnings.push(format!(
+                "node {node} cannot decrypt {} secrets of key pairs and subscriptions; start it with \
+                 the --cluster-key that encrypted them, or rotate them",
+                status.undecryptable_secrets
+            ));
+        }
         let shards = known_shards(responding.iter().map(|(_, status)| *status));
         if shards.is_empty() && !nodes.is_empty() {
             self.is_unavailable = true;

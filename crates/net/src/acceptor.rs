@@ -12,15 +12,16 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::limits::{DRAIN_TIMEOUT, LOG_INTERVAL, MAX_DRAIN_BYTES};
 use crate::peer_stream::PeerStream;
+use crate::proxies::{ProxyNetwork, TrustedProxies};
 use crate::socket::Socket;
-use tercet_tls::Protocol;
-use tercet_tls::{CertReloader, HANDSHAKE_TIMEOUT, describe};
+use tercet_tls::{CertReloader, HANDSHAKE_TIMEOUT, Protocol, describe};
 
 /// Accepts connections of one listener. Clones share their counters.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
     name: &'static str,
     tls: Option<ServerTls>,
+    proxies: TrustedProxies,
     refused: Arc<AtomicU64>,
     logged_at: Arc<Mutex<Option<Instant>>>,
 }
@@ -48,7 +49,14 @@ impl Acceptor {
             protocol,
             allows_anonymous,
         });
-        Self { name, tls, refused: Arc::default(), logged_at: Arc::default() }
+        let proxies = TrustedProxies::default();
+        Self { name, tls, proxies, refused: Arc::default(), logged_at: Arc::default() }
+    }
+
+    /// Lets the proxies in these networks name their clients.
+    #[must_use]
+    pub fn behind(self, proxies: &[ProxyNetwork]) -> Self {
+        Self { proxies: TrustedProxies(proxies.into()), ..self }
     }
 
     /// Whether connections are not encrypted.
@@ -71,13 +79,19 @@ impl Acceptor {
 
     /// Performs the handshake. Returns `None` if the connection was rejected.
     pub async fn open(&self, stream: impl Into<Socket>) -> Option<PeerStream> {
-        let stream: Socket = stream.into();
-        let Some(tls) = &self.tls else { return Some(PeerStream::plain(stream)) };
+        let (mut stream, proxies): (Socket, _) = (stream.into(), self.proxies.clone());
+        if let Err(error) = proxies.read_header(&mut stream).await {
+            if error.kind() == std::io::ErrorKind::InvalidData {
+                self.record_rejection(stream.peer_address(), &error.to_string());
+            }
+            return None;
+        }
+        let Some(tls) = &self.tls else { return Some(PeerStream::plain(stream, proxies)) };
         let config = tls.certificates.server(tls.protocol, tls.allows_anonymous)?;
         let address = stream.peer_address();
         let handshake = TlsAcceptor::from(config).accept(stream).into_fallible();
         let (error, stream) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(Ok(stream)) => return Some(PeerStream::encrypted(stream.into())),
+            Ok(Ok(stream)) => return Some(PeerStream::encrypted(stream.into(), proxies)),
             Ok(Err(failed)) => failed,
             Err(_) => {
                 self.record_rejection(address, "no TLS handshake in time");

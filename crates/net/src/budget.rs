@@ -2,7 +2,9 @@
 //! request bodies or of responses. Others count connections.
 //!
 //! A [`SharedBudget`] limits each caller to a part of the total, its *share*, so that no caller can
-//! starve the others. Nothing waits for a budget: the request is rejected, and the client retries.
+//! starve the others. A caller also leaves as much of the total free as it uses, so a few callers
+//! together cannot take all of it. Nothing waits for a budget: the request is rejected, and the
+//! client retries.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -64,13 +66,21 @@ impl Budget {
     }
 
     fn take(&self, bytes: usize) -> bool {
-        let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= self.max_bytes);
-        let is_taken = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
-        if is_taken && self.total.as_ref().is_some_and(|total| !total.take(bytes)) {
+        let Some(used) = self.take_leaving(bytes, 0) else { return false };
+        if self.total.as_ref().is_some_and(|total| total.take_leaving(bytes, used).is_none()) {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }
-        is_taken
+        true
+    }
+
+    /// Takes `bytes` from this budget alone, if `free` bytes stay. Returns the bytes in use.
+    fn take_leaving(&self, bytes: usize, free: usize) -> Option<usize> {
+        let max_bytes = self.max_bytes.saturating_sub(free);
+        let add =
+            |used: usize| used.checked_add(bytes).filter(|used| *used <= max_bytes || bytes == 0);
+        let before = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(before + bytes)
     }
 
     fn release(&self, bytes: usize) {
@@ -172,10 +182,11 @@ mod tests {
             one.hold(1).is_none() && shares.of("one").hold(1).is_none(),
             "the share is exhausted"
         );
-        let others = [two.hold(40), three.hold(20)];
+        assert!(two.hold(31).is_none(), "a caller leaves as much free as it uses");
+        let others = [two.hold(30), three.hold(15)];
         assert!(others.iter().all(Option::is_some));
-        assert!(three.hold(1).is_none(), "the total is exhausted before its share");
-        assert_eq!(three.used_bytes(), 20, "a failed request takes nothing");
+        assert!(three.hold(1).is_none() && shares.of("four").hold(7).is_some());
+        assert_eq!(three.used_bytes(), 15, "a failed request takes nothing");
         drop(permit);
         assert!(three.hold(20).is_some());
         drop((one, two, three, others));

@@ -4,6 +4,10 @@
 //! *evicted*, which means closed, to make room for a new one. A part of the limit is never given to
 //! the protected connections of clients, so nodes and probes can always connect.
 //!
+//! A protected connection has an *owner*: the first caller that authenticated on it. When clients
+//! have reached their limit, the owner with the most connections gives up one for each new
+//! connection of another owner.
+//!
 //! An unprotected connection that has transferred more than a handshake and a small request belongs
 //! to a *stranger*. It may hold large buffers, so these connections have a lower limit.
 //!
@@ -14,8 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::os::fd::AsRawFd as _;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -23,9 +26,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::budget::{Budget, BudgetPermit, client_key};
+use crate::budget::client_key;
 use crate::limits::{
-    ACCEPT_PAUSE, EXPECTED_CONNECTIONS, FULL_LOG_INTERVAL, MAX_STRANGERS,
+    ACCEPT_PAUSE, EXPECTED_CONNECTIONS, FULL_LOG_INTERVAL, MAX_CONNECTIONS_PER_NODE, MAX_STRANGERS,
     MAX_STRANGERS_PER_ADDRESS, MIN_UNPROTECTED, STRANGER_BYTES, UNPROTECTED_DIVISOR,
 };
 use crate::socket::{EvictionSignal, Socket};
@@ -59,27 +62,66 @@ pub struct Protection(Option<Arc<Registration>>);
 struct Registration {
     id: u64,
     connections: Arc<Mutex<Connections>>,
-    /// Saves the lock in later calls on the connection.
-    is_protected: AtomicBool,
+    /// Set when the connection is first protected.
+    owner: OnceLock<Arc<str>>,
 }
 
 /// The open connections. Ids are assigned in the order of arrival.
 #[derive(Debug, Default)]
 struct Connections {
     last_id: u64,
+    /// The connections that were not evicted.
+    open: BTreeMap<u64, OpenConnection>,
     max_protected: usize,
-    /// Each with its part of its caller's share, if that caller has one.
-    protected: BTreeMap<u64, Option<BudgetPermit>>,
-    unprotected: BTreeMap<u64, Unprotected>,
-    unprotected_order: EvictionOrder,
+    protected: Owners,
+    unprotected: EvictionOrder,
     strangers: EvictionOrder,
     logged_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Unprotected {
+struct OpenConnection {
     client: IpAddr,
     signals: [oneshot::Sender<()>; 2],
+}
+
+/// The protected connections.
+#[derive(Debug, Default)]
+struct Owners {
+    count: usize,
+    by_name: BTreeMap<Arc<str>, BTreeSet<u64>>,
+    by_count: BTreeSet<(usize, Arc<str>)>,
+    /// The owners that are nodes. They do not give way to clients.
+    nodes: BTreeSet<String>,
+}
+
+impl Owners {
+    fn count_of(&self, owner: &str) -> usize {
+        self.by_name.get(owner).map_or(0, BTreeSet::len)
+    }
+
+    fn change<T>(&mut self, owner: &Arc<str>, change: impl FnOnce(&mut BTreeSet<u64>) -> T) -> T {
+        let mut ids = self.by_name.remove(owner).unwrap_or_default();
+        self.by_count.remove(&(ids.len(), Arc::clone(owner)));
+        self.count -= ids.len();
+        let result = change(&mut ids);
+        self.count += ids.len();
+        if !ids.is_empty() {
+            self.by_count.insert((ids.len(), Arc::clone(owner)));
+            self.by_name.insert(Arc::clone(owner), ids);
+        }
+        result
+    }
+
+    /// Removes the oldest connection of the largest owner, if that owner has more than `count`.
+    fn take_from_largest(&mut self, count: usize) -> Option<u64> {
+        let gives_way = |(count, owner): &&(usize, Arc<str>)| {
+            *count > MAX_CONNECTIONS_PER_NODE || !self.nodes.contains(&**owner)
+        };
+        let (_, owner) =
+            self.by_count.iter().rfind(gives_way).filter(|(largest, _)| *largest > count)?.clone();
+        self.change(&owner, BTreeSet::pop_first)
+    }
 }
 
 /// A set of connections, in total and by client address.
@@ -114,20 +156,27 @@ impl EvictionOrder {
 }
 
 impl Connections {
-    /// Whether another connection of a client may be protected.
-    fn has_room(&self) -> bool {
-        self.protected.len() < self.max_protected
+    /// Finds room for another protected connection of an owner that has `count`.
+    fn make_protected_room(&mut self, count: usize) -> bool {
+        if self.protected.count < self.max_protected {
+            return true;
+        }
+        let Some(id) = self.protected.take_from_largest(count + 1) else { return false };
+        if let Some(open) = self.open.get(&id) {
+            self.unprotected.insert(id, open.client);
+        }
+        true
     }
 
-    fn take_unprotected(&mut self, id: u64) -> Option<Unprotected> {
-        let connection = self.unprotected.remove(&id)?;
-        self.unprotected_order.remove(id, connection.client);
+    fn remove(&mut self, id: u64) -> Option<OpenConnection> {
+        let connection = self.open.remove(&id)?;
+        self.unprotected.remove(id, connection.client);
         self.strangers.remove(id, connection.client);
         Some(connection)
     }
 
     fn evict(&mut self, id: Option<u64>) {
-        let connection = id.and_then(|id| self.take_unprotected(id));
+        let connection = id.and_then(|id| self.remove(id));
         for signal in connection.into_iter().flat_map(|connection| connection.signals) {
             // Fails if the connection is just being closed.
             let _ = signal.send(());
@@ -136,20 +185,20 @@ impl Connections {
 
     /// Evicts a connection for a new one of `client`. A flood from one address evicts its own.
     fn make_room(&mut self, client: IpAddr) {
-        let order = &self.unprotected_order;
+        let order = &self.unprotected;
         self.evict(order.excess_of(client).or_else(|| order.oldest()));
         if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= FULL_LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
             tracing::warn!(
-                authenticated = self.protected.len(),
-                others = self.unprotected.len(),
+                authenticated = self.protected.count,
+                others = self.unprotected.all.len(),
                 "the limit of connections is reached; closing others to accept new ones"
             );
         }
     }
 
     fn add_stranger(&mut self, id: u64) {
-        let Some(client) = self.unprotected.get(&id).map(|open| open.client) else { return };
+        let Some(client) = self.open.get(&id).map(|open| open.client) else { return };
         let oldest = self.strangers.oldest().filter(|_| self.strangers.all.len() >= MAX_STRANGERS);
         self.evict(self.strangers.excess_of(client).or(oldest));
         self.strangers.insert(id, client);
@@ -157,21 +206,41 @@ impl Connections {
 }
 
 impl Protection {
-    /// Protects the connection of an authenticated client, unless clients have reached their limit.
-    pub fn for_client(&self) {
-        self.protect(|connections| connections.has_room().then_some(None));
+    /// Protects the connection of the authenticated client `owner`, if there is room for it.
+    pub fn for_client(&self, owner: &str) {
+        self.protect(owner, Connections::make_protected_room);
     }
 
-    /// As [`Self::for_client`], for a caller that may have only a `share` of protected connections.
-    pub fn within_share(&self, share: impl FnOnce() -> Budget) {
-        self.protect(|connections| {
-            connections.has_room().then(|| share().hold(1)).flatten().map(Some)
+    /// As [`Self::for_client`], for an owner that may have at most `limit` protected connections.
+    pub fn within_limit(&self, owner: &str, limit: usize) {
+        self.protect(owner, |connections, count| {
+            count < limit && connections.make_protected_room(count)
         });
     }
 
     /// Protects the connection of another node, whatever the number of clients.
-    pub fn for_node(&self) {
-        self.protect(|_| Some(None));
+    pub fn for_node(&self, owner: &str) {
+        self.protect(owner, |connections, count| {
+            connections.protected.nodes.insert(owner.to_owned());
+            count < MAX_CONNECTIONS_PER_NODE || connections.make_protected_room(count)
+        });
+    }
+
+    /// The first caller that authenticated on the connection, if it was protected then.
+    #[must_use]
+    pub fn owner(&self) -> Option<&str> {
+        self.0.as_ref()?.owner.get().map(|owner| &**owner)
+    }
+
+    /// Counts a new connection for the client that a proxy has named.
+    pub(crate) fn set_client(&self, address: IpAddr) {
+        let Some(registration) = self.unprotected() else { return };
+        let (id, client) = (registration.id, client_key(address));
+        let mut connections = registration.connections.lock();
+        if let Some(connection) = connections.remove(id) {
+            connections.open.insert(id, OpenConnection { client, ..connection });
+            connections.unprotected.insert(id, client);
+        }
     }
 
     /// Counts the connection as a stranger's, because it makes calls that need no credentials.
@@ -185,18 +254,20 @@ impl Protection {
     }
 
     fn unprotected(&self) -> Option<&Registration> {
-        self.0.as_deref().filter(|registration| !registration.is_protected.load(Ordering::Relaxed))
+        self.0.as_deref().filter(|registration| registration.owner.get().is_none())
     }
 
-    /// `admit` returns `None` to leave the connection unprotected.
-    fn protect(&self, admit: impl FnOnce(&Connections) -> Option<Option<BudgetPermit>>) {
+    /// `admit` gets the number of connections that the owner has.
+    fn protect(&self, owner: &str, admit: impl FnOnce(&mut Connections, usize) -> bool) {
         let Some(registration) = self.unprotected() else { return };
-        let mut connections = registration.connections.lock();
-        if let Some(permit) = admit(&connections)
-            && connections.take_unprotected(registration.id).is_some()
-        {
-            connections.protected.insert(registration.id, permit);
-            registration.is_protected.store(true, Ordering::Relaxed);
+        let (id, mut connections) = (registration.id, registration.connections.lock());
+        let Some(client) = connections.open.get(&id).map(|open| open.client) else { return };
+        let count = connections.protected.count_of(owner);
+        if registration.owner.get().is_none() && admit(&mut connections, count) {
+            connections.unprotected.remove(id, client);
+            connections.strangers.remove(id, client);
+            let owner = registration.owner.get_or_init(|| owner.into());
+            connections.protected.change(owner, |ids| ids.insert(id));
         }
     }
 }
@@ -221,8 +292,10 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         if let Some(registration) = &self.protection.0 {
             let mut connections = registration.connections.lock();
-            connections.take_unprotected(registration.id);
-            connections.protected.remove(&registration.id);
+            connections.remove(registration.id);
+            if let Some(owner) = registration.owner.get() {
+                connections.protected.change(owner, |ids| ids.remove(&registration.id));
+            }
         }
     }
 }
@@ -301,13 +374,10 @@ impl ConnectionLimiter {
         let mut connections = self.connections.lock();
         connections.last_id += 1;
         let id = connections.last_id;
-        connections.unprotected.insert(id, Unprotected { client, signals: [reads, writes] });
-        connections.unprotected_order.insert(id, client);
-        let registration = Registration {
-            id,
-            connections: Arc::clone(&self.connections),
-            is_protected: AtomicBool::new(false),
-        };
+        connections.open.insert(id, OpenConnection { client, signals: [reads, writes] });
+        connections.unprotected.insert(id, client);
+        let registration =
+            Registration { id, connections: Arc::clone(&self.connections), owner: OnceLock::new() };
         ConnectionPermit {
             protection: Protection(Some(Arc::new(registration))),
             bytes_left: STRANGER_BYTES,
@@ -361,7 +431,7 @@ mod tests {
     fn a_flood_from_one_address_evicts_its_own_connections() {
         let limiter = ConnectionLimiter::new(64, 0);
         let mut others = open(&limiter, 1, 3);
-        others[0].protection.for_client();
+        others[0].protection.for_client("one");
         let mut flood = open(&limiter, 2, MAX_STRANGERS_PER_ADDRESS);
         limiter.connections.lock().make_room([10, 0, 0, 2].into());
         assert_eq!((evicted(&mut others), evicted(&mut flood)), (vec![], vec![0]));
@@ -369,8 +439,8 @@ mod tests {
         assert_eq!(evicted(&mut others), [1], "otherwise the oldest unprotected one is evicted");
         drop((others, flood));
         let connections = limiter.connections.lock();
-        assert!(connections.protected.is_empty() && connections.unprotected.is_empty());
-        assert!(connections.unprotected_order.by_client.is_empty());
+        assert!(connections.protected.by_count.is_empty() && connections.open.is_empty());
+        assert!(connections.unprotected.by_client.is_empty());
     }
 
     #[test]
@@ -378,7 +448,7 @@ mod tests {
         let limiter = ConnectionLimiter::new(64, 0);
         let mut quiet = open(&limiter, 1, 2 * MAX_STRANGERS);
         quiet.iter_mut().for_each(|open| open.count(STRANGER_BYTES - 1));
-        quiet[0].protection.for_client();
+        quiet[0].protection.for_client("one");
         quiet[0].count(STRANGER_BYTES);
         let mut strangers = open(&limiter, 1, MAX_STRANGERS_PER_ADDRESS + 2);
         strangers.iter_mut().for_each(|open| open.count(STRANGER_BYTES));
@@ -392,16 +462,26 @@ mod tests {
     #[test]
     fn clients_leave_room_for_nodes_and_one_user_cannot_take_all_of_it() {
         let limiter = ConnectionLimiter::new(64, 0);
-        let protected = || limiter.connections.lock().protected.len();
-        let (connections, share) = (open(&limiter, 1, 64), Budget::new(3));
-        connections.iter().for_each(|open| open.protection.within_share(|| share.clone()));
+        let protected = || limiter.connections.lock().protected.count;
+        let connections = open(&limiter, 1, 64);
+        connections.iter().for_each(|open| open.protection.within_limit("one", 3));
         assert_eq!(protected(), 3);
-        connections.iter().for_each(|open| open.protection.for_client());
+        connections.iter().for_each(|open| open.protection.for_client("one"));
         assert_eq!(protected(), 64 - MIN_UNPROTECTED);
-        connections[63].protection.for_node();
+        connections[63].protection.for_node("node");
         assert_eq!(protected(), 64 - MIN_UNPROTECTED + 1);
         drop(connections);
-        assert_eq!((protected(), share.used_bytes()), (0, 0));
+        assert_eq!(protected(), 0);
+    }
+
+    #[test]
+    fn the_owner_with_the_most_connections_gives_way() {
+        let limiter = ConnectionLimiter::new(64, 0);
+        let (mut greedy, mut modest) = (open(&limiter, 1, 32), open(&limiter, 1, 20));
+        greedy.iter().for_each(|open| open.protection.for_client("greedy"));
+        modest.iter().for_each(|open| open.protection.for_client("modest"));
+        (0..20).for_each(|_| limiter.connections.lock().make_room([10, 0, 0, 2].into()));
+        assert_eq!((evicted(&mut greedy).len(), evicted(&mut modest)), (16, vec![16, 17, 18, 19]));
     }
 
     #[tokio::test]

@@ -27,6 +27,13 @@ pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
             "Host must be localhost or a loopback address; behind a proxy, start the server with --plain",
         );
     }
+    foreign_site(request).then_some("a web page of another site may not call this server")
+}
+
+/// Whether a browser has marked the request as that of another site.
+#[must_use]
+pub fn foreign_site<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
     let is_allowed = match header_text(headers, "sec-fetch-site") {
         "" => is_own_origin(headers),
         "same-origin" | "none" => true,
@@ -38,7 +45,7 @@ pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
                 && request.uri().query().is_none()
         }
     };
-    (!is_allowed).then_some("a web page of another site may not call this server")
+    !is_allowed
 }
 
 /// Whether `host`, with or without a port, is this machine.

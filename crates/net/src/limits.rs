@@ -11,6 +11,8 @@ pub(crate) const EXPECTED_CONNECTIONS: usize = 16_000;
 pub(crate) const UNPROTECTED_DIVISOR: usize = 16;
 /// The least such room. Each node has about five connections to each other one.
 pub(crate) const MIN_UNPROTECTED: usize = 32;
+/// Connections of one node that are protected whatever the number of clients.
+pub(crate) const MAX_CONNECTIONS_PER_NODE: usize = 256;
 /// An unprotected connection that has transferred this many bytes is a stranger's. A TLS handshake
 /// and a signed request with a small body take less.
 pub(crate) const STRANGER_BYTES: usize = 16 * 1024;
@@ -32,6 +34,17 @@ pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of bytes that are read and discarded before a rejected connection is closed.
 pub(crate) const MAX_DRAIN_BYTES: usize = 64 * 1024;
+/// Time for a proxy to send the first bytes of a connection.
+pub(crate) const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause before an incomplete header of the PROXY protocol is read again.
+pub(crate) const PROXY_HEADER_PAUSE: Duration = Duration::from_millis(10);
+/// Bytes of such a header, with its extensions.
+pub(crate) const MAX_PROXY_HEADER_BYTES: usize = 2 * 1024;
+/// Memory that a call takes besides its request.
+pub(crate) const CALL_BYTES: usize = 4 * 1024;
+/// Memory that decoding may add to the size of a request. An empty element of a list takes 2 bytes
+/// on the wire and up to 256 in memory.
+pub(crate) const MAX_DECODING_BYTES: usize = 32 * 1024 * 1024;
 
 const _: () = assert!(MAX_STRANGERS_PER_ADDRESS < MAX_STRANGERS);
 const _: () = assert!(EXPECTED_CONNECTIONS - EXPECTED_CONNECTIONS / UNPROTECTED_DIVISOR >= 15_000);

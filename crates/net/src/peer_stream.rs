@@ -1,7 +1,7 @@
 //! A connection, plain or with TLS, and the identity of its peer.
 
 use std::io::{Error, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,9 +11,10 @@ use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 use crate::connection_limiter::Protection;
+use crate::proxies::TrustedProxies;
 use crate::socket::Socket;
-use tercet_tls::CertName;
-use tercet_tls::names;
+use http::HeaderMap;
+use tercet_tls::{CertName, names};
 
 /// A TCP connection, with or without TLS.
 #[derive(Debug)]
@@ -31,16 +32,39 @@ enum Transport {
 /// The other end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct PeerInfo {
-    /// The peer's address.
+    /// The peer's address, or that of the client in a header of the PROXY protocol.
     pub address: Option<SocketAddr>,
     /// The names in the peer's certificate. Empty if the peer has no certificate.
     pub names: Arc<[CertName]>,
     /// A server protects the connection when a caller has authenticated on it. Until then it can be
     /// closed to make room for new ones.
     pub protection: Protection,
+    /// The proxies that the listener trusts.
+    pub proxies: TrustedProxies,
 }
 
 impl PeerInfo {
+    /// Whether the peer is a trusted proxy, so that its `X-Forwarded-*` headers count.
+    #[must_use]
+    pub fn is_proxy(&self) -> bool {
+        self.address.is_some_and(|address| self.proxies.contains(address.ip()))
+    }
+
+    /// The address of the client that has sent a request with these headers.
+    #[must_use]
+    pub fn client_address(&self, headers: &HeaderMap) -> Option<IpAddr> {
+        let peer = self.address?.ip().to_canonical();
+        if !self.proxies.contains(peer) {
+            return Some(peer);
+        }
+        let forwarded = headers.get_all("x-forwarded-for").iter();
+        // A value with non-ASCII bytes must not be skipped: the client may have sent those bytes,
+        // and the proxy has appended the real address to them.
+        let forwarded: Vec<_> =
+            forwarded.map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        Some(self.proxies.client_address(peer, forwarded.iter().map(|value| &**value)))
+    }
+
     /// The `caller` in audit logs, such as `certificate client operator`. Only local peers may make
     /// audited calls without credentials, so a peer without a certificate is `loopback`.
     #[must_use]
@@ -52,22 +76,24 @@ impl PeerInfo {
 
 impl PeerStream {
     /// A connection without TLS.
-    pub(crate) fn plain(stream: Socket) -> Self {
+    pub(crate) fn plain(stream: Socket, proxies: TrustedProxies) -> Self {
         let peer = PeerInfo {
             address: stream.peer_address(),
             names: Arc::default(),
             protection: stream.protection(),
+            proxies,
         };
         Self { transport: Transport::Plain(stream), peer }
     }
 
-    pub(crate) fn encrypted(stream: TlsStream<Socket>) -> Self {
+    pub(crate) fn encrypted(stream: TlsStream<Socket>, proxies: TrustedProxies) -> Self {
         let (tcp, connection) = stream.get_ref();
         let leaf = connection.peer_certificates().and_then(<[_]>::first);
         let peer = PeerInfo {
             address: tcp.peer_address(),
             names: leaf.map(names).unwrap_or_default().into(),
             protection: tcp.protection(),
+            proxies,
         };
         Self { transport: Transport::Tls(Box::new(stream)), peer }
     }

@@ -41,8 +41,8 @@ impl ServerConnection {
     pub(crate) fn new(stream: PeerStream, timeouts: &ConnectionTimeouts) -> Self {
         let peer = stream.peer();
         match peer.names.first() {
-            Some(CertName::Node { .. }) => peer.protection.for_node(),
-            Some(CertName::Client(_)) => peer.protection.for_client(),
+            Some(CertName::Node { .. }) => peer.protection.for_node(&peer.caller_name()),
+            Some(CertName::Client(_)) => peer.protection.for_client(&peer.caller_name()),
             None => {}
         }
         let first_bytes =

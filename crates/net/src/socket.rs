@@ -17,6 +17,8 @@ use crate::connection_limiter::{ConnectionPermit, Protection};
 #[derive(Debug)]
 pub struct Socket {
     stream: TcpStream,
+    /// The client that a proxy has named.
+    client: Option<SocketAddr>,
     /// Declared after `stream`, so that it is returned after the descriptor is closed.
     permit: Option<Box<ConnectionPermit>>,
 }
@@ -26,11 +28,10 @@ pub struct Socket {
 pub(crate) enum EvictionSignal {
     Possible(oneshot::Receiver<()>),
     Evicted,
-    Protected,
 }
 
 impl EvictionSignal {
-    /// A value on the sender evicts the connection. Dropping the sender protects it.
+    /// A value on the sender evicts the connection.
     pub(crate) fn new() -> (oneshot::Sender<()>, Self) {
         let (sender, receiver) = oneshot::channel();
         (sender, Self::Possible(receiver))
@@ -39,9 +40,9 @@ impl EvictionSignal {
     /// Fails if the connection was evicted. Otherwise an eviction wakes the task.
     pub(crate) fn check(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
         if let Self::Possible(receiver) = self
-            && let Poll::Ready(signal) = Pin::new(receiver).poll(context)
+            && Pin::new(receiver).poll(context).is_ready()
         {
-            *self = if signal.is_ok() { Self::Evicted } else { Self::Protected };
+            *self = Self::Evicted;
         }
         if matches!(self, Self::Evicted) {
             let text = "the connection was closed to make room for a new one";
@@ -53,18 +54,35 @@ impl EvictionSignal {
 
 impl From<TcpStream> for Socket {
     fn from(stream: TcpStream) -> Self {
-        Self { stream, permit: None }
+        Self { stream, client: None, permit: None }
     }
 }
 
 impl Socket {
     pub(crate) fn accepted(stream: TcpStream, permit: ConnectionPermit) -> Self {
-        Self { stream, permit: Some(Box::new(permit)) }
+        Self { stream, client: None, permit: Some(Box::new(permit)) }
     }
 
     /// Returns `None` if the peer has already disconnected.
     pub(crate) fn peer_address(&self) -> Option<SocketAddr> {
-        self.stream.peer_addr().ok()
+        self.client.or_else(|| self.stream.peer_addr().ok())
+    }
+
+    /// Replaces the address of a proxy by that of its client.
+    pub(crate) fn set_client(&mut self, client: SocketAddr) {
+        self.client = Some(client);
+        self.protection().set_client(client.ip());
+    }
+
+    /// Waits for bytes, and copies them without consuming them.
+    pub(crate) async fn peek(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
+        std::future::poll_fn(|context| {
+            if let Some(permit) = &mut self.permit {
+                permit.ends_reads.check(context)?;
+            }
+            self.stream.poll_peek(context, &mut ReadBuf::new(buffer))
+        })
+        .await
     }
 
     pub(crate) fn protection(&self) -> Protection {
@@ -91,7 +109,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<(), Error>> {
-        let Self { stream, permit } = self.get_mut();
+        let Self { stream, permit, .. } = self.get_mut();
         let Some(permit) = permit else { return Pin::new(stream).poll_read(context, buffer) };
         permit.ends_reads.check(context)?;
         let filled_before = buffer.filled().len();

@@ -20,6 +20,7 @@ use tercet_machine::{DeliveryReply, FeatureLevel, Machine, ShardId, SystemComman
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::blocking::run_in_place;
 use crate::clock::WallClock;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::data_dir::{
@@ -203,7 +204,10 @@ impl RaftNode {
             DiskMonitor::start(timers, Ticker::new(started, timers), volume.clone(), probe);
         Ok(Self {
             disk_monitor,
-            router: Arc::new(ShardRouter::new(Arc::clone(&epoch_guard))),
+            router: Arc::new(ShardRouter::new(
+                Arc::clone(&epoch_guard),
+                config.members.keys().copied().collect(),
+            )),
             metadata: NodeMetadata {
                 feature_level: config.max_feature_level,
                 record_level: identity.level_recorder(),
@@ -246,7 +250,8 @@ impl RaftNode {
     }
 
     /// Opens a shard, as a member or as a non-member that forwards to the leader. `initial_members`
-    /// are the members of a new shard, and must be the same on every node.
+    /// are the members of a new shard, and must be the same on every node. Loading blocks the task,
+    /// so give each shard a task of its own.
     pub async fn add_shard_with_members<M: Machine>(
         &self,
         id: ShardId,
@@ -255,8 +260,8 @@ impl RaftNode {
         let dir = shard_dir(&self.config.data_dir, id);
         let damaged = |error| StartError::damaged(id, &error);
         let log = ShardLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
-        let rows = RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS)
-            .map_err(damaged)?;
+        let open_rows = || RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS);
+        let rows = run_in_place(open_rows).map_err(damaged)?;
         self.open_shard(id, initial_members, log, Arc::new(rows)).await
     }
 
@@ -422,6 +427,12 @@ impl RaftNode {
         let members = self.status().into_iter().flat_map(|status| status.members);
         let nodes: BTreeMap<_, _> = members.map(|(node, address, _)| (node, address)).collect();
         if nodes.is_empty() { self.config.members.clone() } else { nodes }
+    }
+
+    /// Whether `node` is a member of any shard now. A node certificate alone does not show that.
+    #[must_use]
+    pub fn is_member(&self, node: u64) -> bool {
+        self.router.is_member(node, ShardId::DIRECTORY)
     }
 
     /// The time since the node was opened.

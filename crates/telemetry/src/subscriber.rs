@@ -2,20 +2,23 @@
 //! configure.
 
 use std::fmt::{self, Debug};
+use std::fs::File;
+use std::path::{Path, PathBuf};
 
 use opentelemetry::trace::TracerProvider as _;
 use tercet_proto::traces::TARGET;
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::filter::{FilterExt as _, Targets, filter_fn};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer};
+use tracing_subscriber::{EnvFilter, Layer, Registry};
 
+use crate::audit;
 use crate::exporter::{SCOPE, tracer_provider};
 use crate::log_writer::LogWriter;
 
@@ -28,6 +31,10 @@ pub struct TelemetryArgs {
     /// Format of the log on stderr. RUST_LOG sets its level.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log: LogFormat,
+    /// Append the audit log to this file, as JSON lines. It may be renamed or deleted at any time.
+    /// Default: it is part of the log.
+    #[arg(long, value_name = "FILE")]
+    pub audit_log: Option<PathBuf>,
     /// OpenTelemetry collector for traces (OTLP over gRPC). Default: no traces.
     #[arg(long, value_name = "http://HOST:PORT", value_parser = parse_endpoint)]
     pub otlp: Option<String>,
@@ -50,28 +57,63 @@ pub enum LogFormat {
     Json,
 }
 
-/// The exporter of traces cannot be created.
+/// A part of the telemetry cannot start.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot export traces to {endpoint}: {reason}; correct --otlp or remove it")]
-pub struct TelemetryError {
-    endpoint: String,
-    reason: String,
+pub enum TelemetryError {
+    /// The exporter of traces cannot be created.
+    #[error("cannot export traces to {endpoint}: {reason}; correct --otlp or remove it")]
+    Exporter {
+        /// The collector.
+        endpoint: String,
+        /// The error of the exporter.
+        reason: String,
+    },
+    /// The audit log cannot be opened.
+    #[error("cannot write the audit log {}: {error}", file.display())]
+    AuditLog {
+        /// Its path.
+        file: PathBuf,
+        /// The error of the operating system.
+        error: std::io::Error,
+    },
 }
 
+type BoxedLayer = Box<dyn Layer<Registry> + Send + Sync>;
+
 impl TelemetryArgs {
-    /// Starts the log and, with `--otlp`, the export of traces. Call it once, inside a tokio
-    /// runtime. The collector is not contacted before the first span ends.
+    /// Starts the log, the audit log and, with `--otlp`, the export of traces. Call it once, inside
+    /// a tokio runtime. The collector is not contacted before the first span ends.
     ///
     /// The log is started even if the result is an error.
     pub fn start(&self, service: &'static str, node: u64) -> Result<(), TelemetryError> {
-        let Some(endpoint) = &self.otlp else {
+        let traces = self.otlp.as_deref().map(|otlp| self.trace_layer(otlp, service, node));
+        let layers = traces.into_iter().chain(self.audit_log.as_deref().map(audit_layer));
+        let mut layers: Vec<_> =
+            layers.collect::<Result<_, _>>().inspect_err(|_| start_log(self.log))?;
+        if layers.is_empty() {
             start_log(self.log);
             return Ok(());
-        };
+        }
+        let has_audit_file = self.audit_log.is_some();
+        let is_logged = filter_fn(move |event| !has_audit_file || event.target() != audit::TARGET);
+        let log = log_layer(self.log, LogWriter::start(std::io::stderr()));
+        layers.push(log.with_filter(log_filter().and(is_logged)).boxed());
+        tracing_subscriber::registry().with(layers).init();
+        Ok(())
+    }
+
+    fn trace_layer(
+        &self,
+        endpoint: &str,
+        service: &'static str,
+        node: u64,
+    ) -> Result<BoxedLayer, TelemetryError> {
         let provider =
             tracer_provider(endpoint, self.otlp_share, service, node).map_err(|error| {
-                start_log(self.log);
-                TelemetryError { endpoint: endpoint.clone(), reason: error.to_string() }
+                TelemetryError::Exporter {
+                    endpoint: endpoint.to_owned(),
+                    reason: error.to_string(),
+                }
             })?;
         // Events and the spans of libraries are not exported: their fields may contain user data.
         let own_spans = filter_fn(|metadata| metadata.is_span() && metadata.target() == TARGET);
@@ -83,9 +125,35 @@ impl TelemetryArgs {
             .with_tracked_inactivity(false)
             .with_filter(own_spans.with_max_level_hint(LevelFilter::INFO));
         opentelemetry::global::set_tracer_provider(provider);
-        let log =
-            log_layer(self.log, LogWriter::start(std::io::stderr())).with_filter(log_filter());
-        tracing_subscriber::registry().with(traces).with(log).init();
+        Ok(traces.boxed())
+    }
+}
+
+fn audit_layer(path: &Path) -> Result<BoxedLayer, TelemetryError> {
+    let file = AuditFile(path.to_owned());
+    file.open().map_err(|error| TelemetryError::AuditLog { file: path.to_owned(), error })?;
+    let layer = tracing_subscriber::fmt::layer().with_writer(LogWriter::start(file));
+    let layer = layer.json().flatten_event(true).with_level(false).with_target(false);
+    Ok(layer.with_filter(Targets::new().with_target(audit::TARGET, Level::INFO)).boxed())
+}
+
+/// It is opened for each line, so that rotating it needs no signal.
+struct AuditFile(PathBuf);
+
+impl AuditFile {
+    fn open(&self) -> std::io::Result<File> {
+        File::options().create(true).append(true).open(&self.0)
+    }
+}
+
+impl std::io::Write for AuditFile {
+    /// A line that the file does not take goes to stderr.
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let written = self.open().and_then(|mut file| file.write_all(line));
+        written.or_else(|_| std::io::stderr().write_all(line)).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
 }

@@ -53,7 +53,7 @@ async fn handle_request(traceparent: Option<&str>) -> Option<String> {
 }
 
 fn start(otlp: Option<String>, otlp_share: f64) {
-    let flags = TelemetryArgs { log: LogFormat::Text, otlp, otlp_share };
+    let flags = TelemetryArgs { log: LogFormat::Text, audit_log: None, otlp, otlp_share };
     flags.start("test", 1).expect("the collector is not contacted yet");
 }
 

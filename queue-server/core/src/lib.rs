@@ -50,6 +50,7 @@ pub use directory::command::{
 pub use directory::key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permission, is_key_id};
 pub use directory::machine::DirectoryMachine;
 pub use directory::partition_counts::SetPartitions;
+pub use directory::quotas::Quota;
 pub use history::find_message::{LocatedMessage, MessageLookup};
 pub use history::message_trace::{EventPage, MessageTrace};
 pub use history::peek::{MessageView, PeekState};
@@ -70,10 +71,11 @@ pub use model::message_attributes::{MessageAttribute, append_attributes};
 pub use model::metadata::Metadata;
 pub use model::names::{is_fifo, is_queue_name, matches_search, stored_name};
 pub use model::partition::{partition_address, partition_name, split_partition_name};
+pub use model::pattern::{Teams, matches_pattern, pattern_prefix};
 pub use model::redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use model::refusal::Refusal;
 pub use model::retry::{RetryStrategy, next_retry};
-pub use model::secret::Secret;
+pub use model::secret::EncryptedSecret;
 pub use model::subscription::{
     DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionChanges,
     SubscriptionEndpoint,
@@ -82,6 +84,7 @@ pub use model::topic::{TopicAttributes, TopicChanges};
 pub use model::totals::QueueTotals;
 pub use queue::blocked::BlockedMessages;
 pub use queue::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
+pub use queue::usage::{Measurement, MessageVolume, StoredMessages};
 pub use queue_machine::QueueMachine;
 pub use storage::keys::queue_of_key;
 pub use timers::due_work::{DueWork, RedriveBatch, RedriveCandidate};

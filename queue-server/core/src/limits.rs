@@ -237,7 +237,17 @@ pub const MAX_KEY_PAIRS: usize = 1_000;
 pub const MAX_GRANTS: usize = 64;
 /// Bytes of a key's id.
 pub const MAX_KEY_ID_BYTES: usize = 64;
-/// Bytes of a secret.
+/// How often the use of a key pair is recorded.
+pub const KEY_USE_INTERVAL_MS: u64 = 60_000;
+/// Quotas of a cluster.
+pub const MAX_QUOTAS: usize = 1_000;
+/// What a message counts towards a quota besides its body and headers: its row and index entries.
+pub const MESSAGE_OVERHEAD_BYTES: u64 = 128;
+/// Bytes of a command for the directory.
+pub const MAX_DIRECTORY_COMMAND_BYTES: usize = 128 * 1024;
+/// Bytes of a command for a queue or topic that carries no messages and no metadata.
+pub const MAX_SMALL_COMMAND_BYTES: usize = 16 * 1024;
+/// Bytes of an encrypted secret.
 pub const MAX_SECRET_BYTES: usize = 128;
 
 /// Work items of one tick.

@@ -8,9 +8,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tercet_net::{BodyError, Budget, BudgetPermit, SharedBudget};
-use tercet_proto::outcome::{Hint, not_applied};
-use tonic::Status;
+use tercet_net::{Budget, BudgetPermit, MessageError, SharedBudget};
+use tercet_proto::outcome::{CALL_TOO_LARGE, Hint, not_applied, refused};
+use tonic::{Code, Status};
 
 use super::limits::{
     KEY_SHARE_BYTES, MIN_COUNTED_RESPONSE_BYTES, REQUEST_BUDGET_BYTES, RESPONSE_BUDGET_BYTES,
@@ -79,12 +79,15 @@ fn retry_later(text: &str) -> Status {
     not_applied(text, Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() })
 }
 
-/// The gRPC error for a request body that exceeded its budget or its deadline.
-pub(super) fn body_error_status(error: BodyError) -> Status {
-    retry_later(match error {
-        BodyError::BudgetExhausted => REQUEST_BUDGET_EXHAUSTED,
-        BodyError::TimedOut => "the request did not arrive in time",
-    })
+/// The gRPC error for a request that was not read.
+pub(super) fn message_error_status(error: MessageError) -> Status {
+    match error {
+        MessageError::BudgetExhausted | MessageError::Incomplete => retry_later(&error.to_string()),
+        MessageError::TooLarge => {
+            refused(Code::InvalidArgument, CALL_TOO_LARGE, &error.to_string())
+        }
+        MessageError::Compressed => Status::unimplemented(error.to_string()),
+    }
 }
 
 /// Reserves memory for a response before a gRPC call begins. If the budget is exhausted, the
@@ -95,13 +98,14 @@ pub(super) fn reserve_response(responses: &Budget, bytes: usize) -> Result<Budge
 
 #[cfg(test)]
 mod tests {
+    use crate::service::Origin;
     use tercet_proto::outcome::{Outcome, outcome_of};
 
     use super::*;
 
     #[test]
     fn callers_without_a_key_pair_may_use_the_whole_budget() {
-        let (budgets, caller) = (ApiBudgets::new(), Caller::keyless("dev"));
+        let (budgets, caller) = (ApiBudgets::new(), Caller::keyless("dev", Origin::LOCAL));
         assert!(budgets.requests(&caller).hold(REQUEST_BUDGET_BYTES).is_some());
         assert!(budgets.responses(&caller).hold(RESPONSE_BUDGET_BYTES).is_some());
     }
@@ -114,8 +118,8 @@ mod tests {
         let Err(refused) = reserve_response(&budget, 41) else { panic!("the budget is exceeded") };
         for refused in [
             refused,
-            body_error_status(BodyError::BudgetExhausted),
-            body_error_status(BodyError::TimedOut),
+            message_error_status(MessageError::BudgetExhausted),
+            message_error_status(MessageError::Incomplete),
         ] {
             let outcome = outcome_of(&refused);
             assert!(

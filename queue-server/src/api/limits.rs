@@ -14,8 +14,8 @@ pub(crate) const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const CONNECTION_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first_bytes: None, blocked_write: WRITE_STALL_TIMEOUT };
 
-/// Bytes of the request bodies of authenticated callers, in each of the four APIs. gRPC counts a
-/// body until it is decoded, and the other APIs until its call ends.
+/// Bytes of the request bodies of authenticated callers, in each of the four APIs. A body counts
+/// until its call ends.
 pub(crate) const REQUEST_BUDGET_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes of the responses that clients have not read yet, in each of the four APIs.
 pub(crate) const RESPONSE_BUDGET_BYTES: usize = 256 * 1024 * 1024;
@@ -30,6 +30,8 @@ pub(crate) const MIN_COUNTED_RESPONSE_BYTES: usize = 4 * 1024;
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP: bytes of a request's first line and headers. A GET has its parameters there.
 pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 256 * 1024;
+/// HTTP: a connection that has read a larger request keeps a large buffer while it is open.
+pub(crate) const LARGE_HTTP_REQUEST_BYTES: usize = 32 * 1024;
 /// SQS, and CMQ over HTTP: bytes of a long poll's request body. The limit is low because the body
 /// counts against the memory budget for the whole wait.
 pub(crate) const MAX_HTTP_LONG_POLL_BYTES: usize = 16 * 1024;
@@ -54,10 +56,14 @@ pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
 pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// gRPC: timeout for reading a request body; on a stream, for each message from its first byte.
 pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// gRPC: bytes of incomplete bodies for the public services (health and reflection), in total and
-/// per client address.
-pub(crate) const MAX_GRPC_PUBLIC_BUFFERED_BYTES: usize = 4 * 1024 * 1024;
-pub(crate) const MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP: usize = MAX_GRPC_PUBLIC_BUFFERED_BYTES / 16;
+/// gRPC: memory of the health checks of one connection, which need no key pair.
+pub(crate) const MAX_GRPC_PUBLIC_BYTES_PER_CONNECTION: usize = 256 * 1024;
+/// gRPC: what the HTTP/2 stream of a call counts besides its messages.
+pub(crate) const GRPC_CALL_BYTES: usize = 4 * 1024;
+/// gRPC: the same for `Exchange` and `Consume`.
+pub(crate) const GRPC_STREAM_BYTES: usize = 16 * 1024;
+/// gRPC: bytes that a client may send on a stream that is not read.
+pub(crate) const GRPC_STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// gRPC: bytes of a request to a public service.
 pub(crate) const MAX_GRPC_PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
 /// gRPC: calls on one connection that the client has cancelled before they were read. Equal to the

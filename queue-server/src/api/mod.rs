@@ -16,6 +16,6 @@ pub(crate) use cmq_http::CmqHttp;
 pub(crate) use cmq_tcp::serve_tcp;
 pub(crate) use console::Console;
 pub(crate) use grpc::{CallAuthentication, serve_grpc};
-pub(crate) use http::{http_router, refuse_cross_site, serve_http};
+pub(crate) use http::{guard, http_router, serve_http};
 pub(crate) use limits::MAX_CONNECTIONS;
 pub(crate) use sqs::{Sqs, sqs_queue_request};

@@ -13,8 +13,7 @@
 //!
 //! Each push is signed with the subscription's secret.
 //!
-//! A slow subscriber does not delay others, unless slow subscribers together reach the node's limit
-//! of concurrent requests.
+//! A slow subscriber does not delay those of other teams.
 //!
 //! Invariant: only addresses that the operator allows are contacted.
 

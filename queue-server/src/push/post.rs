@@ -12,7 +12,6 @@ use http::{Request, Uri};
 use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use tercet_queue_core::Secret;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 
@@ -30,7 +29,7 @@ const CMQ_USER_AGENT: &str = "Qcloud Notification Service Agent";
 /// Posts a notification, signed with `secrets`. Succeeds if the subscriber responds with 2xx.
 pub(super) async fn post(
     endpoint: &str,
-    signed: (&Notification, &[Secret]),
+    signed: (&Notification, &[String]),
     filter: &AddressFilter,
     tls: &TlsClient,
 ) -> Result<(), PostError> {
@@ -40,7 +39,7 @@ pub(super) async fn post(
 
 async fn connect_and_send(
     endpoint: &str,
-    signed: (&Notification, &[Secret]),
+    signed: (&Notification, &[String]),
     filter: &AddressFilter,
     tls: &TlsClient,
 ) -> Result<(), PostError> {
@@ -102,7 +101,7 @@ async fn connect(host: &str, port: u16, filter: &AddressFilter) -> Result<TcpStr
 
 fn build_request(
     uri: &Uri,
-    (notification, secrets): (&Notification, &[Secret]),
+    (notification, secrets): (&Notification, &[String]),
 ) -> Result<Request<Full<Bytes>>, PostError> {
     let authority = uri.authority().ok_or(PostError::InvalidUrl)?;
     // The part before an @ is user information and does not belong in `Host`.

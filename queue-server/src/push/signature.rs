@@ -13,21 +13,20 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
-use tercet_queue_core::Secret;
 
 /// By the specification, a secret is this prefix followed by the key in Base64.
 const PREFIX: &str = "whsec_";
 
 /// A new secret with a random key of 256 bits.
-pub(crate) fn generate_secret() -> Secret {
-    Secret::new(format!("{PREFIX}{}", STANDARD.encode(rand::random::<[u8; 32]>())))
+pub(crate) fn generate_secret() -> String {
+    format!("{PREFIX}{}", STANDARD.encode(rand::random::<[u8; 32]>()))
 }
 
 /// The value of the header `webhook-signature`: one signature for each secret. A subscription has
 /// two secrets while its secret is being rotated.
-pub(super) fn signatures(secrets: &[Secret], id: &str, timestamp_s: u64, body: &[u8]) -> String {
-    let signature = |secret: &Secret| {
-        let key = STANDARD.decode(secret.expose().strip_prefix(PREFIX)?).ok()?;
+pub(super) fn signatures(secrets: &[String], id: &str, timestamp_s: u64, body: &[u8]) -> String {
+    let signature = |secret: &String| {
+        let key = STANDARD.decode(secret.strip_prefix(PREFIX)?).ok()?;
         let mac = Hmac::<Sha256>::new_from_slice(&key).ok()?;
         let mac = mac.chain_update(format!("{id}.{timestamp_s}.")).chain_update(body);
         Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
@@ -42,13 +41,13 @@ mod tests {
     #[test]
     fn a_signature_matches_the_sample_of_the_specification() {
         // Source: the sample of the specification's libraries.
-        let secret = Secret::new("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".to_owned());
+        let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".to_owned();
         let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", br#"{"test": 2432232314}"#);
-        let signed = |secrets: &[Secret]| signatures(secrets, id, 1_614_265_330, body);
+        let signed = |secrets: &[String]| signatures(secrets, id, 1_614_265_330, body);
         let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
         assert_eq!(signed(std::slice::from_ref(&secret)), expected);
         let (first_secret, second_secret) = (generate_secret(), generate_secret());
-        assert!(first_secret != second_secret && first_secret.expose().len() == PREFIX.len() + 44);
+        assert!(first_secret != second_secret && first_secret.len() == PREFIX.len() + 44);
         let both = signed(&[first_secret, secret]);
         assert!(both.ends_with(&format!(" {expected}")) && both.len() == 2 * expected.len() + 1);
     }

@@ -22,13 +22,14 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_machine::{RequestId, StoreFailure};
+use tercet_net::{BudgetPermit, SharedBudget};
 use tercet_queue_core::{
-    Command, LeasedMessage, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy, Secret,
+    Command, LeasedMessage, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
     SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId, next_retry,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::address_filter::AddressFilter;
@@ -36,15 +37,15 @@ use super::notification::Notification;
 use super::post::{POST_TIMEOUT, post};
 use super::tls_client::TlsClient;
 use crate::node::Node;
-use crate::service::metrics::request_counters::{CountedRequest, RequestCounters};
+use crate::service::ClusterKeys;
+use crate::service::metrics::request_counters::CountedRequest;
 
 /// Concurrent requests to one endpoint.
 const MAX_CONCURRENCY: usize = 16;
-/// Permits for the concurrent requests of a node.
-const MAX_PERMITS: usize = 4_096;
-/// Each permit represents this many bytes, and a request takes enough permits for the largest
-/// message that its topic allows. Requests to subscribers that hang therefore hold at most 256 MiB.
-const BYTES_PER_PERMIT: u32 = 64 * 1024;
+/// Memory for the concurrent requests of a node. A team, or a topic without one, gets at most half.
+const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
+/// A request counts with the largest message that its topic allows, but at least with this.
+const MIN_BYTES_PER_PUSH: u32 = 64 * 1024;
 /// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
 /// The pause after a failed proposal: about the duration of an election.
@@ -72,11 +73,10 @@ pub(crate) async fn run(
         () = resolve_nodes(&node, &filter, &configured_nodes, &mut addresses) => {}
         _ = stopped.wait_for(|stopped| *stopped) => return,
     }
-    let permit_pool = Arc::new(Semaphore::new(MAX_PERMITS));
+    let budget = Arc::new(SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2));
     let pusher = |shard| {
-        let (tls, permit_pool, request_counters) =
-            (tls.clone(), Arc::clone(&permit_pool), Arc::clone(node.request_counters()));
-        Pusher { shard, filter: filter.clone(), tls, permit_pool, request_counters }
+        let (node, budget) = (Arc::clone(&node), Arc::clone(&budget));
+        Pusher { node, shard, filter: filter.clone(), tls: tls.clone(), budget }
     };
     let dispatchers = node.shards().into_iter().map(|shard| {
         let (node, mut pusher) = (Arc::clone(&node), pusher(shard));
@@ -136,8 +136,8 @@ struct Pusher {
     shard: RaftGroup<QueueMachine>,
     filter: AddressFilter,
     tls: TlsClient,
-    permit_pool: Arc<Semaphore>,
-    request_counters: Arc<RequestCounters>,
+    budget: Arc<SharedBudget>,
+    node: Arc<Node>,
 }
 
 /// Starts a worker for each subscription that has visible messages and no worker. Checks again
@@ -203,35 +203,32 @@ impl Drop for WorkerGuard {
     }
 }
 
-/// The permits for one request, by the maximum message size of its topic.
-fn permits_per_push(max_message_bytes: u32) -> u32 {
-    max_message_bytes.div_ceil(BYTES_PER_PERMIT).max(1)
-}
-
 /// The settings of a subscription that its worker needs.
 struct Subscriber {
     queue: QueueId,
     topic_id: TopicId,
     topic: String,
-    /// The permits for each request.
-    permits_per_push: u32,
+    /// What each request takes of the budget.
+    bytes_per_push: u32,
     name: String,
     attributes: SubscriptionAttributes,
     /// The current secret and, during a rotation, the previous one.
-    secrets: Vec<Secret>,
+    secrets: Vec<String>,
 }
 
 impl Subscriber {
-    fn find(view: &View<'_, QueueMachine>, queue: QueueId) -> Option<Self> {
+    /// Also returns `None` if the secret cannot be decrypted. The messages then wait.
+    fn find(view: &View<'_, QueueMachine>, queue: QueueId, keys: &ClusterKeys) -> Option<Self> {
         let status = view.machine.subscription_status(queue)?;
         let topic = view.machine.topic_status(status.topic)?;
-        let permits_per_push = permits_per_push(topic.attributes.max_message_bytes);
+        let bytes_per_push = topic.attributes.max_message_bytes.max(MIN_BYTES_PER_PUSH);
         let (topic_id, topic, name) = (status.topic, topic.name, status.name);
         let (now, attributes) = (view.now, status.attributes);
         let previous_secret = status.former_secret.filter(|(_, until)| now < *until);
-        let previous_secret = previous_secret.map(|(secret, _)| secret);
-        let secrets = std::iter::once(attributes.secret.clone()).chain(previous_secret).collect();
-        Some(Self { queue, topic_id, topic, permits_per_push, name, attributes, secrets })
+        let previous_secret = previous_secret.and_then(|(secret, _)| keys.decrypt(&secret));
+        let secrets =
+            std::iter::once(keys.decrypt(&attributes.secret)?).chain(previous_secret).collect();
+        Some(Self { queue, topic_id, topic, bytes_per_push, name, attributes, secrets })
     }
 }
 
@@ -240,7 +237,7 @@ struct Push {
     subscriber: Arc<Subscriber>,
     delivery: LeasedMessage,
     notification: Notification,
-    _permit: OwnedSemaphorePermit,
+    _permit: BudgetPermit,
 }
 
 impl Pusher {
@@ -251,8 +248,11 @@ impl Pusher {
         let mut concurrency = MAX_CONCURRENCY;
         loop {
             let free_slots = concurrency.saturating_sub(in_flight.len());
-            let subscriber =
-                self.shard.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
+            let subscriber = self
+                .shard
+                .read_stale(|view| Subscriber::find(view, queue, &self.node.cluster_keys))
+                .ok()
+                .flatten();
             if let Some(subscriber) = subscriber.filter(|_| free_slots > 0 && self.has_ready(queue))
             {
                 let pushes = self.receive(&Arc::new(subscriber), free_slots).await;
@@ -281,9 +281,9 @@ impl Pusher {
 
     /// Leases and reads up to `count` messages.
     async fn receive(&self, subscriber: &Arc<Subscriber>, count: usize) -> Vec<Push> {
-        let acquire = || {
-            Arc::clone(&self.permit_pool).try_acquire_many_owned(subscriber.permits_per_push).ok()
-        };
+        let team = self.node.quotas.team_of(&subscriber.topic);
+        let share = self.budget.of(team.as_ref().unwrap_or(&subscriber.topic));
+        let acquire = || share.hold(subscriber.bytes_per_push as usize);
         let permits: Vec<_> = std::iter::from_fn(acquire).take(count).collect();
         let count = u32::try_from(permits.len()).unwrap_or(0);
         let lease_ms = u64::try_from(LEASE.as_millis()).ok();
@@ -291,7 +291,9 @@ impl Pusher {
             return Vec::new();
         }
         let command = Command::Receive { queue: subscriber.queue, count, lease_ms };
-        let Ok(applied) = self.shard.propose(RequestId::NONE, &command).await else {
+        let proposed = self.node.quotas.propose(&self.shard, RequestId::NONE, &command).await;
+        let Ok(proposed) = proposed else { return Vec::new() };
+        let Ok(applied) = self.shard.wait_for_reply(proposed.reply).await else {
             return Vec::new();
         };
         let Reply::Received { deliveries } = applied.reply else { return Vec::new() };
@@ -332,11 +334,11 @@ impl Pusher {
             return false;
         };
         let (shard, topic) = (self.shard.id(), subscriber.topic_id.0);
-        self.request_counters.count(shard, topic, CountedRequest::Push);
+        self.node.request_counters().count(shard, topic, CountedRequest::Push);
         let signed = (&push.notification, &*subscriber.secrets);
         let posted = post(url, signed, &self.filter, &self.tls).await;
         if posted.is_ok() {
-            self.request_counters.count(shard, topic, CountedRequest::PushSucceeded);
+            self.node.request_counters().count(shard, topic, CountedRequest::PushSucceeded);
         }
         let receipts = vec![push.delivery.receipt];
         let command = match &posted {
@@ -443,14 +445,5 @@ mod tests {
         let mut addresses = NodeAddresses::from([entry("failing", 1), entry("removed", 2)]);
         update_addresses(&mut addresses, ["failing", "10.0.0.3:1"].map(str::to_owned).into()).await;
         assert_eq!(addresses, NodeAddresses::from([entry("failing", 1), entry("10.0.0.3:1", 3)]));
-    }
-
-    #[test]
-    fn large_messages_allow_fewer_concurrent_pushes() {
-        for (bytes, max_pushes) in
-            [(1_024, 4_096), (65_536, 4_096), (65_537, 2_048), (1_048_576, 256)]
-        {
-            assert_eq!(MAX_PERMITS / permits_per_push(bytes) as usize, max_pushes, "{bytes}");
-        }
     }
 }

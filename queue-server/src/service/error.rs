@@ -11,7 +11,7 @@ use tercet_proto::outcome::{
     self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
     QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
-use tercet_queue_core::limits::MAX_PARTITIONS;
+use tercet_queue_core::limits::{MAX_PARTITIONS, MAX_QUOTAS};
 use tercet_queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
 use tercet_replica::{Leader, ProposeError, ReadError};
 use tonic::{Code, Status};
@@ -34,9 +34,9 @@ pub(crate) enum ServiceError {
     /// Not applied: the queue is in another shard now, or is being migrated.
     #[error("the queue is being migrated to another shard; retry")]
     Migrated { shard: Option<u32> },
-    /// Not applied: the key pair has exceeded its rate limit.
-    #[error("the key pair has exceeded its rate limit; retry later")]
-    RateLimited { retry_after: Duration },
+    /// Not applied: the key pair has exceeded its rate limit, or a quota its sends per second.
+    #[error("{text}")]
+    RateLimited { text: String, retry_after: Duration },
     /// Not applied, for another reason.
     #[error("{text}")]
     NotApplied { text: String, hint: Hint },
@@ -93,6 +93,21 @@ pub(crate) enum ServiceRefusal {
     PartitionsOutOfRange = 34,
     #[error("several names differ from this one only in the case of letters: use the exact name")]
     NameAmbiguous = 36,
+    #[error("a quota allows no further queue")]
+    QueueQuotaExceeded = 37,
+    #[error("a quota allows no further stored bytes")]
+    StorageQuotaExceeded = 38,
+    #[error(
+        "a quota is for a name, or a prefix followed by *, and a cluster has at most {MAX_QUOTAS}"
+    )]
+    QuotaInvalid = 39,
+    #[error("no quota has this pattern; see: tercet quota list")]
+    QuotaMissing = 40,
+    #[error(
+        "this node has no cluster key, so it cannot store a secret; create one with `tercet key \
+         init`, and start every node with --cluster-key"
+    )]
+    NoClusterKey = 41,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -170,7 +185,7 @@ impl ServiceError {
             Self::NotLeader { leader: None } | Self::Migrated { .. } => {
                 Outcome::NotApplied(retry_hint(RETRY_AFTER))
             }
-            Self::RateLimited { retry_after } => {
+            Self::RateLimited { retry_after, .. } => {
                 Outcome::NotApplied(retry_hint((*retry_after).max(RETRY_AFTER)))
             }
             Self::NotApplied { hint, .. } => Outcome::NotApplied(hint.clone()),
@@ -208,6 +223,13 @@ impl From<DirectoryRefusal> for ServiceError {
         match refusal {
             DirectoryRefusal::NameInvalid => Refusal::NameInvalid.into(),
             DirectoryRefusal::TooManyPartitions => ServiceRefusal::PartitionsOutOfRange.into(),
+            DirectoryRefusal::QuotaExceeded => ServiceRefusal::QueueQuotaExceeded.into(),
+            DirectoryRefusal::QuotaInvalid => ServiceRefusal::QuotaInvalid.into(),
+            DirectoryRefusal::QuotaMissing => ServiceRefusal::QuotaMissing.into(),
+            DirectoryRefusal::CommandTooLarge => Refusal::CommandTooLarge.into(),
+            DirectoryRefusal::ShareExceeded => ServiceRefusal::DirectoryFull.because(
+                "the team of this name has its share of the cluster's names; delete unused queues",
+            ),
             DirectoryRefusal::NoShard | DirectoryRefusal::DirectoryFull => {
                 ServiceRefusal::DirectoryFull.into()
             }
@@ -298,11 +320,21 @@ fn grpc_code(number: u16) -> Code {
         |refusals: &[ServiceRefusal]| refusals.iter().any(|known| known.number() == number);
     if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
         grpc_code_of_machine_refusal(*refusal)
-    } else if number == REQUEST_TOO_OLD {
+    } else if number == REQUEST_TOO_OLD || is_one_of(&[ServiceRefusal::NoClusterKey]) {
         Code::FailedPrecondition
-    } else if number == TOO_MANY_SESSIONS || is_one_of(&[ServiceRefusal::TooManyKeys]) {
+    } else if number == TOO_MANY_SESSIONS
+        || is_one_of(&[
+            ServiceRefusal::TooManyKeys,
+            ServiceRefusal::QueueQuotaExceeded,
+            ServiceRefusal::StorageQuotaExceeded,
+        ])
+    {
         Code::ResourceExhausted
-    } else if is_one_of(&[ServiceRefusal::QueueNotFound, ServiceRefusal::KeyMissing]) {
+    } else if is_one_of(&[
+        ServiceRefusal::QueueNotFound,
+        ServiceRefusal::KeyMissing,
+        ServiceRefusal::QuotaMissing,
+    ]) {
         Code::NotFound
     } else if is_one_of(&[ServiceRefusal::KeyExists]) {
         Code::AlreadyExists
@@ -376,7 +408,10 @@ mod tests {
             (ServiceRefusal::KeyWrong.into(), Code::Unauthenticated),
             (ServiceError::from(SessionRefusal::TooManySessions), Code::ResourceExhausted),
             (ServiceError::NotLeader { leader }, Code::Unavailable),
-            (ServiceError::RateLimited { retry_after: RETRY_AFTER }, Code::ResourceExhausted),
+            (
+                ServiceError::RateLimited { text: String::new(), retry_after: RETRY_AFTER },
+                Code::ResourceExhausted,
+            ),
             (ServiceError::unknown("no answer"), Code::Unknown),
         ];
         for (error, code) in table {

@@ -15,8 +15,8 @@
 //! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
 //! `calls/table.rs` maps each request to its `_in` method.
 //!
-//! To add a protocol, add a folder in `api/`. The protocol creates a [`Caller`] labelled with the
-//! protocol's name ([`Caller::with_protocol`]), counts the call against the caller's rate limit,
+//! To add a protocol, add a folder in `api/`. The protocol gets a [`Caller`] from
+//! [`KeyRing::authenticate`], counts the call against the caller's rate limit,
 //! and translates the call into a request. It then translates the reply or the [`ServiceError`]
 //! back. The service provides:
 //!
@@ -34,6 +34,7 @@ mod error;
 mod messages;
 pub(crate) mod metrics;
 mod queues;
+mod quotas;
 #[cfg(test)]
 pub(crate) mod test_node;
 #[cfg(test)]
@@ -47,10 +48,14 @@ use std::time::Instant;
 use futures::FutureExt as _;
 
 pub(crate) use self::access::audit_log::AuditEntry;
-pub(crate) use self::access::caller::Caller;
+pub(crate) use self::access::caller::{Caller, Origin};
+pub(crate) use self::access::cluster_key::ClusterKeys;
+#[cfg(test)]
+pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;
+pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
-pub(crate) use self::access::key_ring::{KeyRing, LOCAL_KEY, read_operator_key};
+pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
 pub(crate) use self::access::permissions::RequiredPermission;
 pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
 pub(crate) use self::calls::operations::ServiceOperation;
@@ -62,6 +67,7 @@ pub(crate) use self::messages::receive::Undelivered;
 use self::messages::waiters::Waiters;
 use self::metrics::request_durations::RequestDurations;
 pub(crate) use self::queues::name_matching::choose_spelling;
+pub(crate) use self::quotas::Quotas;
 use crate::node::Node;
 
 /// The service of this node.
@@ -112,34 +118,37 @@ impl QueueService {
         self.0.next_partition.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Runs an operation for a caller, and records it in the audit log if it is an operator's
-    /// change.
+    /// Runs an operation for a caller, and records it in the audit log if its request says so.
     pub(crate) async fn call<O: ServiceOperation>(
         &self,
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
         let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
-        let subject = operation.audit_subject();
-        let audit = subject.map(|subject| AuditEntry::new(caller.name(), O::NAME, subject));
-        let result = match Self::admit(caller, &mut operation) {
-            // Without the box, each caller's future would be as large as the largest operation.
-            Ok(()) => operation.run(self).boxed().await,
-            Err(error) => Err(error),
-        };
-        // The client repeats a redirected call at once, with a request id of the right shard.
-        let is_redirect =
-            matches!(&result, Err(ServiceError::NotApplied { hint, .. }) if hint.shard.is_some());
-        if let Some(audit) = audit.filter(|_| !is_redirect) {
-            audit.finish(&result, result.as_ref().ok().and_then(O::audit_subject_from_reply));
+        if let Err(error) = Self::admit(caller, &mut operation) {
+            let denied = Err(error);
+            self.request_durations().record(caller, O::NAME, started, &denied);
+            return denied;
+        }
+        let audit = operation
+            .audit_subject()
+            .map(|subject| AuditEntry::new(caller, O::NAME, &subject, O::AUDIT_KIND));
+        // Without the box, each caller's future would be as large as the largest operation.
+        let result = operation.run(self, caller).boxed().await;
+        if let Some(mut audit) = audit {
+            if let Some(subject) = result.as_ref().ok().and_then(O::audit_subject_from_reply) {
+                audit.set_subject(subject);
+            }
+            audit.finish(&result);
         }
         self.request_durations().record(caller, O::NAME, started, &result);
-        result.map(|reply| O::redact(reply, caller))
+        result
     }
 
-    /// Binds the request id to the caller, and checks the caller's permission.
+    /// Checks the caller's permission, and binds the request id to the caller.
     fn admit<O: ServiceOperation>(caller: &Caller, operation: &mut O) -> ServiceResult<()> {
+        caller.authorize(O::NAME, &operation.permission())?;
         operation.set_request_owner(caller.session_owner());
-        caller.authorize(&operation.permission())
+        Ok(())
     }
 }

@@ -12,6 +12,7 @@ use super::QueueService;
 use crate::config::Config;
 use crate::node::Node;
 use crate::serve::replica_config;
+use crate::service::LOCAL_CLUSTER_KEY;
 use crate::tls_listeners::TlsListeners;
 
 pub(crate) struct TestNode {
@@ -38,7 +39,8 @@ impl TestNode {
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
         let replica =
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
-        let node = Arc::new(Node::new(&config, Arc::new(replica), listeners));
+        let node =
+            Arc::new(Node::new(&config, Arc::new(replica), listeners, LOCAL_CLUSTER_KEY.clone()));
         (Self { service: QueueService::new(node), _data: data }, config)
     }
 

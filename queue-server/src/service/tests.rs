@@ -11,10 +11,11 @@ use tokio::time::{sleep, timeout};
 
 use super::test_node::TestNode;
 use super::{Caller, ServiceOperation, ServiceRefusal};
+use crate::service::Origin;
 
 impl TestNode {
     async fn run<O: ServiceOperation>(&self, operation: O) -> O::Reply {
-        let reply = self.service.call(&Caller::keyless("test"), operation).await;
+        let reply = self.service.call(&Caller::keyless("test", Origin::LOCAL), operation).await;
         reply.unwrap_or_else(|error| panic!("{} fails: {error}", O::NAME))
     }
 
@@ -27,7 +28,7 @@ impl TestNode {
     async fn new_request_id(&self, queue: &str) -> RequestId {
         let locate = LocateRequest { queue: queue.to_owned(), ..Default::default() };
         let shard = self.run(locate).await.shard;
-        let caller = Caller::keyless("test");
+        let caller = Caller::keyless("test", Origin::LOCAL);
         let opened = self.service.open_session(&caller, OpenSessionRequest { shard }).await;
         let session = opened.expect("the session opens").session;
         RequestId { session, sequence: 1, shard, ..Default::default() }
@@ -99,7 +100,7 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_messages() {
-    let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+    let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
     let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };
     node.create("q", attributes, 1).await;
     let receive = ReceiveRequest { queue: "q".to_owned(), max_messages: 129, ..Default::default() };
@@ -156,7 +157,7 @@ async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
         expected_metadata: [entry("old")].into(),
     };
     node.run(set.clone()).await;
-    let repeat = node.service.call(&Caller::keyless("test"), set).await;
+    let repeat = node.service.call(&Caller::keyless("test", Origin::LOCAL), set).await;
     assert_eq!(repeat, Err(Refusal::MetadataChanged.into()));
     let metadata = node.service.queue_attributes("q").await.map(|attributes| attributes.metadata);
     assert_eq!(metadata, Ok(with_metadata("new").metadata));
@@ -330,7 +331,7 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
 
     let unknown_session = Some(RequestId { session: request.session ^ 1, ..request });
     let invalid = RewindRequest { request: unknown_session, ..rewind.clone() };
-    assert!(node.service.call(&Caller::keyless("test"), invalid).await.is_err());
+    assert!(node.service.call(&Caller::keyless("test", Origin::LOCAL), invalid).await.is_err());
     let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
     assert_eq!(counters.map(|counters| counters.rewound), Some(0), "a refusal changes nothing");
 
@@ -418,13 +419,13 @@ async fn a_new_request_id_of_the_old_shard_is_refused_after_the_first_partition_
 
     // After this refusal a client retries with a request id of the new shard.
     let purge = PurgeQueueRequest { request: Some(request), queue: queue() };
-    let reply = node.service.call(&Caller::keyless("test"), purge).await;
+    let reply = node.service.call(&Caller::keyless("test", Origin::LOCAL), purge).await;
     assert_eq!(reply, Err(Refusal::QueueMigrated.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_queue_or_topic_takes_no_name() {
-    let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+    let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
     let attributes = Some(QueueAttributes { retention_s: Some(1), ..Default::default() });
     let queue = CreateQueueRequest { queue: "q".to_owned(), attributes, ..Default::default() };
     let attributes = Some(TopicAttributes { retention_s: Some(1), ..Default::default() });

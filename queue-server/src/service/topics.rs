@@ -2,21 +2,25 @@
 //! subscriptions are in one shard, and a method with the suffix `_in` runs on that shard's
 //! leader (see `forwarding.rs`). Each subscription is stored as an internal queue.
 
+use tercet_proto::queue::v1::Subscription;
+use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    Assignment, Command, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionStatus,
-    TopicAttributes as Attributes, TopicCommand, is_queue_name, matches_search,
+    Assignment, Command, EncryptedSecret, NameKind, Permission, QueueId, QueueMachine, Refusal,
+    Reply, SubscriptionStatus, TopicAttributes as Attributes, TopicCommand, is_queue_name,
+    matches_search,
 };
 use tercet_replica::RaftGroup;
 
 use super::QueueService;
-use super::calls::forwarding::{propose, propose_change, request_id};
+use super::calls::forwarding::request_id;
 use super::convert::{self, ReplacedFields};
 use super::error::{ServiceError, ServiceResult};
 use super::messages::send::durability;
 use super::metrics::request_counters::CountedRequest;
 use super::queues::lists::{page, page_limit};
 use crate::push::generate_secret;
+use crate::service::Caller;
 
 /// Creates a topic in the shard that the directory has assigned. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -52,7 +56,7 @@ impl QueueService {
         let request = request_id(call.request, shard.id())?;
         let attributes = requested_attributes(&call);
         let command = TopicCommand::Create { name: call.topic, attributes, token };
-        match propose(shard, request, &Command::Topic(command)).await?.reply {
+        match self.propose(shard, request, &Command::Topic(command)).await?.reply {
             Reply::TopicCreated { topic } => {
                 Ok(CreateTopicReply { topic_id: topic.0, shard: shard.id().0 })
             }
@@ -78,7 +82,7 @@ impl QueueService {
     ) -> ServiceResult<SetTopicAttributesReply> {
         let changes = call.attributes.as_ref().map(convert::topic_changes).unwrap_or_default();
         let command = TopicCommand::Set { name: call.topic, changes };
-        change_topic(shard, call.request, command).await?;
+        self.change_topic(shard, call.request, command).await?;
         Ok(SetTopicAttributesReply {})
     }
 
@@ -87,7 +91,7 @@ impl QueueService {
         shard: &RaftGroup<QueueMachine>,
         call: DeleteTopicRequest,
     ) -> ServiceResult<DeleteTopicReply> {
-        change_topic(shard, call.request, TopicCommand::Delete { name: call.topic }).await?;
+        self.change_topic(shard, call.request, TopicCommand::Delete { name: call.topic }).await?;
         Ok(DeleteTopicReply {})
     }
 
@@ -101,12 +105,13 @@ impl QueueService {
         let requested = call.subscription.unwrap_or_default();
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
-        let attributes = convert::subscription_attributes(requested, queues, generate_secret())?;
+        let secret = self.new_secret(&requested)?;
+        let attributes = convert::subscription_attributes(requested, queues, secret)?;
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes });
-        match propose(shard, request, &command).await.map_err(unify_topic_not_found)?.reply {
+        match self.propose(shard, request, &command).await.map_err(unify_topic_not_found)?.reply {
             Reply::Subscribed { queue } => {
-                let secret = stored_secret(shard, &call.topic, &call.name)?;
+                let secret = self.stored_secret(shard, &call.topic, &call.name)?;
                 Ok(SubscribeReply { subscription_id: queue.0, secret })
             }
             other => Err(other.into()),
@@ -121,17 +126,22 @@ impl QueueService {
         let requested = call.subscription.unwrap_or_default();
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
+        // Without a cluster key, a push could not be signed.
+        self.new_secret(&requested)?;
         let replaced = ReplacedFields {
             filters: call.set_filters,
             dead_letter: call.set_dead_letter_queue,
-            secret: call.renew_secret.then(generate_secret),
+            secret: call
+                .renew_secret
+                .then(|| self.node().cluster_keys.encrypt(&generate_secret()))
+                .transpose()?,
         };
         let changes = convert::subscription_changes(requested, queues, replaced);
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = TopicCommand::SetSubscription { topic, name, changes };
-        change_topic(shard, call.request, command).await?;
+        self.change_topic(shard, call.request, command).await?;
         let secret = if call.renew_secret {
-            stored_secret(shard, &call.topic, &call.name)?
+            self.stored_secret(shard, &call.topic, &call.name)?
         } else {
             String::new()
         };
@@ -144,8 +154,39 @@ impl QueueService {
         call: UnsubscribeRequest,
     ) -> ServiceResult<UnsubscribeReply> {
         let command = TopicCommand::Unsubscribe { topic: call.topic, name: call.name };
-        change_topic(shard, call.request, command).await?;
+        self.change_topic(shard, call.request, command).await?;
         Ok(UnsubscribeReply {})
+    }
+
+    /// A subscription of a queue needs no secret, so it works without a cluster key.
+    fn new_secret(&self, subscription: &Subscription) -> ServiceResult<EncryptedSecret> {
+        let secret = self.node().cluster_keys.encrypt(&generate_secret());
+        let is_pushed = matches!(subscription.endpoint, Some(Endpoint::Url(_)));
+        if is_pushed { secret } else { Ok(secret.unwrap_or_default()) }
+    }
+
+    pub(super) async fn list_subscriptions(
+        &self,
+        call: ListSubscriptionsRequest,
+        caller: &Caller,
+    ) -> ServiceResult<ListSubscriptionsReply> {
+        let is_manager = caller.may(Permission::Manage, &call.topic);
+        let mut reply = self.at_leader(call).await?;
+        let subscriptions =
+            reply.subscriptions.iter_mut().filter_map(|entry| entry.subscription.as_mut());
+        subscriptions.filter(|_| !is_manager).for_each(redact_url);
+        Ok(reply)
+    }
+
+    pub(super) async fn get_subscription(
+        &self,
+        call: GetSubscriptionRequest,
+        caller: &Caller,
+    ) -> ServiceResult<GetSubscriptionReply> {
+        let is_manager = caller.may(Permission::Manage, &call.topic);
+        let mut reply = self.at_leader(call).await?;
+        reply.subscription.iter_mut().filter(|_| !is_manager).for_each(redact_url);
+        Ok(reply)
     }
 
     pub(super) async fn list_subscriptions_in(
@@ -215,7 +256,7 @@ impl QueueService {
             key if key.is_empty() => TopicCommand::Publish { topic, messages },
             key => TopicCommand::PublishWithKey { topic, key, messages },
         };
-        let applied = propose(shard, request, &Command::Topic(command)).await?;
+        let applied = self.propose(shard, request, &Command::Topic(command)).await?;
         match applied.reply {
             Reply::Published { ids, .. } => Ok(PublishReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
@@ -223,6 +264,43 @@ impl QueueService {
             }),
             other => Err(other.into()),
         }
+    }
+
+    async fn change_topic(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        request: Option<RequestId>,
+        command: TopicCommand,
+    ) -> ServiceResult<()> {
+        let request = request_id(request, shard.id())?;
+        self.propose_change(shard, request, &Command::Topic(command))
+            .await
+            .map_err(unify_topic_not_found)
+    }
+
+    /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
+    /// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
+    /// from the state machine. It is empty if the subscription was removed meanwhile.
+    fn stored_secret(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        topic: &str,
+        name: &str,
+    ) -> ServiceResult<String> {
+        let lookup = shard.with_machine(|machine| find_subscription(machine, topic, name));
+        let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
+        Ok(status
+            .and_then(|status| self.node().cluster_keys.decrypt(&status.attributes.secret))
+            .unwrap_or_default())
+    }
+}
+
+/// Leaves only the scheme and the host of a URL. Its other parts often hold a token.
+fn redact_url(subscription: &mut Subscription) {
+    if let Some(Endpoint::Url(url)) = &mut subscription.endpoint {
+        let uri = url.parse::<http::Uri>().unwrap_or_default();
+        *url =
+            format!("{}://{}/***", uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or("***"));
     }
 }
 
@@ -238,15 +316,6 @@ fn unify_topic_not_found(error: ServiceError) -> ServiceError {
     if error == Refusal::TopicMissing.into() { ServiceError::topic_not_found() } else { error }
 }
 
-async fn change_topic(
-    shard: &RaftGroup<QueueMachine>,
-    request: Option<RequestId>,
-    command: TopicCommand,
-) -> ServiceResult<()> {
-    let request = request_id(request, shard.id())?;
-    propose_change(shard, request, &Command::Topic(command)).await.map_err(unify_topic_not_found)
-}
-
 fn find_subscription(
     machine: &QueueMachine,
     topic: &str,
@@ -254,17 +323,4 @@ fn find_subscription(
 ) -> Option<SubscriptionStatus> {
     let queue = machine.subscription_queue(machine.topic_id(topic)?, name)?;
     machine.subscription_status(queue)
-}
-
-/// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
-/// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
-/// from the state machine. It is empty if the subscription was removed meanwhile.
-fn stored_secret(
-    shard: &RaftGroup<QueueMachine>,
-    topic: &str,
-    name: &str,
-) -> ServiceResult<String> {
-    let lookup = shard.with_machine(|machine| find_subscription(machine, topic, name));
-    let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
-    Ok(status.map_or_else(String::new, |status| status.attributes.secret.expose().to_owned()))
 }

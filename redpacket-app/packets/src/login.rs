@@ -32,6 +32,8 @@ pub struct Login {
     pub passkeys: Vec<Passkey>,
     /// The sessions, oldest first.
     pub sessions: Vec<LoginSession>,
+    /// When the recovery code last reset the password. Zero if it never has.
+    pub recovered: TimestampMs,
 }
 
 impl Tagged for Login {}

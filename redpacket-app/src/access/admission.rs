@@ -16,7 +16,6 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use axum::http::HeaderMap;
 use parking_lot::Mutex;
 use redpacket_packets::UserId;
 use tercet_proto::child_span;
@@ -27,7 +26,6 @@ use tokio::time::{Instant, timeout};
 use crate::access::degradation::Degradation;
 use crate::access::load_shedding::queue_delay::QueueDelay;
 use crate::access::load_shedding::{CLASSES, LEVELS, LoadShedder, RequestClass, level};
-use crate::access::proxies::TrustedProxies;
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::config::Config;
 use crate::failure::Failure;
@@ -39,9 +37,6 @@ pub(crate) struct AdmittedRequest {
     /// The request's priority level, for load shedding in the shards that it calls.
     pub(crate) level: u32,
 }
-
-/// The header to which a proxy appends the client's address.
-const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// The key under which an address is rate-limited. Returns `None` for a loopback address, which is
 /// not limited.
@@ -68,7 +63,6 @@ pub(crate) struct AdmissionControl {
     new_users_by_address: KeyedRateLimiter<IpAddr>,
     new_users: KeyedRateLimiter<()>,
     sign_ins_by_address: KeyedRateLimiter<IpAddr>,
-    proxies: TrustedProxies,
     degradation: Arc<Degradation>,
 }
 
@@ -84,20 +78,8 @@ impl AdmissionControl {
             new_users_by_address: KeyedRateLimiter::per_minute(config.address_new_users_per_minute),
             new_users: KeyedRateLimiter::per_minute(config.new_users_per_minute),
             sign_ins_by_address: KeyedRateLimiter::per_minute(config.address_sign_ins_per_minute),
-            proxies: TrustedProxies(config.proxies.clone()),
             degradation,
         }
-    }
-
-    /// The client's address: that of the connection, or the one that a trusted proxy has added to
-    /// the headers.
-    pub(crate) fn client_address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
-        let forwarded = headers.get_all(FORWARDED_FOR).iter();
-        // A value with non-ASCII bytes must not be skipped: the client may have sent those bytes,
-        // and the proxy has appended the real address to them.
-        let forwarded: Vec<_> =
-            forwarded.map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
-        self.proxies.client_address(peer, forwarded.iter().map(|value| &**value))
     }
 
     /// Counts a request of `address`. Errors: `Busy` if the address has reached its rate limit.
@@ -233,31 +215,12 @@ mod tests {
     }
 
     #[test]
-    fn client_cannot_hide_its_address_with_non_ascii_bytes() {
-        let mut headers = HeaderMap::new();
-        for value in [&b"127.0.0.1"[..], &b"\xff, 192.0.2.1"[..]] {
-            let value = axum::http::HeaderValue::from_bytes(value).expect("a header");
-            headers.append(FORWARDED_FOR, value);
-        }
-        let proxy = IpAddr::from([10, 0, 0, 1]);
-        let client = admission("--proxy 10.0.0.0/8").client_address(proxy, &headers);
-        assert_eq!(client, IpAddr::from([192, 0, 2, 1]));
-    }
-
-    #[test]
-    fn rate_limits_behind_a_proxy_apply_to_its_clients() {
-        let admission = admission("--address-rate 1 --proxy 10.0.0.0/8");
-        let accepted = |peer: &str, forwarded: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(FORWARDED_FOR, forwarded.parse().expect("a header"));
-            let address = admission.client_address(peer.parse().expect("an address"), &headers);
-            (0..9).filter(|_| admission.check_address(address).is_ok()).count()
+    fn requests_are_limited_by_address() {
+        let admission = admission("--address-rate 1");
+        let accepted = |host: u8| {
+            (0..9).filter(|_| admission.check_address([192, 0, 2, host].into()).is_ok()).count()
         };
         // The burst size is two seconds' worth of requests.
-        let proxied = (accepted("10.0.0.1", "192.0.2.1"), accepted("10.0.0.1", "192.0.2.2"));
-        assert_eq!(proxied, (2, 2));
-        // A peer that is not a trusted proxy cannot get a new limit by changing the header.
-        let direct = (accepted("192.0.2.3", "192.0.2.4"), accepted("192.0.2.3", "192.0.2.5"));
-        assert_eq!(direct, (2, 0));
+        assert_eq!([1, 2, 1].map(accepted), [2, 2, 0]);
     }
 }

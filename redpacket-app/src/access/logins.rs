@@ -61,6 +61,11 @@ impl Logins {
         read.await
     }
 
+    /// The user with this username, according to the local replica.
+    pub(crate) fn find_locally(&self, username: &str) -> Result<Option<UserId>, Failure> {
+        self.shards.directory().read_local(|state| read::user_named(state.rows, username))
+    }
+
     /// Changes a login. If another write comes first, the login is read again and `change` is
     /// called again. That write may have been an earlier attempt of this call, so `change` must be
     /// idempotent. Refuses: as `change` and [`Command::PutLogin`].

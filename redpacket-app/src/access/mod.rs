@@ -12,7 +12,6 @@ pub(crate) mod logins;
 pub(crate) mod passkeys;
 pub(crate) mod password_verifier;
 pub(crate) mod programs;
-pub(crate) mod proxies;
 pub(crate) mod rate_limits;
 pub(crate) mod session;
 pub(crate) mod sign_in;

@@ -42,6 +42,13 @@ pub(crate) struct SignInForm {
     new_recovery_code: String,
 }
 
+impl SignInForm {
+    /// The user whom the form names, if that user exists. It is not authenticated.
+    pub(crate) fn named_user(&self, app: &App) -> Option<UserId> {
+        app.logins.find_locally(&parse_username(&self.username).ok()?).ok()?
+    }
+}
+
 /// Creates a user with a wallet and a login.
 ///
 /// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `UsernameTaken`,
@@ -106,8 +113,10 @@ pub(crate) async fn sign_in(
 }
 
 /// Replaces the password and the recovery code, removes all passkeys and ends all other sessions.
+/// A repeat only begins a session.
 ///
-/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `RecoveryCodeReused`.
+/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `RecoveryCodeReused`,
+/// `LockedOut`.
 pub(crate) async fn recover(
     app: &App,
     form: &SignInForm,
@@ -121,24 +130,37 @@ pub(crate) async fn recover(
         return Err(RequestError::RecoveryCodeReused.into());
     }
     app.admission.check_sign_in(address)?;
-    // A retry of a successful recovery finds the new code stored, so the new code is accepted too.
-    let is_valid = |login: &Login| [code_hash, new_code_hash].contains(&login.recovery_hash);
-    let user_and_login = app.logins.find(&username).await?;
-    let (user, _) = user_and_login
-        .filter(|(_, login)| is_valid(login))
-        .ok_or(RequestError::RecoveryCodeWrong)?;
-    let password_hash = app.account_passwords.hash(&form.password).await?;
-    let session = app.logins.begin_session(user, &form.device, |login| {
-        if !is_valid(login) {
+    let (user, found) = app.logins.find(&username).await?.ok_or(RequestError::RecoveryCodeWrong)?;
+    let session = if found.recovery_hash == code_hash {
+        let password_hash = app.account_passwords.hash(&form.password).await?;
+        let now = app.recent_time()?;
+        let session = app.logins.begin_session(user, &form.device, |login| {
+            if login.recovery_hash == new_code_hash {
+                let reason = "another attempt of this recovery came first: retry";
+                return Err(Failure::NotApplied(reason.to_owned()));
+            }
+            if login.recovery_hash != code_hash {
+                return Err(RequestError::RecoveryCodeWrong.into());
+            }
+            login.password_hash = password_hash.clone();
+            login.recovery_hash = new_code_hash;
+            login.recovered = now;
+            login.passkeys.clear();
+            login.sessions.clear();
+            Ok(())
+        });
+        session.await?
+    } else {
+        // A repeat has the code and the password that were set. With the code alone, its holder
+        // could enter without using it up.
+        let (counter, hash) = (session_attempt_counter(user), &found.password_hash);
+        if found.recovery_hash != new_code_hash
+            || !app.account_passwords.verify(counter, hash, &form.password).await?
+        {
             return Err(RequestError::RecoveryCodeWrong.into());
         }
-        login.password_hash = password_hash.clone();
-        login.recovery_hash = new_code_hash;
-        login.passkeys.clear();
-        login.sessions.clear();
-        Ok(())
-    });
-    let session = session.await?;
+        app.logins.begin_session(user, &form.device, |login| check_unchanged(login, hash)).await?
+    };
     app.account_passwords.clear_attempts(username_attempt_counter(&username)).await;
     app.account_passwords.clear_attempts(session_attempt_counter(user)).await;
     Ok(session)

@@ -4,6 +4,7 @@
 //! These modules check the form of a request, convert it, call a service, and convert the result.
 //! The business rules for money and packets are not here, but in the services and state machines.
 
+mod audit_log;
 pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod http;

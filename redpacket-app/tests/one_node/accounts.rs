@@ -196,3 +196,26 @@ fn guesses_lock_known_and_unknown_usernames_alike_and_recovery_ends_the_lock() {
         RECOVERY_CODE_WRONG
     );
 }
+
+#[test]
+fn repeat_of_a_recovery_needs_its_password_and_changes_nothing() {
+    let node = Node::start(&[]);
+    let owner = Device::new(&node, &node.post("/api/sign-up", &sign_up_form("ann"), None));
+    let recover = |code: &str, new_code: &str| {
+        let form = json!({
+            "username": "ann", "password": NEW_PASSWORD, "recovery_code": code,
+            "new_recovery_code": new_code,
+        });
+        node.post("/api/recover", &form, None)
+    };
+    let false_repeat = recover(&"e".repeat(32), RECOVERY_CODE);
+    assert_eq!(false_repeat.status_and_code(), RECOVERY_CODE_WRONG);
+    assert_eq!(sign_in(&node, "ann", NEW_PASSWORD).status_and_code(), SIGN_IN_FAILED);
+    assert_eq!(owner.account().body["recovered_ms"], 0);
+
+    let [first, repeat] =
+        [(); 2].map(|()| Device::new(&node, &recover(RECOVERY_CODE, NEW_RECOVERY_CODE)));
+    assert!(first.account().body["recovered_ms"].as_u64() > Some(0));
+    let states = [owner, first, repeat].map(|device| device.account().status_and_code());
+    assert_eq!(states, [BAD_TOKEN, OK, OK]);
+}

@@ -49,6 +49,10 @@ export function Me() {
           detail=${account?.username}
         />
       </ul>
+      ${
+        account?.recovered_ms > 0 &&
+        html`<p class="hint">${t("recoveredAt", fullTime(account.recovered_ms))}</p>`
+      }
       <ul class="list">
         <${Row} to="devices" title=${t("devices")} />
         <${Row} to="passkeys" title=${t("passkeys")} />

@@ -88,6 +88,7 @@ const TEXTS = {
   passkeyExists: ["This device already has a passkey for your account", "本机已有此账号的通行密钥"],
   passkeyCancelled: ["No passkey was used", "未使用通行密钥"],
   changePassword: ["Change password", "修改密码"],
+  recoveredAt: ["Last recovery of this account: {0}", "上次找回账号：{0}"],
   changePasswordHint: [
     "This signs out all other devices and removes all passkeys. If somebody else knew your password, also create a new recovery code.",
     "其他所有设备将退出登录，所有通行密钥将被删除。如果密码曾被他人知晓，请同时更换恢复码。",

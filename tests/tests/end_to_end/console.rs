@@ -124,8 +124,8 @@ async fn the_console_uses_the_key_pair_of_the_operator_and_the_audit_log_names_i
     assert_eq!(request_status(address, &purge), "200");
     let log = node.log();
     for line in [
-        "audit: caller=\"AKIDlocal\" operation=\"CreateQueue\" subject=\"q\" outcome=\"done\"",
-        "audit: caller=\"AKIDlocal\" operation=\"PurgeQueue\" subject=\"q\" outcome=\"done\"",
+        "audit: caller=\"AKIDlocal\" address=127.0.0.1 operation=\"CreateQueue\" subject=\"q\" outcome=\"done\"",
+        "audit: caller=\"AKIDlocal\" address=127.0.0.1 operation=\"PurgeQueue\" subject=\"q\" outcome=\"done\"",
     ] {
         assert!(log.contains(line), "{line} is not in the log: {log}");
     }

@@ -106,6 +106,29 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
 }
 
 #[test]
+fn a_web_page_is_refused_unless_cors_names_its_origin() {
+    let server = DevServer::start(&["--queue", "orders", "--cors", "http://localhost:3000"]);
+    for (path, header, status) in [
+        (CMQ_SEND, "Sec-Fetch-Site: cross-site", " 403"),
+        (CMQ_SEND, "User-Agent: Mozilla/5.0", " 403"),
+        (CMQ_SEND, "Origin: http://localhost:3001", " 403"),
+        ("/console/api/queues", "Host: evil.example", " 403"),
+        (CMQ_SEND, "Origin: http://localhost:3000", " 200"),
+    ] {
+        let response = server.curl(path, &["-H", header]);
+        assert!(response.ends_with(status), "{header}: {response}");
+    }
+    let preflight =
+        server.curl("/", &["-i", "-X", "OPTIONS", "-H", "Origin: http://localhost:3000"]);
+    assert!(
+        preflight.contains("access-control-allow-origin: http://localhost:3000"),
+        "{preflight}"
+    );
+    let by_program = server.curl("/", &["-H", "Host: sqs.example", "-d", "Action=ListQueues"]);
+    assert!(by_program.ends_with(" 200"), "{by_program}");
+}
+
+#[test]
 fn with_keys_every_protocol_checks_them() {
     let server = DevServer::start(&["--keys", "--queue", "orders"]);
     for (key, status) in [("AKIDlocal:local", " 200"), ("AKIDlocal:x", " 403"), ("a:b", " 403")] {
@@ -114,8 +137,8 @@ fn with_keys_every_protocol_checks_them() {
     }
     assert!(!server.curl(CMQ_SEND, &[]).contains(r#""code":0"#));
     assert_eq!(server.run(&["queue", "list"]).status.code(), Some(3));
-    assert!(server.curl("/console", &[]).ends_with(" 401"));
-    assert!(server.curl("/console", &["--user", "AKIDlocal:local"]).ends_with(" 200"));
+    assert!(server.curl("/console/api/queues", &[]).ends_with(" 401"));
+    assert!(server.curl("/console/api/queues", &["--user", "AKIDlocal:local"]).ends_with(" 200"));
 }
 
 #[test]

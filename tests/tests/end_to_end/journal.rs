@@ -147,7 +147,7 @@ fn check_audit_log(cluster: &LocalCluster, account: &str) {
         std::fs::read_to_string(cluster.path().join(format!("{node}.log"))).expect("read the log")
     };
     let log = ["a1", "a2", "a3"].map(read_log).concat();
-    let loopback = "caller=\"loopback\" ";
+    let loopback = "caller=\"loopback\" address=127.0.0.1 ";
     for (caller, operation, subject, outcome, count) in [
         ("", "RestrictAccount", account, "done", 2),
         ("", "CloseAccount", account, "refused", 1),

@@ -45,6 +45,7 @@ mod sick_nodes;
 mod small_volume;
 mod soak;
 mod sqs;
+mod teams;
 mod tls_and_keys;
 mod topics;
 mod traces;

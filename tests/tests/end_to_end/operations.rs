@@ -357,7 +357,7 @@ fn key_without_grants_can_only_read_the_node_status() {
         "a pod's preStop hook needs this command"
     );
     for args in [
-        &["queue", "list"][..],
+        &["queue", "create", "orders"][..],
         &["key", "list"],
         &["key", "create"],
         &["check", "replicas"],

@@ -50,8 +50,8 @@ fn queue_methods() -> Vec<MethodCase> {
         "OpenSession" "srmo" OpenSessionRequest { shard: 1 };
         "Locate" "srm" LocateRequest { queue: name(), ..LocateRequest::default() };
         "CreateQueue" "m" CreateQueueRequest { queue: name(), ..CreateQueueRequest::default() };
-        "ListQueues" "" ListQueuesRequest::default();
-        "GetQueue" "m" GetQueueRequest { queue: name() };
+        "ListQueues" "srmo" ListQueuesRequest::default();
+        "GetQueue" "srm" GetQueueRequest { queue: name() };
         "SetQueueAttributes" "m" SetQueueAttributesRequest { queue: name(), ..Default::default() };
         "DeleteQueue" "m" DeleteQueueRequest { queue: name(), ..DeleteQueueRequest::default() };
         "PurgeQueue" "m" PurgeQueueRequest { queue: name(), ..PurgeQueueRequest::default() };
@@ -75,13 +75,13 @@ fn queue_methods() -> Vec<MethodCase> {
 
         ["queue.v1.Topics"]
         "CreateTopic" "m" CreateTopicRequest { topic: name(), ..CreateTopicRequest::default() };
-        "ListTopics" "" ListTopicsRequest::default();
-        "GetTopic" "m" GetTopicRequest { topic: name() };
+        "ListTopics" "srmo" ListTopicsRequest::default();
+        "GetTopic" "srm" GetTopicRequest { topic: name() };
         "SetTopicAttributes" "m" SetTopicAttributesRequest { topic: name(), ..Default::default() };
         "DeleteTopic" "m" DeleteTopicRequest { topic: name(), ..DeleteTopicRequest::default() };
         "Subscribe" "m" SubscribeRequest { topic: name(), name: name(), ..Default::default() };
-        "ListSubscriptions" "m" ListSubscriptionsRequest { topic: name(), ..Default::default() };
-        "GetSubscription" "m" GetSubscriptionRequest { topic: name(), name: name() };
+        "ListSubscriptions" "srm" ListSubscriptionsRequest { topic: name(), ..Default::default() };
+        "GetSubscription" "srm" GetSubscriptionRequest { topic: name(), name: name() };
         "SetSubscription" "m" SetSubscriptionRequest { topic: name(), ..Default::default() };
         "Unsubscribe" "m" UnsubscribeRequest { topic: name(), ..UnsubscribeRequest::default() };
         "Publish" "s" PublishRequest { topic: name(), ..PublishRequest::default() };
@@ -89,19 +89,19 @@ fn queue_methods() -> Vec<MethodCase> {
         ["queue.v1.History"]
         "Search" "m" SearchRequest { queue: name(), ..SearchRequest::default() };
         "Explain" "m" ExplainRequest { queue: name(), id: 1 };
-        "ListEvents" "m" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
+        "ListEvents" "srm" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
         "Rewind" "m" RewindRequest { queue: name(), ..RewindRequest::default() };
-        "ListDeadLetterSources" "m" ListDeadLetterSourcesRequest {
+        "ListDeadLetterSources" "srm" ListDeadLetterSourcesRequest {
             queue: name(), ..Default::default()
         };
         "StartRedrive" "m" StartRedriveRequest { queue: name(), ..StartRedriveRequest::default() };
         "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
-        "GetRedrive" "m" GetRedriveRequest { queue: name() };
+        "GetRedrive" "srm" GetRedriveRequest { queue: name() };
 
         ["queue.v1.Migrations"]
-        "MigrateQueue" "m" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
-        "CancelMigration" "m" CancelMigrationRequest { queue: name(), ..Default::default() };
-        "GetMigration" "m" GetMigrationRequest { queue: name() };
+        "MigrateQueue" "" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
+        "CancelMigration" "" CancelMigrationRequest { queue: name(), ..Default::default() };
+        "GetMigration" "srm" GetMigrationRequest { queue: name() };
 
         ["queue.v1.Partitions"]
         "ScaleQueue" "m" ScaleQueueRequest { queue: name(), partitions: 65 };
@@ -127,7 +127,12 @@ fn admin_methods() -> Vec<MethodCase> {
         "Backup" "" BackupRequest { shard: 99, ..BackupRequest::default() };
         "PauseWrites" "" PauseWritesRequest { shard: 99, timeout_ms: 1 };
         "ResumeWrites" "" ResumeWritesRequest { shard: 99 };
+        ["admin.v1.Quotas"]
+        "SetQuota" "" tercet_proto::admin::v1::SetQuotaRequest::default();
+        "ListQuotas" "srmo" tercet_proto::admin::v1::ListQuotasRequest {};
+        "DeleteQuota" "" tercet_proto::admin::v1::DeleteQuotaRequest::default();
         ["admin.v1.Keys"]
+        "UpdateKey" "" tercet_proto::admin::v1::UpdateKeyRequest::default();
         "CreateKey" "" CreateKeyRequest::default();
         "ListKeys" "" ListKeysRequest::default();
         "RotateKey" "" RotateKeyRequest { id: "AKIDnone".to_owned(), overlap_ms: 0 };
@@ -246,21 +251,12 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
 /// The audit log has exactly the management calls that change something, each with its caller.
 async fn check_audit_log(node: &SingleNode, methods: &[MethodCase], admin: &mut RawClient) {
     const CREATE: &str = "/tercet.admin.v1.Keys/CreateKey";
-    let read_only_prefixes = [
-        "Get",
-        "List",
-        "Search",
-        "Explain",
-        "Peek",
-        "Audit",
-        "StateHash",
-        "OutboxStatus",
-        "Queues",
-    ];
+    let read_only_prefixes = ["Get", "List", "Audit", "StateHash", "OutboxStatus", "Queues"];
     let management_methods = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
     let operations = management_methods.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
     let expected: BTreeSet<&str> = operations
         .filter(|operation| !read_only_prefixes.iter().any(|read| operation.starts_with(read)))
+        .chain(["Authenticate"])
         .collect();
     let audit_entries = audit_entries(node);
     let logged = audit_entries

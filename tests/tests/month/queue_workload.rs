@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, NewMessage,
-    NotifyFormat, PeekState, Publication, QueueAddress, QueueId, QueueMachine, Reply,
-    RetryStrategy, SearchFilter, Secret, SettleAction, SubscriptionAttributes,
-    SubscriptionEndpoint, TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
+    Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, EncryptedSecret,
+    NewMessage, NotifyFormat, PeekState, Publication, QueueAddress, QueueId, QueueMachine, Reply,
+    RetryStrategy, SearchFilter, SettleAction, SubscriptionAttributes, SubscriptionEndpoint,
+    TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
 };
 
 use crate::{Run, is_level, scatter};
@@ -89,7 +89,7 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
         format: NotifyFormat::Simplified,
         filters: Vec::new(),
         dead_letter: None,
-        secret: Secret::new("whsec_one".to_owned()),
+        secret: EncryptedSecret::new("whsec_one".to_owned()),
     };
     let subscribe =
         TopicCommand::Subscribe { topic: "news".into(), name: "all".into(), attributes };

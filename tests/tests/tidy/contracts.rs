@@ -25,6 +25,7 @@ fn descriptor_set_holds_every_service() {
         "tercet.admin.v1.Backups",
         "tercet.admin.v1.Keys",
         "tercet.admin.v1.Members",
+        "tercet.admin.v1.Quotas",
         "redpacket.ledger.v1.Ledger",
         "redpacket.packet.v1.RedPacket",
         "redpacket.pay.v1.Merchants",

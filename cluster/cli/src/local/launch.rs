@@ -33,7 +33,9 @@ pub(super) fn launch(
     let (data, log) = (directory.data(&entry.node), directory.log(&entry.node));
     fs::create_dir_all(&data).map_err(Error::on(&data))?;
     let key = Some(directory.operator_key()).filter(|key| key.exists());
-    let security = Security { certs: cert::node_certificates(directory, kind, entry)?, key };
+    let cluster_key = Some(directory.cluster_key()).filter(|key| key.exists());
+    let certs = cert::node_certificates(directory, kind, entry)?;
+    let security = Security { certs, key, cluster_key };
     let mut command = Command::new(&binary);
     // The settings of a local cluster are in its directory.
     command.env_remove("TERCET_CONFIG");
@@ -100,6 +102,8 @@ struct Security {
     certs: Option<PathBuf>,
     /// The operator's key pair, if the cluster requires keys.
     key: Option<PathBuf>,
+    /// The key that encrypts the stored secrets, if the cluster has one.
+    cluster_key: Option<PathBuf>,
 }
 
 /// The arguments of a node, except for its data directory.
@@ -130,6 +134,9 @@ fn arguments(
             let tcp = cluster.queue.iter().filter_map(|node| node.tcp.as_deref());
             tcp.for_each(|tcp| add("--tcp-route", tcp));
             add("--push-allow", "loopback");
+            if let Some(key) = &security.cluster_key {
+                add("--cluster-key", &key.display().to_string());
+            }
             // Without --keys a local cluster accepts CMQ's key pair AKIDlocal / local, and gRPC
             // calls without one.
             match &security.key {
@@ -220,9 +227,13 @@ mod tests {
     #[test]
     fn nodes_of_a_secured_cluster_get_certificates_and_keys() {
         let cluster = sample();
-        let security = Security { certs: Some("/c".into()), key: Some("/k".into()) };
+        let security = Security {
+            certs: Some("/c".into()),
+            key: Some("/k".into()),
+            cluster_key: Some("/s".into()),
+        };
         for (kind, entry, key) in [
-            (NodeKind::Queue, &cluster.queue[0], "--operator-key /k"),
+            (NodeKind::Queue, &cluster.queue[0], "--cluster-key /s --operator-key /k"),
             (NodeKind::App, &cluster.app[0], "--queue-key /k"),
         ] {
             let text = arguments(&cluster, kind, entry, &security).join(" ");

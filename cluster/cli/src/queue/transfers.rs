@@ -108,7 +108,7 @@ fn redrive_record(progress: &GetRedriveReply) -> Record {
 /// Commands of `tercet queue migrate`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
-    /// Start to migrate a queue to another shard.
+    /// Start to migrate a queue to another shard. Needs the manage permission on `*`.
     #[command(after_help = "Example: tercet queue migrate start orders --to 2 --wait")]
     Start {
         /// Name of the queue.
@@ -126,7 +126,8 @@ pub(crate) enum MigrateCommand {
         /// Name of the queue.
         queue: String,
     },
-    /// Cancel a migration. It is too late once the new shard serves the queue.
+    /// Cancel a migration. It is too late once the new shard serves the queue. Needs the manage
+    /// permission on `*`.
     #[command(after_help = "Example: tercet queue migrate cancel orders")]
     Cancel {
         /// Name of the queue.

@@ -1,7 +1,8 @@
 //! The server side: checks the messages of peers, and routes them to their shards.
 //!
-//! A message is refused if it names another sender than the peer's certificate, if a data directory
-//! was replaced ([`crate::store_id`]), or if the peer has another cluster epoch
+//! A message is refused if its peer is not a member of the cluster, if it names another sender than
+//! the peer's certificate, if a data directory was replaced
+//! ([`crate::store_id`]), or if the peer has another cluster epoch
 //! ([`crate::cluster_epoch`]).
 
 use std::collections::BTreeMap;
@@ -35,6 +36,9 @@ pub(crate) trait ShardRpc: Send + Sync + 'static {
         peer: PeerIdentity,
         request: Request,
     ) -> BoxFuture<'_, Result<Bytes, ShardError>>;
+
+    /// Whether `node` is a member of the shard. Returns `None` if no membership is known yet.
+    fn has_member(&self, node: u64) -> Option<bool>;
 
     /// Handles append requests in order.
     fn append(
@@ -72,6 +76,8 @@ impl Sender {
 #[derive(Default)]
 pub(crate) struct ShardRouter {
     shards: RwLock<BTreeMap<ShardId, Arc<dyn ShardRpc>>>,
+    /// The nodes that this one was started with.
+    seed_nodes: Vec<u64>,
     forwarded_calls: RwLock<Option<Arc<dyn ForwardedCallHandler>>>,
     closed: watch::Sender<bool>,
     epoch_guard: Arc<EpochGuard>,
@@ -79,8 +85,28 @@ pub(crate) struct ShardRouter {
 
 impl ShardRouter {
     /// A router that checks cluster epochs.
-    pub(crate) fn new(epoch_guard: Arc<EpochGuard>) -> Self {
-        Self { epoch_guard, ..Self::default() }
+    pub(crate) fn new(epoch_guard: Arc<EpochGuard>, seed_nodes: Vec<u64>) -> Self {
+        Self { epoch_guard, seed_nodes, ..Self::default() }
+    }
+
+    /// Whether `node` is a member of any shard. While `shard` has no membership, and the directory
+    /// has none either, the nodes of the configuration count as members.
+    pub(crate) fn is_member(&self, node: u64, shard: ShardId) -> bool {
+        let shards = self.shards.read();
+        let membership = |id| shards.get(&id).map(|shard| shard.has_member(node));
+        shards.values().any(|shard| shard.has_member(node) == Some(true))
+            || (self.seed_nodes.contains(&node)
+                && membership(shard) == Some(None)
+                && membership(ShardId::DIRECTORY).flatten().is_none())
+    }
+
+    fn check_member(&self, peer: PeerIdentity, shard: ShardId) -> Result<(), ShardError> {
+        match peer {
+            PeerIdentity::Node(node) if !self.is_member(node, shard) => {
+                Err(ShardError::UnknownPeer(node))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn add(&self, shard: ShardId, handler: Arc<dyn ShardRpc>) {
@@ -149,6 +175,7 @@ impl ShardRouter {
     async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, ShardError> {
         let (shard, request) = Request::decode(message)?;
         if let Request::ForwardedCall { payload } = request {
+            self.check_member(sender.peer, ShardId::DIRECTORY)?;
             // A blank node does not adopt the epoch of a forwarded call.
             self.epoch_guard.admit(sender.cluster_epoch, false)?;
             let forwarded_calls = self
@@ -159,13 +186,18 @@ impl ShardRouter {
             return forwarded_calls.run(payload).await;
         }
         let handler = self.find(shard)?;
-        self.authorize(sender, &request).await?;
+        self.authorize(sender, shard, &request).await?;
         handler.handle(sender.peer, request).await
     }
 
-    /// Checks the sender's certificate, store id and cluster epoch. For `Hello` only the
+    /// Checks the sender's certificate, membership, store id and cluster epoch. For `Hello` only the
     /// certificate is checked.
-    async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), ShardError> {
+    async fn authorize(
+        &self,
+        sender: Sender,
+        shard: ShardId,
+        request: &Request,
+    ) -> Result<(), ShardError> {
         sender.peer.authorize(request)?;
         if matches!(request, Request::Hello { .. }) {
             return Ok(());
@@ -175,10 +207,13 @@ impl ShardRouter {
         let is_vote = matches!(request, Request::Vote(_) | Request::PreVote(_));
         let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
         let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
-        let admitted = match sender.stores_match {
+        // A node asks for the membership before it is added, and after it was removed.
+        let is_public = matches!(request, Request::MembershipInfo);
+        let member = if is_public { Ok(()) } else { self.check_member(sender.peer, shard) };
+        let admitted = member.and_then(|()| match sender.stores_match {
             true => self.epoch_guard.admit(sender.cluster_epoch, writes).map_err(ShardError::from),
             false => Err(ShardError::StoreMismatch),
-        };
+        });
         if admitted.is_err() {
             sleep(REFUSAL_DELAY).await;
         }
@@ -187,7 +222,7 @@ impl ShardRouter {
 
     /// As [`Self::stream_from`], for an anonymous sender.
     pub(crate) async fn stream(
-        &self,
+        self: &Arc<Self>,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxStream<'static, Bytes> {
         self.stream_from(Sender::ANONYMOUS, messages).await
@@ -195,18 +230,19 @@ impl ShardRouter {
 
     /// Handles a stream of append messages. All must be for the shard of the first.
     pub(crate) async fn stream_from(
-        &self,
+        self: &Arc<Self>,
         sender: Sender,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxStream<'static, Bytes> {
-        let peer = sender.peer;
+        let (peer, router) = (sender.peer, Arc::clone(self));
         let mut messages = messages.take_until(self.wait_closed().boxed());
         let Some(first) = messages.next().await else { return futures::stream::empty().boxed() };
         let opened = match Request::decode(first) {
             Ok((shard, request)) => match self.find(shard) {
-                Ok(handler) => {
-                    self.authorize(sender, &request).await.map(|()| (handler, shard, request))
-                }
+                Ok(handler) => self
+                    .authorize(sender, shard, &request)
+                    .await
+                    .map(|()| (handler, shard, request)),
                 Err(error) => Err(error),
             },
             Err(error) => Err(error.into()),
@@ -222,7 +258,9 @@ impl ShardRouter {
         let rest = messages.scan((), move |(), message| {
             futures::future::ready(match Request::decode(message) {
                 Ok((message_shard, request))
-                    if message_shard == shard && peer.authorize(&request).is_ok() =>
+                    if message_shard == shard
+                        && peer.authorize(&request).is_ok()
+                        && router.check_member(peer, shard).is_ok() =>
                 {
                     match request {
                         Request::Append(append) => Some(append),
@@ -259,6 +297,10 @@ mod tests {
     struct Silent;
 
     impl ShardRpc for Silent {
+        fn has_member(&self, node: u64) -> Option<bool> {
+            Some(node <= 3)
+        }
+
         fn handle(
             &self,
             _peer: PeerIdentity,
@@ -275,10 +317,32 @@ mod tests {
         }
     }
 
-    fn router_with_silent_shard() -> ShardRouter {
-        let router = ShardRouter::default();
+    fn router_with_silent_shard() -> Arc<ShardRouter> {
+        let router = Arc::new(ShardRouter::default());
         router.add(SHARD, Arc::new(Silent));
         router
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_certificate_is_not_enough_without_membership() {
+        let router = router_with_silent_shard();
+        let from = |node| Sender { peer: PeerIdentity::Node(node), ..Sender::ANONYMOUS };
+        let (request, command) = (tercet_machine::RequestId::NONE, Bytes::new());
+        for request in [
+            Request::Propose { request, priority: 0, is_system: false, command },
+            Request::ForwardedCall { payload: Bytes::new() },
+            Request::ReadIndex,
+            Request::Entry { index: 1 },
+            Request::SnapshotOffer { id: 1, files: Vec::new() },
+        ] {
+            let response = router.call_from(from(99), request.encode(SHARD)).await;
+            assert_eq!(read_response(response), Err(ShardError::UnknownPeer(99).to_string()));
+        }
+        let of_member = router.call_from(from(3), Request::ReadIndex.encode(SHARD));
+        assert!(
+            tokio::time::timeout(2 * REFUSAL_DELAY, of_member).await.is_err(),
+            "it is passed on"
+        );
     }
 
     #[tokio::test]

@@ -66,8 +66,8 @@ impl ReplicationService {
                  certificates with --tls",
             ),
         };
-        if peer.is_some() {
-            info.protection.for_node();
+        if peer == Some(PeerIdentity::Anonymous) {
+            info.protection.for_node("loopback");
         }
         peer.ok_or_else(|| {
             // Logged at debug level, because any client could otherwise flood the log.

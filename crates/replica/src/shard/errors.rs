@@ -144,6 +144,9 @@ pub enum ShardError {
         /// The node that the message names.
         claimed: u64,
     },
+    /// A peer has a valid certificate, but was removed from the cluster or never added.
+    #[error("node {0} is not a member of this cluster")]
+    UnknownPeer(u64),
     /// A peer has another data directory than before.
     #[error("node identity mismatch: a data directory was replaced")]
     StoreMismatch,

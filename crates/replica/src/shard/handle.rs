@@ -16,7 +16,7 @@ use tercet_machine::{
     Answer, Command, Destination, FeatureLevel, Host, Layout, Machine, OutboxStatus, OutboxStream,
     PendingRecord, RequestId, RowSource, ShardId, StoreFailure, SystemCommand, TimestampMs,
 };
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -132,18 +132,26 @@ impl<M: Machine> RaftGroup<M> {
         request: RequestId,
         command: &M::Command,
     ) -> Result<Applied<M::Reply>, ProposeError> {
-        self.wait_for_reply(self.start_proposal(request, command)?).await
+        self.wait_for_reply(self.start_proposal(request, command, None)?).await
     }
 
     /// The first half of [`Self::propose`]: queues a command for the log, behind all earlier ones.
-    /// An error means that the command was not queued.
+    /// An error means that the command was not queued. `permit` is held until the command leaves that
+    /// queue, so that a caller can limit its own part of it.
     pub fn start_proposal(
         &self,
         request: RequestId,
         command: &M::Command,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<PendingReply, ProposeError> {
         self.check_feature_level(command)?;
-        self.enqueue(NO_PRIORITY, self.0.linger, request, Command::Machine(command.to_bytes()))
+        self.enqueue(
+            NO_PRIORITY,
+            self.0.linger,
+            request,
+            Command::Machine(command.to_bytes()),
+            permit,
+        )
     }
 
     /// The second half of [`Self::propose`]: waits until the command is applied.
@@ -266,8 +274,14 @@ impl<M: Machine> RaftGroup<M> {
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.wait_for_encoded_reply(self.enqueue(NO_PRIORITY, self.0.linger, request, command)?)
-            .await
+        self.wait_for_encoded_reply(self.enqueue(
+            NO_PRIORITY,
+            self.0.linger,
+            request,
+            command,
+            None,
+        )?)
+        .await
     }
 
     pub(crate) async fn submit_with_priority(
@@ -278,7 +292,7 @@ impl<M: Machine> RaftGroup<M> {
     ) -> Result<(Answer, LogId), ProposeError> {
         let is_background = self.0.admission.is_background(priority);
         let linger = if is_background { BACKGROUND_LINGER } else { self.0.linger };
-        self.wait_for_encoded_reply(self.enqueue(priority, linger, request, command)?).await
+        self.wait_for_encoded_reply(self.enqueue(priority, linger, request, command, None)?).await
     }
 
     /// Proposes a command that no caller waits for. It is delayed briefly, so that it can share the
@@ -287,7 +301,8 @@ impl<M: Machine> RaftGroup<M> {
         &self,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        let pending = self.enqueue(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command)?;
+        let pending =
+            self.enqueue(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command, None)?;
         self.wait_for_encoded_reply(pending).await
     }
 
@@ -299,6 +314,7 @@ impl<M: Machine> RaftGroup<M> {
         linger: Duration,
         request: RequestId,
         command: Command,
+        caller_permit: Option<OwnedSemaphorePermit>,
     ) -> Result<PendingReply, ProposeError> {
         let not_applied = |reason: &str| ProposeError::NotApplied(reason.to_owned());
         if let Command::Machine(bytes) = &command
@@ -325,7 +341,7 @@ impl<M: Machine> RaftGroup<M> {
             .map_err(|_| not_applied("too many bytes of commands are waiting"))?;
         let (reply, reply_receiver) = oneshot::channel();
         let due = Instant::now() + linger;
-        let proposal = Proposal { request, command, reply, waiting_bytes, due };
+        let proposal = Proposal { request, command, reply, waiting_bytes, caller_permit, due };
         self.0.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => not_applied("too many commands are waiting"),
             mpsc::error::TrySendError::Closed(_) => not_applied("the replica is stopping"),

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::errors::Leader;
 use crate::net::{HeartbeatAcks, MembershipInfo, TermLeader};
-use crate::raft_types::{Config, Vote};
+use crate::raft_types::{Config, StoredMembership, Vote};
 use crate::state::ApplyLoop;
 use crate::timers::RaftTimers;
 
@@ -43,6 +43,8 @@ pub(super) struct Leadership {
     is_cut_off: watch::Sender<bool>,
     /// The membership that the members report, while this node is not one of them.
     non_member_info: watch::Sender<Option<Arc<MembershipInfo>>>,
+    /// The membership that other members have last reported.
+    pub reported_membership: parking_lot::RwLock<StoredMembership>,
     /// Notified when a caller has found the known leader to be wrong, so that it is looked up
     /// again.
     refresh: Notify,
@@ -76,6 +78,7 @@ impl Leadership {
             exited_leader: Mutex::new(None),
             is_cut_off: watch::Sender::new(false),
             non_member_info: watch::Sender::new(None),
+            reported_membership: parking_lot::RwLock::default(),
             refresh: Notify::new(),
             is_drained: AtomicBool::new(false),
             has_stepped_aside: AtomicBool::new(false),

@@ -32,7 +32,7 @@ use super::peer_queries::membership_at;
 use super::status::ShardControl;
 use crate::log::ShardLog;
 use crate::net::MembershipInfo;
-use crate::raft_types::LogId;
+use crate::raft_types::{LogId, StoredMembership};
 use crate::state::RowEngine;
 
 /// How often a node without a leader polls.
@@ -70,7 +70,13 @@ async fn poll_membership<M: Machine>(
                 None => MembershipInfo::default(),
             };
             if reported.membership.log_id().is_none() {
-                reported = query(shard, candidates(shard, seed_nodes, sink)).await;
+                reported = query(shard, known_members(shard, sink)).await;
+            }
+            // The configuration may still list nodes that were removed, so they are asked last.
+            if reported.leader.is_none() {
+                let (known, mut others) = (known_members(shard, sink), seed_nodes.clone());
+                others.retain(|node, _| !known.contains_key(node));
+                reported.merge(query(shard, others).await);
             }
             let has_replica = !shard.is_non_member() && !shard.members().is_empty();
             if has_replica && !reported.has_member(shard.0.node) {
@@ -92,22 +98,11 @@ async fn poll_membership<M: Machine>(
     }
 }
 
-/// All nodes that may be members.
-fn candidates<M: Machine>(
-    shard: &RaftGroup<M>,
-    seed_nodes: &BTreeMap<u64, String>,
-    sink: &dyn OutboxSink,
-) -> BTreeMap<u64, String> {
-    let reported = shard.0.leadership.non_member_info();
-    let reported = reported.iter().flat_map(|info| info.membership.membership().nodes());
-    let reported = reported.map(|(node, member)| (*node, member.addr.clone()));
-    seed_nodes
-        .clone()
-        .into_iter()
-        .chain(sink.nodes())
-        .chain(shard.members())
-        .chain(reported)
-        .collect()
+/// The members of this shard and of the directory, as far as this node knows them.
+fn known_members<M: Machine>(shard: &RaftGroup<M>, sink: &dyn OutboxSink) -> BTreeMap<u64, String> {
+    let reported = shard.0.leadership.reported_membership.read().clone();
+    let reported = reported.membership().nodes().map(|(node, member)| (*node, member.addr.clone()));
+    sink.nodes().into_iter().chain(shard.members()).chain(reported).collect()
 }
 
 /// The leader, if this node is a member.
@@ -157,6 +152,7 @@ fn update_membership<M: Machine>(shard: &RaftGroup<M>, reported: MembershipInfo)
     if !is_up_to_date(*reported.membership.log_id(), own_log_id) {
         return;
     }
+    shard.0.leadership.reported_membership.write().clone_from(&reported.membership);
     let is_non_member = !reported.has_member(shard.0.node);
     if shard.0.leadership.set_non_member_info(is_non_member.then_some(reported)) {
         tracing::info!(shard = shard.0.id.0, is_non_member, "this node's membership has changed");
@@ -184,6 +180,22 @@ impl<M: Machine> RaftGroup<M> {
             feature_level: self.0.state.feature_level().0,
         };
         info.has_member(self.0.node).then_some(info)
+    }
+
+    /// Whether `node` is a member, by the newest membership that this node has or was told. A node
+    /// that has missed a change so accepts a leader that its own log does not list. Returns `None`
+    /// without any membership.
+    pub(super) fn has_member(&self, node: u64) -> Option<bool> {
+        let lists = |stored: &StoredMembership| stored.membership().get_node(&node).is_some();
+        let reported = self.0.leadership.reported_membership.read();
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        if reported.log_id() > metrics.membership_config.log_id() {
+            return Some(lists(&reported));
+        }
+        metrics.membership_config.log_id().as_ref()?;
+        // A leader commits its own removal.
+        Some(lists(&metrics.membership_config) || lists(&metrics.committed_membership_config))
     }
 
     /// Polls the members for the leader soon. Call it when the reported leader was wrong.

@@ -28,6 +28,7 @@ use super::write_pause::InFlightSlots;
 use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, non_member, outbox_relay, repair,
 };
+use crate::blocking::run_in_place;
 use crate::clock::{MachineClock, WallClock};
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
@@ -74,8 +75,9 @@ impl ShardSetup {
     pub(crate) async fn open<M: Machine>(self) -> Result<RaftGroup<M>, StartError> {
         let log = self.log.clone();
         let log_state = log.state();
-        let state = AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone())
-            .map_err(|error| StartError::load(self.id, &error))?;
+        let load =
+            || AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone());
+        let state = run_in_place(load).map_err(|error| StartError::load(self.id, &error))?;
         // Rows from a backup or a snapshot can have a higher feature level than the identity file
         // of the data directory records, so the file is updated.
         (self.metadata.record_level)(state.feature_level())?;

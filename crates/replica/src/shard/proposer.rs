@@ -46,6 +46,8 @@ pub(super) struct Proposal {
     pub reply: oneshot::Sender<ProposalResult>,
     /// This command's share of [`crate::limits::MAX_PROPOSALS_WAITING_BYTES`].
     pub waiting_bytes: OwnedSemaphorePermit,
+    /// See [`crate::RaftGroup::start_proposal`].
+    pub caller_permit: Option<OwnedSemaphorePermit>,
     /// When the command stops waiting for others to share its entry: its arrival plus its linger
     /// time.
     pub due: Instant,
@@ -120,7 +122,7 @@ impl Proposer {
                 bytes += command_bytes;
                 entry.push(proposal.request, &proposal.command);
                 replies.push(proposal.reply);
-                drop(proposal.waiting_bytes);
+                drop((proposal.waiting_bytes, proposal.caller_permit));
             }
             if replies.is_empty() {
                 continue;

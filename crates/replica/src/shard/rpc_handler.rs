@@ -263,6 +263,10 @@ impl<M: Machine> RpcHandler<M> {
 }
 
 impl<M: Machine> ShardRpc for RpcHandler<M> {
+    fn has_member(&self, node: u64) -> Option<bool> {
+        self.shard.has_member(node)
+    }
+
     fn handle(
         &self,
         peer: PeerIdentity,

@@ -52,7 +52,6 @@ impl QueueMachine {
         messages: Vec<NewMessage>,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        check_batch_size(messages.len())?;
         // Only a publish adds messages to the queue of a subscription.
         Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
         let capacity = SendCapacity {
@@ -65,19 +64,20 @@ impl QueueMachine {
         Ok(reply)
     }
 
-    /// Checks the batch size of a receive, and builds its options. They include how many more
-    /// unsettled messages this shard can hold.
-    fn receive_options(
-        &self,
-        count: u32,
-        lease_ms: Option<u64>,
-    ) -> Result<ReceiveOptions, Refusal> {
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        check_batch_size(count)?;
-        Ok(ReceiveOptions {
-            count,
-            lease_ms,
-            unsettled_capacity: MAX_UNSETTLED.saturating_sub(self.unsettled),
+    /// `capacity` is how many more unsettled messages the shard may hold. An empty key is none.
+    fn receive(
+        &mut self,
+        context: &Context,
+        (queue, key): (QueueId, String),
+        (count, lease_ms): (u32, Option<u64>),
+        capacity: u64,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let options =
+            ReceiveOptions { count: count as usize, lease_ms, unsettled_capacity: capacity };
+        self.apply_to(queue, |queue| match key.is_empty() {
+            true => queue.receive(context, options, rows),
+            false => queue.receive_with_key(context, DedupKey::Receive(key), options, rows),
         })
     }
 
@@ -87,6 +87,8 @@ impl QueueMachine {
         command: Command,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
+        command.check_sizes()?;
+        let capacity = MAX_UNSETTLED.saturating_sub(self.unsettled);
         match command {
             Command::CreateQueue { name, attributes, token } => {
                 self.create_queue(context, name, attributes, token, rows)
@@ -100,16 +102,15 @@ impl QueueMachine {
                 self.send(context, queue, Some(DedupKey::Send(key)), messages, rows)
             }
             Command::Receive { queue, count, lease_ms } => {
-                let options = self.receive_options(count, lease_ms)?;
-                self.apply_to(queue, |queue| queue.receive(context, options, rows))
+                self.receive(context, (queue, String::new()), (count, lease_ms), capacity, rows)
             }
             Command::ReceiveWithKey { queue, key, count, lease_ms } => {
-                let (key, options) =
-                    (DedupKey::Receive(key), self.receive_options(count, lease_ms)?);
-                self.apply_to(queue, |queue| queue.receive_with_key(context, key, options, rows))
+                self.receive(context, (queue, key), (count, lease_ms), capacity, rows)
+            }
+            Command::Redeliver { queue, key, count, lease_ms } => {
+                self.receive(context, (queue, key), (count, lease_ms), 0, rows)
             }
             Command::Settle { queue, settlements } => {
-                check_batch_size(settlements.len())?;
                 self.apply_to(queue, |queue| queue.settle(context, &settlements, rows))
             }
             Command::Purge { queue } => {
@@ -122,16 +123,13 @@ impl QueueMachine {
             }
             Command::Tick { items } => self.tick(context, items, rows),
             Command::Rewind { queue, to, positions } => {
-                Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)?;
                 self.apply_to(queue, |queue| queue.rewind(context.now, to, &positions, rows))
             }
             Command::Confirm { queue, ids, is_commit } => {
-                check_batch_size(ids.len())?;
                 self.apply_to(queue, |queue| Ok(queue.confirm(context, &ids, is_commit, rows)))
             }
             Command::TakeTransactionChecks { queue, count } => {
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
-                check_batch_size(count)?;
                 let apply =
                     |queue: &mut Queue| queue.take_transaction_checks(context.now, count, rows);
                 self.apply_to(queue, apply)
@@ -141,10 +139,6 @@ impl QueueMachine {
             Command::Topic(command) => self.apply_topic_command(context, command, rows),
         }
     }
-}
-
-fn check_batch_size(count: usize) -> Result<(), Refusal> {
-    Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&count))
 }
 
 impl Machine for QueueMachine {
@@ -174,7 +168,7 @@ impl Machine for QueueMachine {
                 keys.extend(DedupKey::Send(key.clone()).row_key(*queue));
                 dedup::prefetch_keys(*queue, messages, keys);
             }
-            Command::ReceiveWithKey { queue, key, .. } => {
+            Command::ReceiveWithKey { queue, key, .. } | Command::Redeliver { queue, key, .. } => {
                 keys.extend(DedupKey::Receive(key.clone()).row_key(*queue));
             }
             Command::Topic(TopicCommand::PublishWithKey { topic, key, .. }) => {

@@ -15,7 +15,8 @@ use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::Header;
 use crate::timers::due_work::DueWork;
 
-/// A command. Each variant documents its reply, and its refusals in order of precedence.
+/// A command. Each variant documents its reply, and its refusals in order of precedence. Those
+/// of [`Command::check_sizes`] come first.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
     /// Creates a queue. Reply: `Created`.
@@ -59,9 +60,7 @@ pub enum Command {
     /// Sends messages to a queue, all or none. Duplicates get the ids of the messages that they
     /// repeat. Reply: `Sent`.
     ///
-    /// Refuses: `CountOutOfRange`, `QueueMissing`, `DelayOutOfRange`, `BodyEmpty`, `BodyTooLarge`,
-    /// `HeadersOutOfRange`, `SendTooLarge`, `QueueFull`, `NumbersExhausted`,
-    /// `PriorityOutOfRange`, `TenantOutOfRange`, `MessageGroupOutOfRange`, `DedupIdOutOfRange`,
+    /// Refuses: `QueueMissing`, `DelayOutOfRange`, `BodyTooLarge`, `QueueFull`, `NumbersExhausted`,
     /// `TooManyLanes`, `DelayInTransaction`, `NotTransactional`,
     /// `TooManyHalfMessages`.
     #[bilrost(tag(4), message)]
@@ -211,6 +210,19 @@ pub enum Command {
     /// A command for topics or redrives.
     #[bilrost(20)]
     Topic(TopicCommand),
+    /// As `ReceiveWithKey`, but takes only messages that were received before, so that the shard
+    /// needs no further memory. An empty key is none.
+    #[bilrost(tag(21), message)]
+    Redeliver {
+        /// The queue.
+        queue: QueueId,
+        /// The idempotency key, at most 128 bytes.
+        key: String,
+        /// Maximum number of messages to return.
+        count: u32,
+        /// As for `Receive`.
+        lease_ms: Option<u64>,
+    },
 }
 
 tercet_machine::tagged_enum!(Command::DeleteQueue { name });
@@ -300,6 +312,13 @@ pub struct NewMessage {
     pub dedup_id: String,
     /// Whether it stays invisible until it is committed.
     pub is_half: bool,
+}
+
+impl NewMessage {
+    /// Whether it does not belong to the default lane.
+    pub(crate) fn needs_own_lane(&self) -> bool {
+        self.priority != PRIORITY_DEFAULT || !self.tenant.is_empty() || !self.group.is_empty()
+    }
 }
 
 impl Default for NewMessage {

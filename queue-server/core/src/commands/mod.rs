@@ -4,4 +4,5 @@ pub(crate) mod apply;
 pub(crate) mod command;
 pub(crate) mod outbox_record;
 pub(crate) mod reply;
+mod sizes;
 pub(crate) mod topic_command;

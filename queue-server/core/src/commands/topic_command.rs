@@ -5,13 +5,13 @@
 use bytes::Bytes;
 
 use crate::model::ids::{QueueId, TopicId};
-use crate::model::message::Header;
+use crate::model::message::{Header, size};
 use crate::model::redrive::RedriveOptions;
 use crate::model::subscription::{SubscriptionAttributes, SubscriptionChanges};
 use crate::model::topic::{TopicAttributes, TopicChanges};
 
 /// A command for topics or redrives. Each variant documents its reply, and its refusals in order of
-/// precedence.
+/// precedence. Those of [`crate::Command::check_sizes`] come first.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum TopicCommand {
     /// Creates a topic. Reply: `TopicCreated`.
@@ -89,9 +89,8 @@ pub enum TopicCommand {
     /// Copies each message into the queue of each subscription that it matches; all or none. Reply:
     /// `Published`.
     ///
-    /// Refuses: `CountOutOfRange`, `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`,
-    /// `SendTooLarge`, `TopicMissing`, `TagsOutOfRange`, `RoutingKeyOutOfRange`, `QueueFull`,
-    /// `NumbersExhausted`, `NoSubscription`, `NothingMatches`, `PublishTooLarge`.
+    /// Refuses: `TopicMissing`, `BodyTooLarge`, `QueueFull`, `NumbersExhausted`, `NoSubscription`,
+    /// `NothingMatches`, `PublishTooLarge`.
     #[bilrost(tag(26), message)]
     Publish {
         /// The topic.
@@ -125,7 +124,7 @@ pub enum TopicCommand {
     /// As `Publish`, unless a publish to the topic with this key is remembered: then the reply has
     /// the original ids.
     ///
-    /// Refuses: `DedupIdOutOfRange`, then as `Publish`. If the key is
+    /// Refuses: as `Publish`. If the key is
     /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.
     #[bilrost(tag(29), message)]
     PublishWithKey {
@@ -153,4 +152,13 @@ pub struct Publication {
     pub tags: Vec<String>,
     /// The routing key, for topics that filter by routing keys; may be empty.
     pub routing_key: String,
+}
+
+impl Publication {
+    /// Bytes of its body, headers, tags and routing key.
+    pub(crate) fn size(&self) -> usize {
+        let keys =
+            self.tags.iter().map(String::len).fold(self.routing_key.len(), usize::saturating_add);
+        size(&self.body, &self.headers).saturating_add(keys)
+    }
 }

@@ -12,13 +12,10 @@ use tercet_machine::{Context, Layout, Rows, TimestampMs};
 use crate::commands::command::NewMessage;
 use crate::commands::reply::Reply;
 use crate::delivery::dedup::{DedupEntry, DedupKey, Duplicate, FirstResult};
-use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_MESSAGE_GROUP_BYTES,
-    MAX_PRIORITY, MAX_SEND_BYTES, MAX_TENANT_BYTES, PRIORITY_DEFAULT,
-};
+use crate::limits::{MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
-use crate::model::message::{MessageRow, headers_fit, size};
+use crate::model::message::MessageRow;
 use crate::model::message_attributes::check_body;
 use crate::model::refusal::Refusal;
 use crate::order::lane::LaneName;
@@ -57,7 +54,7 @@ impl Queue {
         let new_messages = messages.iter().enumerate().filter(|(index, _)| is_new(index));
         let new_messages: Vec<&NewMessage> = new_messages.map(|(_, message)| message).collect();
         self.check_send(context, &messages, &new_messages)?;
-        self.check_lanes_and_dedup(key.as_ref(), &messages, &new_messages, capacity.lanes)?;
+        self.check_lanes(&new_messages, capacity.lanes)?;
         self.check_half_messages(&new_messages, capacity.unsettled)?;
         let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
         if let Some(key) = key {
@@ -198,8 +195,6 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let refusals = messages.iter().filter_map(|message| self.check_message(message).err());
         refusals.min().map_or(Ok(()), Err)?;
-        let bytes = messages.iter().map(|message| size(&message.body, &message.headers));
-        Refusal::SendTooLarge.unless(bytes.fold(0, usize::saturating_add) <= MAX_SEND_BYTES)?;
         let count = u64::try_from(new_messages.len()).unwrap_or(u64::MAX);
         let total = self.count().saturating_add(count);
         Refusal::QueueFull
@@ -209,31 +204,11 @@ impl Queue {
             .unless(count == 0 || MessageId::new(context.shard, self.id, last_count).is_some())
     }
 
-    /// Checks priorities, tenants, message groups and deduplication ids. `new_messages` are those
+    /// Checks the room for new lanes. `new_messages` are those
     /// that are not duplicates, and `free_lanes` is how many lanes the state machine may still
     /// create.
-    fn check_lanes_and_dedup(
-        &self,
-        key: Option<&DedupKey>,
-        messages: &[NewMessage],
-        new_messages: &[&NewMessage],
-        free_lanes: u64,
-    ) -> Result<(), Refusal> {
-        let all_satisfy = |rule: fn(&NewMessage) -> bool| messages.iter().all(rule);
-        Refusal::PriorityOutOfRange
-            .unless(all_satisfy(|message| message.priority <= MAX_PRIORITY))?;
-        Refusal::TenantOutOfRange
-            .unless(all_satisfy(|message| message.tenant.len() <= MAX_TENANT_BYTES))?;
-        Refusal::MessageGroupOutOfRange
-            .unless(all_satisfy(|message| message.group.len() <= MAX_MESSAGE_GROUP_BYTES))?;
-        let ids_fit = all_satisfy(|message| message.dedup_id.len() <= MAX_DEDUP_ID_BYTES);
-        Refusal::DedupIdOutOfRange.unless(ids_fit && key.is_none_or(DedupKey::is_valid))?;
-        let needs_own_lane = |message: &&&NewMessage| {
-            message.priority != PRIORITY_DEFAULT
-                || !message.tenant.is_empty()
-                || !message.group.is_empty()
-        };
-        let names = new_messages.iter().filter(needs_own_lane).map(|message| {
+    fn check_lanes(&self, new_messages: &[&NewMessage], free_lanes: u64) -> Result<(), Refusal> {
+        let names = new_messages.iter().filter(|message| message.needs_own_lane()).map(|message| {
             let name = self.lanes.name(message.priority, &message.tenant, &message.group);
             self.lanes.lane_for_new(name)
         });
@@ -258,7 +233,6 @@ impl Queue {
     fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {
         let max_bytes = self.definition.attributes.max_message_bytes;
         Refusal::DelayOutOfRange.unless(self.delay_ms(message) <= MAX_DELAY_MS)?;
-        check_body(&message.body, message.attribute_bytes, max_bytes)?;
-        Refusal::HeadersOutOfRange.unless(headers_fit(&message.headers))
+        check_body(&message.body, message.attribute_bytes, max_bytes)
     }
 }

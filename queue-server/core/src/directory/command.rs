@@ -5,6 +5,8 @@ use tercet_machine::{ShardId, Tagged};
 
 use crate::directory::key_pairs::{KeyCommand, KeyRefusal};
 use crate::directory::partition_counts::SetPartitions;
+use crate::directory::quotas::Quota;
+use crate::limits::MAX_DIRECTORY_COMMAND_BYTES;
 
 /// Maximum number of shards that a command may list.
 const MAX_SHARDS: usize = 64;
@@ -66,6 +68,16 @@ pub enum DirectoryRefusal {
     DirectoryFull = 3,
     /// A queue cannot have so many partitions.
     TooManyPartitions = 8,
+    /// A quota allows no further queue.
+    QuotaExceeded = 9,
+    /// The team of the name has as many names as are free.
+    ShareExceeded = 10,
+    /// The pattern of a quota is invalid, or there are too many quotas.
+    QuotaInvalid = 11,
+    /// No quota has this pattern.
+    QuotaMissing = 12,
+    /// The command is larger than any valid one.
+    CommandTooLarge = 13,
 }
 
 bilrost::empty_state_via_for_overwrite!(DirectoryRefusal);
@@ -86,6 +98,30 @@ pub enum DirectoryCommand {
     /// Manages key pairs. Reply: `KeyDone`.
     #[bilrost(8)]
     Key(KeyCommand),
+    /// Creates or replaces a quota. Reply: `Done`. Refuses: `QuotaInvalid`.
+    #[bilrost(9)]
+    SetQuota(Quota),
+    /// Deletes the quota with this pattern. Reply: `Done`. Refuses: `QuotaMissing`.
+    #[bilrost(10)]
+    DeleteQuota(String),
+    /// Reports that a name has no queue, so that quotas do not count it until it is freed. Reply:
+    /// `Done`.
+    #[bilrost(tag(11), message)]
+    ReportUnused {
+        /// The name.
+        name: String,
+        /// Its token before the queue was found missing. After a later assignment the report is
+        /// ignored.
+        token: u64,
+    },
+}
+
+impl DirectoryCommand {
+    /// The check that precedes all work. Refuses: `CommandTooLarge`.
+    pub fn check_size(&self) -> Result<(), DirectoryRefusal> {
+        let fits = bilrost::Message::encoded_len(self) <= MAX_DIRECTORY_COMMAND_BYTES;
+        if fits { Ok(()) } else { Err(DirectoryRefusal::CommandTooLarge) }
+    }
 }
 
 tercet_machine::tagged_enum!(DirectoryCommand::Tick);
@@ -110,6 +146,9 @@ pub enum DirectoryReply {
     /// The tick was applied.
     #[bilrost(tag(4), message)]
     Ticked,
+    /// The result of a command that returns nothing, or the refusal of one that is too large.
+    #[bilrost(tag(5), encoding(tercet_machine::Nested))]
+    Done(Result<(), DirectoryRefusal>),
 }
 
 tercet_machine::tagged_enum!(DirectoryReply::Ticked);

@@ -7,17 +7,18 @@ use std::collections::BTreeMap;
 
 use tercet_machine::{Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs};
 
-use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS};
-use crate::model::names::{is_name_prefix, is_queue_name};
-use crate::model::partition::split_partition_name;
-use crate::model::secret::Secret;
+use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_NAME_CHARS};
+use crate::model::pattern::{is_pattern, matches_pattern};
+use crate::model::secret::EncryptedSecret;
 use crate::storage::load::scan;
 
 /// The first byte of the row key of a key pair.
 const ROW: u8 = 0x22;
 /// The bits of all permissions.
-const ALL_PERMISSIONS: u8 =
-    Permission::Send as u8 | Permission::Receive as u8 | Permission::Manage as u8;
+const ALL_PERMISSIONS: u8 = Permission::Send as u8
+    | Permission::Receive as u8
+    | Permission::Manage as u8
+    | Permission::Read as u8;
 /// The prefix of every key id. Source: CMQ's error 10450.
 const ID_PREFIX: &str = "AKID";
 
@@ -29,8 +30,10 @@ pub enum Permission {
     Send = 1,
     /// Receive messages, and ack, extend or release them.
     Receive = 2,
-    /// Create, change, delete, list, purge, rewind.
+    /// Create, change, delete, purge, rewind, and look at messages.
     Manage = 4,
+    /// See settings and counts, but no message. Every other permission includes this one.
+    Read = 8,
 }
 
 /// Permissions on all queues with names that match a pattern.
@@ -44,20 +47,26 @@ pub struct Grant {
 }
 
 /// A key pair and its permissions.
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct KeyPair {
     /// The public half.
     pub id: String,
     /// The secret half.
-    pub secret: Secret,
+    pub secret: EncryptedSecret,
     /// The secret before the last rotation, and until when it is valid.
-    pub former: Option<(Secret, TimestampMs)>,
+    pub former: Option<(EncryptedSecret, TimestampMs)>,
     /// Its permissions.
     pub grants: Vec<Grant>,
     /// When the pair was created.
     pub created: TimestampMs,
     /// When the secret was last changed.
     pub rotated: TimestampMs,
+    /// What it is for. May be empty.
+    pub name: String,
+    /// From when on it is refused.
+    pub expires: Option<TimestampMs>,
+    /// When it was last used, to within [`crate::limits::KEY_USE_INTERVAL_MS`].
+    pub last_used: Option<TimestampMs>,
 }
 
 impl Tagged for KeyPair {}
@@ -70,21 +79,11 @@ impl Grant {
     }
 
     fn is_valid(&self) -> bool {
-        let is_pattern = match self.pattern.strip_suffix('*') {
-            Some(prefix) => is_name_prefix(prefix),
-            None => is_queue_name(&self.pattern),
-        };
-        is_pattern && (1..=ALL_PERMISSIONS).contains(&self.permissions)
+        is_pattern(&self.pattern) && (1..=ALL_PERMISSIONS).contains(&self.permissions)
     }
 
-    fn allows(&self, permission: Permission, queue: &str) -> bool {
-        // Permissions on a queue include its partitions.
-        let name = split_partition_name(queue).0;
-        let matches = match self.pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == self.pattern,
-        };
-        matches && self.permissions & permission as u8 != 0
+    const fn includes(&self, permission: Permission) -> bool {
+        matches!(permission, Permission::Read) || self.permissions & permission as u8 != 0
     }
 }
 
@@ -93,11 +92,17 @@ impl KeyPair {
     /// the name "".
     #[must_use]
     pub fn allows(&self, permission: Permission, queue: &str) -> bool {
-        self.grants.iter().any(|grant| grant.allows(permission, queue))
+        self.patterns(permission).any(|pattern| matches_pattern(pattern, queue))
+    }
+
+    /// The patterns on which the key has a permission.
+    pub fn patterns(&self, permission: Permission) -> impl Iterator<Item = &str> {
+        let grants = self.grants.iter().filter(move |grant| grant.includes(permission));
+        grants.map(|grant| grant.pattern.as_str())
     }
 
     /// The secrets that are valid at `now`.
-    pub fn secrets(&self, now: TimestampMs) -> impl Iterator<Item = &Secret> {
+    pub fn secrets(&self, now: TimestampMs) -> impl Iterator<Item = &EncryptedSecret> {
         let previous_secret =
             self.former.as_ref().filter(move |(_, until)| now < *until).map(|(secret, _)| secret);
         core::iter::once(&self.secret).chain(previous_secret)
@@ -113,9 +118,13 @@ pub enum KeyCommand {
         /// The public half: `AKID` and letters or digits.
         id: String,
         /// The secret half.
-        secret: Secret,
+        secret: EncryptedSecret,
         /// Its permissions.
         grants: Vec<Grant>,
+        /// See [`KeyPair::name`].
+        name: String,
+        /// See [`KeyPair::expires`].
+        expires: Option<TimestampMs>,
     },
     /// Changes the secret. Refuses: `KeyInvalid`, `KeyMissing`.
     #[bilrost(tag(3), message)]
@@ -123,7 +132,7 @@ pub enum KeyCommand {
         /// The public half.
         id: String,
         /// The new secret.
-        secret: Secret,
+        secret: EncryptedSecret,
         /// How long the former secret stays valid. Units: milliseconds.
         overlap_ms: u64,
     },
@@ -142,6 +151,22 @@ pub enum KeyCommand {
         /// The public half.
         id: String,
     },
+    /// Changes the name or the expiry. Refuses: `KeyInvalid`, `KeyMissing`.
+    #[bilrost(tag(6), message)]
+    Update {
+        /// The public half.
+        id: String,
+        /// The new name, if it changes.
+        name: Option<String>,
+        /// The new expiry, if it changes. The time 0 removes it.
+        expires: Option<TimestampMs>,
+    },
+    /// Records that these pairs were just used. Unknown ids are ignored.
+    #[bilrost(tag(7), message)]
+    RecordUse {
+        /// Their public halves.
+        ids: Vec<String>,
+    },
 }
 
 tercet_machine::tagged_enum!(KeyCommand::Revoke { id });
@@ -149,7 +174,7 @@ tercet_machine::tagged_enum!(KeyCommand::Revoke { id });
 /// Why a key command is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum KeyRefusal {
-    /// An id, a secret or a grant is invalid.
+    /// An id, a secret, a name or a grant is invalid.
     KeyInvalid = 4,
     /// A pair with this id exists.
     KeyExists = 5,
@@ -164,7 +189,10 @@ bilrost::empty_state_via_for_overwrite!(KeyRefusal);
 impl fmt::Display for KeyRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::KeyInvalid => "the id or the secret of the key, or a grant, is invalid",
+            Self::KeyInvalid => {
+                "a key has at most 64 grants, each on a name or on a prefix followed by *, and a \
+                 name of at most 80 characters"
+            }
             Self::KeyExists => "a key with this id already exists",
             Self::KeyMissing => "no key has this id",
             Self::TooManyKeys => "the limit on keys is reached",
@@ -203,10 +231,11 @@ impl KeyPairs {
         rows: &mut Rows,
     ) -> Result<(), KeyRefusal> {
         let pair = match command {
-            KeyCommand::Create { id, secret, grants } => {
+            KeyCommand::Create { id, secret, grants, name, expires } => {
                 let are_grants_valid =
                     grants.len() <= MAX_GRANTS && grants.iter().all(Grant::is_valid);
-                if !is_key_id(&id) || !secret.is_valid() || !are_grants_valid {
+                if !is_key_id(&id) || !secret.is_valid() || !are_grants_valid || !is_key_name(&name)
+                {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 if self.0.contains_key(&id) {
@@ -215,7 +244,16 @@ impl KeyPairs {
                 if self.0.len() >= MAX_KEY_PAIRS {
                     return Err(KeyRefusal::TooManyKeys);
                 }
-                KeyPair { id, secret, former: None, grants, created: now, rotated: now }
+                KeyPair {
+                    id,
+                    secret,
+                    grants,
+                    created: now,
+                    rotated: now,
+                    name,
+                    expires,
+                    ..KeyPair::default()
+                }
             }
             KeyCommand::Rotate { id, secret, overlap_ms } => {
                 if !secret.is_valid() {
@@ -228,7 +266,8 @@ impl KeyPairs {
                 pair
             }
             KeyCommand::Grant { id, grants } => {
-                if !grants.iter().all(|grant| grant.permissions == 0 || grant.is_valid()) {
+                let is_valid = |grant: &Grant| grant.permissions == 0 || grant.is_valid();
+                if grants.len() > 2 * MAX_GRANTS || !grants.iter().all(is_valid) {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
@@ -240,6 +279,23 @@ impl KeyPairs {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 pair
+            }
+            KeyCommand::Update { id, name, expires } => {
+                if !name.as_deref().is_none_or(is_key_name) {
+                    return Err(KeyRefusal::KeyInvalid);
+                }
+                let pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
+                let expires = expires.or(pair.expires).filter(|expires| expires.0 > 0);
+                KeyPair { name: name.unwrap_or(pair.name), expires, ..pair }
+            }
+            KeyCommand::RecordUse { ids } => {
+                for id in ids {
+                    if let Some(pair) = self.0.get_mut(&id) {
+                        pair.last_used = Some(now);
+                        rows.put(row_key(&id), pair.to_bytes());
+                    }
+                }
+                return Ok(());
             }
             KeyCommand::Revoke { id } => {
                 self.0.remove(&id).ok_or(KeyRefusal::KeyMissing)?;
@@ -255,6 +311,10 @@ impl KeyPairs {
 
 fn row_key(id: &str) -> Key {
     [&[ROW], id.as_bytes()].concat().into()
+}
+
+fn is_key_name(name: &str) -> bool {
+    name.chars().count() <= MAX_NAME_CHARS && !name.contains(char::is_control)
 }
 
 /// Whether `id` is a valid key id: `AKID`, then letters and digits.
@@ -291,11 +351,12 @@ mod tests {
             let grants = vec![Grant { pattern: pattern.to_owned(), permissions }];
             let pair = KeyPair {
                 id: "AKIDa".to_owned(),
-                secret: Secret::new("hush".to_owned()),
+                secret: EncryptedSecret::new("hush".to_owned()),
                 former: None,
                 grants,
                 created: now,
                 rotated: now,
+                ..KeyPair::default()
             };
             assert_eq!(
                 pair.allows(permission, queue),

@@ -9,7 +9,7 @@
 //! ```text
 //!  0x20 name of a queue -> `NameRow`      0x22 key pairs, see `key_pairs`
 //!  0x21 name of a topic -> `NameRow`      0x23 partitions, see `partition_counts`
-//!  0x24                 -> `DirectoryRow`
+//!  0x24                 -> `DirectoryRow` 0x25 quotas, see `quotas`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,12 +24,14 @@ use crate::directory::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     QueueLocation,
 };
-use crate::directory::key_pairs::{KeyPair, KeyPairs};
+use crate::directory::key_pairs::{KeyPair, KeyPairs, Permission};
 use crate::directory::name_records::{FromDirectory, ToDirectory};
 use crate::directory::partition_counts::{PartitionCounts, SetPartitions};
+use crate::directory::quotas::{Quota, Quotas};
 use crate::limits::{MAX_NAMES, MAX_PARTITIONS, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
 use crate::model::names::{is_queue_name, stored_name};
 use crate::model::partition::{is_storable_name, partition_name};
+use crate::model::pattern::{Teams, matches_pattern, pattern_prefix};
 use crate::storage::keys;
 use crate::storage::load::{read_name, scan};
 
@@ -47,6 +49,9 @@ struct NameRow {
     token: u64,
     /// When its shard is asked whether the name is unused.
     check_at: Option<TimestampMs>,
+    /// Quotas do not count the name before this time, because its queue was reported missing. A
+    /// name that is still there then has a queue after all.
+    unused_until: TimestampMs,
 }
 
 impl Tagged for NameRow {}
@@ -76,6 +81,7 @@ pub struct DirectoryMachine {
     mixed_case: BTreeSet<(NameKind, String, String)>,
     partitions: PartitionCounts,
     keys: KeyPairs,
+    quotas: Quotas,
 }
 
 impl DirectoryMachine {
@@ -143,6 +149,58 @@ impl DirectoryMachine {
         self.keys.all()
     }
 
+    /// All quotas, in the order of their patterns.
+    pub fn quotas(&self) -> impl Iterator<Item = &Quota> {
+        self.quotas.all()
+    }
+
+    /// The teams: the widest patterns among those of all quotas and grants.
+    #[must_use]
+    pub fn teams(&self) -> Teams {
+        let grants = self.key_pairs().flat_map(|pair| pair.patterns(Permission::Read));
+        grants.chain(self.quotas().map(|quota| quota.pattern.as_str())).collect()
+    }
+
+    /// The token of the latest assignment of a queue's name.
+    #[must_use]
+    pub fn token(&self, name: &str) -> Option<u64> {
+        self.name(NameKind::Queue, name).map(|row| row.token)
+    }
+
+    /// The number of queues and partitions that a quota with this pattern counts at `now`.
+    #[must_use]
+    pub fn queue_count(&self, pattern: &str, now: TimestampMs) -> u64 {
+        let names = self.matching(NameKind::Queue, pattern);
+        names.filter(|row| row.unused_until <= now).count().try_into().unwrap_or(u64::MAX)
+    }
+
+    /// The first quota that allows no further queue with this name.
+    #[must_use]
+    pub fn exhausted_quota(&self, name: &str, now: TimestampMs) -> Option<&Quota> {
+        self.quotas().filter(|quota| matches_pattern(&quota.pattern, name)).find(|quota| {
+            quota.max_queues.is_some_and(|max| self.queue_count(&quota.pattern, now) >= max)
+        })
+    }
+
+    fn matching(&self, kind: NameKind, pattern: &str) -> impl Iterator<Item = &NameRow> {
+        let prefix = pattern_prefix(pattern);
+        let from_prefix = self.locations.range((kind, prefix.to_owned())..);
+        from_prefix
+            .take_while(move |((other, name), _)| *other == kind && name.starts_with(prefix))
+            .filter(move |((_, name), _)| matches_pattern(pattern, name))
+            .map(|(_, row)| row)
+    }
+
+    /// Whether the team of a new name would leave as many names free as it has.
+    fn is_within_share(&self, name: &str) -> bool {
+        let free = MAX_NAMES.saturating_sub(self.locations.len());
+        self.locations.len() < free
+            || self.teams().of(name).is_none_or(|team| {
+                let topics = self.matching(NameKind::Topic, team);
+                self.matching(NameKind::Queue, team).chain(topics).count() < free
+            })
+    }
+
     fn assign_location(
         &mut self,
         now: TimestampMs,
@@ -153,13 +211,20 @@ impl DirectoryMachine {
             return Err(DirectoryRefusal::NameInvalid);
         }
         let token = self.row.last_revision.saturating_add(1).max(now.0);
-        let (location, first_token) = match self.name(command.kind, &command.name) {
+        let assigned = self.name(command.kind, &command.name);
+        if command.kind == NameKind::Queue
+            && assigned.is_none_or(|row| now < row.unused_until)
+            && self.exhausted_quota(&command.name, now).is_some()
+        {
+            return Err(DirectoryRefusal::QuotaExceeded);
+        }
+        let (location, first_token) = match assigned {
             Some(row) => (row.location, row.first_token),
             None => (QueueLocation { shard: self.choose_shard(command)?, revision: token }, token),
         };
         self.observe(location.shard, token, rows);
         let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
-        let row = NameRow { location, first_token, token, check_at };
+        let row = NameRow { location, first_token, token, check_at, unused_until: TimestampMs(0) };
         self.put_name(command.kind, &command.name, row, rows);
         Ok(Assignment { location, token })
     }
@@ -169,11 +234,10 @@ impl DirectoryMachine {
         let emptiest_shard = || command.shards.iter().min_by_key(load).copied();
         let colocate_with = self.location(&command.colocate_with).map(|location| location.shard);
         let shard = colocate_with.or_else(emptiest_shard).ok_or(DirectoryRefusal::NoShard)?;
-        if self.locations.len() < MAX_NAMES {
-            Ok(shard)
-        } else {
-            Err(DirectoryRefusal::DirectoryFull)
+        if self.is_full() {
+            return Err(DirectoryRefusal::DirectoryFull);
         }
+        self.is_within_share(&command.name).then_some(shard).ok_or(DirectoryRefusal::ShareExceeded)
     }
 
     /// Records that a shard has a name with this token or revision.
@@ -229,6 +293,13 @@ impl DirectoryMachine {
         if let Some(row) = self.name(kind, name) {
             let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
             self.put_name(kind, name, NameRow { check_at, ..row }, rows);
+        }
+    }
+
+    fn report_unused(&mut self, now: TimestampMs, name: &str, token: u64, rows: &mut Rows) {
+        if let Some(row) = self.name(NameKind::Queue, name).filter(|row| row.token == token) {
+            let unused_until = now.plus(2 * NAME_CHECK_DELAY_MS);
+            self.put_name(NameKind::Queue, name, NameRow { unused_until, ..row }, rows);
         }
     }
 
@@ -293,7 +364,8 @@ impl Machine for DirectoryMachine {
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let (partitions, keys) = (PartitionCounts::load(rows)?, KeyPairs::load(rows)?);
-        let mut directory = Self { partitions, keys, ..Self::default() };
+        let mut directory =
+            Self { partitions, keys, quotas: Quotas::load(rows)?, ..Self::default() };
         for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
             scan(rows, key_prefix, &mut |key, value| {
                 directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
@@ -315,7 +387,18 @@ impl Machine for DirectoryMachine {
         command: DirectoryCommand,
         rows: &mut Rows,
     ) -> DirectoryReply {
+        if let Err(refusal) = command.check_size() {
+            return DirectoryReply::Done(Err(refusal));
+        }
         match command {
+            DirectoryCommand::SetQuota(quota) => DirectoryReply::Done(self.quotas.set(quota, rows)),
+            DirectoryCommand::DeleteQuota(pattern) => {
+                DirectoryReply::Done(self.quotas.delete(&pattern, rows))
+            }
+            DirectoryCommand::ReportUnused { name, token } => {
+                self.report_unused(context.now, &name, token, rows);
+                DirectoryReply::Done(Ok(()))
+            }
             DirectoryCommand::AssignLocation(command) => {
                 DirectoryReply::Location(self.assign_location(context.now, &command, rows))
             }
@@ -381,7 +464,7 @@ mod tests {
     use tercet_machine::{LogIndex, MemoryStore, TimestampMs};
 
     use crate::directory::key_pairs::{Grant, KeyCommand, KeyRefusal};
-    use crate::model::secret::Secret;
+    use crate::model::secret::EncryptedSecret;
 
     fn assign(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
         assign_command(NameKind::Queue, name, shards, colocate_with)
@@ -406,8 +489,8 @@ mod tests {
         })
     }
 
-    fn secret(text: &str) -> Secret {
-        Secret::new(text.to_owned())
+    fn secret(text: &str) -> EncryptedSecret {
+        EncryptedSecret::new(text.to_owned())
     }
 
     fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
@@ -416,6 +499,8 @@ mod tests {
 
     fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
         DirectoryCommand::Key(KeyCommand::Create {
+            name: String::new(),
+            expires: None,
             id: id.to_owned(),
             secret: secret(text),
             grants,
@@ -472,7 +557,7 @@ mod tests {
             (create("AKIDb", "", vec![]), Err(KeyRefusal::KeyInvalid)),
             (create("AKIDb", "s", grant("", 1)), Err(KeyRefusal::KeyInvalid)),
             (create("AKIDb", "s", grant("a*b", 1)), Err(KeyRefusal::KeyInvalid)),
-            (create("AKIDb", "s", grant("a", 8)), Err(KeyRefusal::KeyInvalid)),
+            (create("AKIDb", "s", grant("a", 16)), Err(KeyRefusal::KeyInvalid)),
             (DirectoryCommand::Key(missing), Err(KeyRefusal::KeyMissing)),
             (DirectoryCommand::Key(rotate), Ok(())),
             (DirectoryCommand::Key(change), Ok(())),
@@ -491,8 +576,11 @@ mod tests {
             // Entry 10 is the rotation. The old secret stays valid for 10 ms after it.
             if index == 10 {
                 let pair = host.machine().key_pair("AKIDa").expect("key exists");
-                let valid =
-                    |now| pair.secrets(TimestampMs(now)).map(Secret::expose).collect::<Vec<_>>();
+                let valid = |now| {
+                    pair.secrets(TimestampMs(now))
+                        .map(EncryptedSecret::ciphertext)
+                        .collect::<Vec<_>>()
+                };
                 assert_eq!((valid(19), valid(20)), (vec!["new", "old"], vec!["new"]));
             }
         }

@@ -6,3 +6,4 @@ pub(crate) mod machine;
 pub(crate) mod name_records;
 pub(crate) mod name_release;
 pub(crate) mod partition_counts;
+pub(crate) mod quotas;

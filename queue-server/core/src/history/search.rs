@@ -195,7 +195,7 @@ impl QueueMachine {
     }
 
     /// The next messages in `state`, at most `max_rows`.
-    fn read_after(
+    pub(crate) fn read_after(
         &self,
         rows: &dyn RowSource,
         queue: &Queue,

@@ -40,6 +40,10 @@ pub struct RedriveOptions {
     pub id: String,
     /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
     pub fail_if_target_missing: bool,
+    /// Patterns of the queues and topics to which messages may return, or `None` for all. Other
+    /// messages stay.
+    #[bilrost(encoding(packed))]
+    pub allowed_origins: Option<Vec<String>>,
 }
 
 /// Which messages a redrive moves: those that match all conditions.

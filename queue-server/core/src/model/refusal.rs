@@ -50,6 +50,7 @@ tercet_machine::refusals! {
     LeaseTooLong = 46, "the visibility timeout would end more than 12 hours after the receive";
     DefaultDelayOutOfRange = 47, "delay_s must be 0 to 900";
     MetadataOutOfRange = 48, "metadata allows 256 keys of 1 to 1024 bytes, 128 KiB in all";
+    CommandTooLarge = 49, "a value of the request is far longer than its limit";
     ShardOutOfRange = 50, "this shard cannot hold queues";
     TopicMissing = 51, "the topic does not exist";
     TopicExists = 52, "a topic with this name already exists";

@@ -1,23 +1,23 @@
-//! Secrets of key pairs and of webhooks.
+//! Secrets of key pairs and of webhooks, as the state machines store them.
 
-use std::fmt::{self, Debug, Formatter};
+use core::fmt::{self, Debug, Formatter};
 
 use crate::limits::MAX_SECRET_BYTES;
 
-/// A secret. It is never printed.
+/// A secret that the server has encrypted under the cluster key. It is never printed.
 #[derive(Clone, Default, PartialEq, Eq, bilrost::Message)]
-pub struct Secret(String);
+pub struct EncryptedSecret(String);
 
-impl Secret {
-    /// Wraps a secret.
+impl EncryptedSecret {
+    /// Wraps a ciphertext.
     #[must_use]
-    pub const fn new(text: String) -> Self {
-        Self(text)
+    pub const fn new(ciphertext: String) -> Self {
+        Self(ciphertext)
     }
 
-    /// The secret itself, to compute or check a signature.
+    /// The ciphertext, which the state machines do not interpret.
     #[must_use]
-    pub fn expose(&self) -> &str {
+    pub fn ciphertext(&self) -> &str {
         &self.0
     }
 
@@ -26,8 +26,8 @@ impl Secret {
     }
 }
 
-impl Debug for Secret {
+impl Debug for EncryptedSecret {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
+        f.write_str("EncryptedSecret(..)")
     }
 }

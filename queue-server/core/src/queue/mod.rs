@@ -8,3 +8,4 @@ pub(crate) mod id_pool;
 pub(crate) mod purge;
 pub(crate) mod read;
 pub(crate) mod state;
+pub(crate) mod usage;

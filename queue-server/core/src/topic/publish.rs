@@ -11,11 +11,10 @@ use tercet_machine::{Context, Layout, Rows};
 use crate::commands::reply::Reply;
 use crate::commands::topic_command::Publication;
 use crate::delivery::dedup::{DedupEntry, DedupKey, FirstResult, first_publish};
-use crate::limits::{MAX_BATCH, MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES, MAX_SEND_BYTES};
+use crate::limits::{MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES};
 use crate::model::event::{EventKind, NewEvent};
-use crate::model::filter::{check_tags, is_routing_key};
 use crate::model::ids::{MessageId, QueueId, TopicId};
-use crate::model::message::{MessageRow, TopicOrigin, headers_fit, size};
+use crate::model::message::{MessageRow, TopicOrigin};
 use crate::model::message_attributes::check_body;
 use crate::model::refusal::Refusal;
 use crate::model::subscription::NotifyFormat;
@@ -35,18 +34,11 @@ impl QueueMachine {
         messages: &[Publication],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&messages.len()))?;
-        // The checks run in the order of precedence of their refusals. So a missing topic is
-        // refused only after the checks that take precedence over it.
-        let topic = self.topics.by_id.get(&id);
-        let refusals = messages.iter().filter_map(|message| check_message(topic, message).err());
-        refusals.min().map_or(Ok(()), Err)?;
-        let bytes = messages.iter().map(publication_bytes).fold(0, usize::saturating_add);
-        Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)?;
-        let topic = topic.ok_or(Refusal::TopicMissing)?;
-        // Matching costs the size of the keys times the subscriptions, so their size is checked first.
-        let refusals = messages.iter().filter_map(|message| check_keys(message).err());
-        refusals.min().map_or(Ok(()), Err)?;
+        let topic = self.topics.by_id.get(&id).ok_or(Refusal::TopicMissing)?;
+        let max_bytes = topic.definition.attributes.max_message_bytes;
+        for message in messages {
+            check_body(&message.body, message.attribute_bytes, max_bytes)?;
+        }
         let matches = self.matches(topic, messages);
         for (queue, indexes) in &matches {
             self.check_subscription_queue(context, *queue, indexes.len())?;
@@ -99,7 +91,6 @@ impl QueueMachine {
             return Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply);
         }
         let key = DedupKey::Publish { topic, key };
-        Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
         let stored_topic = self.topics.by_id.get(&topic);
         let oldest_subscription =
             stored_topic.and_then(|topic| topic.subscriptions.values().min().copied());
@@ -188,33 +179,13 @@ fn message_ids(
     ids.collect::<Option<_>>().ok_or(Refusal::NumbersExhausted)
 }
 
-/// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
-fn check_message(topic: Option<&Topic>, message: &Publication) -> Result<(), Refusal> {
-    let max_bytes = topic.map_or(u32::MAX, |topic| topic.definition.attributes.max_message_bytes);
-    check_body(&message.body, message.attribute_bytes, max_bytes)?;
-    Refusal::HeadersOutOfRange.unless(headers_fit(&message.headers))
-}
-
-/// Refuses: `TagsOutOfRange`, `RoutingKeyOutOfRange`.
-fn check_keys(message: &Publication) -> Result<(), Refusal> {
-    check_tags(&message.tags)?;
-    Refusal::RoutingKeyOutOfRange.unless(is_routing_key(&message.routing_key))
-}
-
 /// Checks the number and the total size of the copies. Refuses: `PublishTooLarge`.
 fn check_size(matches: &Matches, messages: &[Publication]) -> Result<(), Refusal> {
-    let sizes: Vec<usize> = messages.iter().map(publication_bytes).collect();
+    let sizes: Vec<usize> = messages.iter().map(Publication::size).collect();
     let (mut copies, mut bytes) = (0_usize, 0_usize);
     for index in matches.iter().flat_map(|(_, indexes)| indexes) {
         copies = copies.saturating_add(1);
         bytes = bytes.saturating_add(sizes.get(*index).copied().unwrap_or(0));
     }
     Refusal::PublishTooLarge.unless(copies <= MAX_PUBLISH_COPIES && bytes <= MAX_PUBLISH_BYTES)
-}
-
-fn publication_bytes(message: &Publication) -> usize {
-    let tags = message.tags.iter().map(String::len).fold(0, usize::saturating_add);
-    size(&message.body, &message.headers)
-        .saturating_add(tags)
-        .saturating_add(message.routing_key.len())
 }

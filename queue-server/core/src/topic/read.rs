@@ -7,7 +7,7 @@ use tercet_machine::TimestampMs;
 use crate::model::address::BlockedReason;
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::queue_kind::QueueKind;
-use crate::model::secret::Secret;
+use crate::model::secret::EncryptedSecret;
 use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes};
 use crate::model::topic::{Topic, TopicAttributes};
 use crate::model::totals::QueueTotals;
@@ -54,7 +54,7 @@ pub struct SubscriptionStatus {
     /// When its attributes were last changed.
     pub modified: TimestampMs,
     /// The secret before the last change, and until when pushes are signed with it, too.
-    pub former_secret: Option<(Secret, TimestampMs)>,
+    pub former_secret: Option<(EncryptedSecret, TimestampMs)>,
     /// Messages that are not delivered yet, by state.
     pub counts: MessageCounts,
     /// The cumulative counters of its queue.
@@ -138,6 +138,15 @@ impl QueueMachine {
             failing: self.live_queue(queue).and_then(|queue| queue.counters.failing),
             dead_letter_blocked: status.dead_letter_blocked,
         })
+    }
+
+    /// The secrets with which pushes are signed.
+    pub fn push_secrets(&self) -> impl Iterator<Item = &EncryptedSecret> {
+        let attributes =
+            self.topics.subscriptions.values().map(|subscription| &subscription.attributes);
+        let pushed =
+            attributes.filter(|attributes| attributes.queue_kind() != QueueKind::Forwarded);
+        pushed.map(|attributes| &attributes.secret)
     }
 
     /// The subscriptions with messages that can be pushed now.

@@ -19,6 +19,7 @@ use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::{MessageRow, Origin};
+use crate::model::pattern::matches_pattern;
 use crate::model::redrive::{EarlierRedrives, RedriveJob, RedriveOptions, RedriveState};
 use crate::model::refusal::Refusal;
 use crate::queue::state::Queue;
@@ -51,7 +52,11 @@ impl RedriveJob {
         if let Some(address) = &self.options.to {
             return Some(address.target());
         }
-        let origin = row.origin.as_ref()?;
+        let is_allowed = |origin: &&Origin| {
+            let allowed = self.options.allowed_origins.as_ref();
+            allowed.is_none_or(|all| all.iter().any(|one| matches_pattern(one, &origin.name)))
+        };
+        let origin = row.origin.as_ref().filter(is_allowed)?;
         let shard = Some(origin.shard).filter(|shard| *shard != self.home);
         let is_itself =
             shard.is_none() && origin.queue == queue.id && origin.name == queue.definition.name;

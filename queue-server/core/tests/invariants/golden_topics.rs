@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use tercet_machine::{ShardId, TimestampMs};
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, FilterKind, Header, MessageId,
-    NotifyFormat, Publication, QueueAddress, QueueId, RedriveBatch, RedriveCandidate,
-    RedriveFilter, RedriveOptions, Reply, RetryStrategy, Secret, SubscriptionAttributes,
+    Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, EncryptedSecret, FilterKind,
+    Header, MessageId, NotifyFormat, Publication, QueueAddress, QueueId, RedriveBatch,
+    RedriveCandidate, RedriveFilter, RedriveOptions, Reply, RetryStrategy, SubscriptionAttributes,
     SubscriptionChanges, SubscriptionEndpoint, TopicAttributes, TopicChanges, TopicCommand,
     TopicId,
 };
@@ -25,7 +25,7 @@ fn subscription() -> SubscriptionAttributes {
         format: NotifyFormat::Simplified,
         filters: vec!["a".to_owned()],
         dead_letter: Some(remote_address()),
-        secret: Secret::new("w".to_owned()),
+        secret: EncryptedSecret::new("w".to_owned()),
     }
 }
 
@@ -40,6 +40,7 @@ fn redrive_options() -> RedriveOptions {
         min_received: 3,
     };
     RedriveOptions {
+        allowed_origins: None,
         to: Some(remote_address()),
         filter,
         max_messages: Some(7),
@@ -63,7 +64,7 @@ fn format_of_topic_commands_is_stable() {
         format: Some(NotifyFormat::Json),
         filters: Some(vec![]),
         dead_letter: Some(None),
-        secret: Some(Secret::new("w".to_owned())),
+        secret: Some(EncryptedSecret::new("w".to_owned())),
     };
     let message = Publication {
         body: Bytes::from_static(b"hi"),

@@ -32,6 +32,7 @@ mod retention;
 mod rewinds;
 mod settlements;
 mod shard_transfers;
+mod sizes_and_shares;
 mod test_shard;
 mod topic_refusals;
 mod topics;

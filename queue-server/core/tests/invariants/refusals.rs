@@ -176,20 +176,16 @@ fn send_refusals_are_checked_in_order() {
         ..NewMessage::default()
     };
     let good = message("x", 0);
-    let late = new(&Bytes::new(), MAX_DELAY_MS + 1, &unnamed);
+    let late = new(&large, MAX_DELAY_MS + 1, &[]);
     let empty = new(&Bytes::new(), MAX_DELAY_MS, &unnamed);
-    let too_large = new(&large, 0, &unnamed);
+    let too_large = new(&large, 0, &[]);
     let table: Vec<(QueueId, Vec<NewMessage>, Refusal)> = vec![
         (MISSING_QUEUE, vec![], Refusal::CountOutOfRange),
-        (MISSING_QUEUE, vec![late.clone(); 129], Refusal::CountOutOfRange),
+        (MISSING_QUEUE, vec![empty.clone(); 129], Refusal::CountOutOfRange),
+        (MISSING_QUEUE, vec![good.clone(), late.clone(), empty], Refusal::BodyEmpty),
         (MISSING_QUEUE, vec![late.clone()], Refusal::QueueMissing),
-        (
-            queue,
-            vec![good.clone(), new(&Bytes::new(), 0, &unnamed), too_large.clone(), late],
-            Refusal::DelayOutOfRange,
-        ),
-        (queue, vec![good.clone(), too_large.clone(), empty], Refusal::BodyEmpty),
-        (queue, vec![good.clone(), new(&good.body, 0, &unnamed), too_large], Refusal::BodyTooLarge),
+        (queue, vec![good.clone(), too_large.clone(), late], Refusal::DelayOutOfRange),
+        (queue, vec![good.clone(), good.clone(), too_large], Refusal::BodyTooLarge),
         (queue, vec![new(&good.body, 0, &unnamed); 3], Refusal::HeadersOutOfRange),
         (queue, vec![new(&good.body, 0, &long); 3], Refusal::HeadersOutOfRange),
         (queue, vec![new(&good.body, 0, &vec![header("h", 1); 17]); 3], Refusal::HeadersOutOfRange),

@@ -238,17 +238,17 @@ fn publish_refusals_are_checked_in_order() {
         command(missing_topic, vec![large.clone(), most_invalid]),
         Refusal::BodyEmpty,
     );
-    assert_refused(&mut test, command(topic, vec![headers.clone(), large]), Refusal::BodyTooLarge);
+    assert_refused(
+        &mut test,
+        command(topic, vec![Publication { body: large.body, ..good.clone() }]),
+        Refusal::BodyTooLarge,
+    );
     assert_refused(
         &mut test,
         command(missing_topic, vec![tags.clone(), headers]),
         Refusal::HeadersOutOfRange,
     );
-    assert_refused(
-        &mut test,
-        command(missing_topic, vec![key.clone(), tags.clone()]),
-        Refusal::TopicMissing,
-    );
+    assert_refused(&mut test, command(missing_topic, vec![good.clone()]), Refusal::TopicMissing);
     assert_refused(&mut test, command(topic, vec![key.clone(), tags]), Refusal::TagsOutOfRange);
     assert_refused(
         &mut test,

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tercet_machine::Machine as _;
 use tercet_queue_core::limits::SECRET_OVERLAP_MS;
 use tercet_queue_core::{
-    Attributes, BlockedReason, Command, DeadLetterCount, DueWork, FilterKind, NotifyFormat,
-    PeekState, Publication, QueueAddress, QueueId, Reply, RetryStrategy, Secret,
+    Attributes, BlockedReason, Command, DeadLetterCount, DueWork, EncryptedSecret, FilterKind,
+    NotifyFormat, PeekState, Publication, QueueAddress, QueueId, Reply, RetryStrategy,
     SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, TopicAttributes,
     TopicChanges, TopicCommand, TopicId,
 };
@@ -31,7 +31,7 @@ pub(crate) fn pushed() -> SubscriptionAttributes {
         format: NotifyFormat::Json,
         filters: Vec::new(),
         dead_letter: None,
-        secret: Secret::new("whsec_one".to_owned()),
+        secret: EncryptedSecret::new("whsec_one".to_owned()),
     }
 }
 
@@ -354,7 +354,7 @@ fn former_secret_is_valid_for_a_day() {
         let status = test.machine().subscription_status(copies).expect("it exists");
         (status.attributes.secret, status.former_secret)
     };
-    let (old_secret, new_secret) = (pushed().secret, Secret::new("whsec_two".to_owned()));
+    let (old_secret, new_secret) = (pushed().secret, EncryptedSecret::new("whsec_two".to_owned()));
     assert_eq!(secrets(&test), (old_secret.clone(), None));
     let secret = Some(new_secret.clone());
     set_subscription(

@@ -3,16 +3,16 @@
 use tercet_queue_core::{NameKind, Refusal};
 
 use super::errors::{CmqCode, CmqError, codes};
-use crate::service::{ServiceError, ServiceRefusal};
+use crate::service::{KeyError, ServiceError, ServiceRefusal};
 
 /// CMQ has separate codes for queues and topics, so `kind` is what the failed call refers to.
 pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
     let by_kind =
         |for_queue: CmqCode, for_topic| if kind == NameKind::Queue { for_queue } else { for_topic };
     match error {
-        ServiceError::RateLimited { .. } => codes::THROTTLED.into(),
         // CMQ has no other code for "not applied, try again".
-        ServiceError::NotLeader { .. }
+        ServiceError::RateLimited { .. }
+        | ServiceError::NotLeader { .. }
         | ServiceError::Migrated { .. }
         | ServiceError::NotApplied { .. } => codes::THROTTLED.because(&error.to_string()),
         ServiceError::Unknown { .. } => {
@@ -34,6 +34,15 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
         ServiceError::Refused { text, .. } if error.is(ServiceRefusal::NameAmbiguous) => {
             codes::REQUEST.because(text)
         }
+        ServiceError::Refused { text, .. } if error.is(ServiceRefusal::QueueQuotaExceeded) => {
+            codes::TOO_MANY_QUEUES.because(text)
+        }
+        ServiceError::Refused { text, .. } if error.is(ServiceRefusal::StorageQuotaExceeded) => {
+            codes::QUEUE_FULL.because(text)
+        }
+        ServiceError::Refused { text, .. } if error.is(ServiceRefusal::NoClusterKey) => {
+            codes::REQUEST.because(text)
+        }
         ServiceError::Refused { number, .. } => refusal_error((*number).into()),
     }
 }
@@ -44,6 +53,16 @@ pub(crate) fn key_error(error: &ServiceError, wrong_key: CmqCode) -> CmqError {
         wrong_key.into()
     } else {
         error_of(error, NameKind::Queue)
+    }
+}
+
+/// The error for a request or a login that is not authenticated.
+pub(crate) fn authentication_error(error: KeyError) -> CmqError {
+    match error {
+        KeyError::Unknown => codes::NO_SECRET_ID.into(),
+        KeyError::WrongSecret => codes::SIGNATURE.into(),
+        KeyError::Expired | KeyError::Undecryptable => codes::SIGNATURE.because(&error.to_string()),
+        KeyError::NotReady => codes::THROTTLED.because(&error.to_string()),
     }
 }
 

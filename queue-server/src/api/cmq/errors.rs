@@ -26,7 +26,7 @@ pub(crate) struct CmqCode {
 pub(crate) struct CmqError {
     pub(crate) code: u32,
     pub(crate) module: u32,
-    text: Cow<'static, str>,
+    pub(crate) text: Cow<'static, str>,
 }
 
 impl CmqCode {

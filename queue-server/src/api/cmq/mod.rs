@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::error_map::item_error;
-pub(crate) use self::error_map::{error_of, key_error};
+pub(crate) use self::error_map::{authentication_error, error_of, key_error};
 pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
 use crate::service::{Caller, QueueService, ServiceError, ServiceOperation};

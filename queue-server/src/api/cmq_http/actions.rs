@@ -10,7 +10,7 @@ use super::form::Parameter;
 use super::params::Params;
 use super::responses::Fields;
 use crate::api::cmq::{Cmq, CmqResult, DisconnectSignal, codes, error_of};
-use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation, choose_spelling};
+use crate::service::{Caller, RequiredPermission, ServiceOperation, choose_spelling};
 
 /// An action of CMQ's API.
 #[derive(Clone, Copy, Debug)]
@@ -18,10 +18,10 @@ pub(super) struct Action {
     pub(super) name: &'static str,
     /// Whether the action changes state, so that a replayed request must not run again.
     pub(super) is_change: bool,
-    /// The permission that the action needs. With `None`, any permission on the resource is enough.
-    permission: Option<Permission>,
+    /// The permission that the action needs.
+    permission: Permission,
     /// The parameter that names the queue or topic on which the permission is needed. If it is
-    /// empty, the action needs the permission on all of them.
+    /// empty, the action lists those on which the caller has one.
     pub(super) resource_param: &'static str,
 }
 
@@ -43,7 +43,7 @@ macro_rules! actions {
         pub(super) const ACTIONS: &[Action] = &[$(Action {
             name: stringify!($name),
             is_change: is_change!($kind),
-            permission: permission!($permission),
+            permission: Permission::$permission,
             resource_param: $on,
         }),*];
 
@@ -68,55 +68,40 @@ macro_rules! is_change {
     };
 }
 
-macro_rules! permission {
-    (any) => {
-        None
-    };
-    (send) => {
-        Some(Permission::Send)
-    };
-    (receive) => {
-        Some(Permission::Receive)
-    };
-    (manage) => {
-        Some(Permission::Manage)
-    };
-}
-
 actions! {
-    CreateQueue changes: manage on "queueName", create_queue;
-    ListQueue reads: manage on "", list_queue;
-    GetQueueAttributes reads: manage on "queueName", get_queue_attributes;
-    SetQueueAttributes changes: manage on "queueName", set_queue_attributes;
-    DeleteQueue changes: manage on "queueName", delete_queue;
-    RewindQueue changes: manage on "queueName", rewind_queue;
-    SendMessage changes: send on "queueName", send_message;
-    BatchSendMessage changes: send on "queueName", batch_send_message;
-    ReceiveMessage changes: receive on "queueName", receive_message;
-    BatchReceiveMessage changes: receive on "queueName", batch_receive_message;
-    DeleteMessage changes: receive on "queueName", delete_message;
-    BatchDeleteMessage changes: receive on "queueName", batch_delete_message;
-    CreateTopic changes: manage on "topicName", create_topic;
-    SetTopicAttributes changes: manage on "topicName", set_topic_attributes;
-    ListTopic reads: manage on "", list_topic;
-    GetTopicAttributes reads: manage on "topicName", get_topic_attributes;
-    DeleteTopic changes: manage on "topicName", delete_topic;
-    PublishMessage changes: send on "topicName", publish_message;
-    BatchPublishMessage changes: send on "topicName", batch_publish_message;
-    Subscribe changes: manage on "topicName", subscribe;
-    ListSubscriptionByTopic reads: manage on "topicName", list_subscription_by_topic;
-    SetSubscriptionAttributes changes: manage on "topicName", set_subscription_attributes;
-    GetSubscriptionAttributes reads: manage on "topicName", get_subscription_attributes;
-    Unsubscribe changes: manage on "topicName", unsubscribe;
-    ClearSubscriptionFilterTags changes: manage on "topicName", clear_subscription_filter_tags;
-    QueryQueueRoute reads: any on "queueName", query_queue_route;
-    QueryTopicRoute reads: any on "topicName", query_topic_route;
-    ClearQueue changes: manage on "queueName", clear_queue;
-    DescribeDeadLetterSourceQueues reads: manage on "deadLetterQueueName", describe_dead_letter_source_queues;
-    UnbindDeadLetter changes: manage on "queueName", unbind_dead_letter;
-    ConfirmTransaction changes: send on "queueName", confirm_transaction;
-    QueryTransaction changes: send on "queueName", query_transaction;
-    DescribeMessageTrace reads: manage on "queueName", describe_message_trace;
+    CreateQueue changes: Manage on "queueName", create_queue;
+    ListQueue reads: Read on "", list_queue;
+    GetQueueAttributes reads: Read on "queueName", get_queue_attributes;
+    SetQueueAttributes changes: Manage on "queueName", set_queue_attributes;
+    DeleteQueue changes: Manage on "queueName", delete_queue;
+    RewindQueue changes: Manage on "queueName", rewind_queue;
+    SendMessage changes: Send on "queueName", send_message;
+    BatchSendMessage changes: Send on "queueName", batch_send_message;
+    ReceiveMessage changes: Receive on "queueName", receive_message;
+    BatchReceiveMessage changes: Receive on "queueName", batch_receive_message;
+    DeleteMessage changes: Receive on "queueName", delete_message;
+    BatchDeleteMessage changes: Receive on "queueName", batch_delete_message;
+    CreateTopic changes: Manage on "topicName", create_topic;
+    SetTopicAttributes changes: Manage on "topicName", set_topic_attributes;
+    ListTopic reads: Read on "", list_topic;
+    GetTopicAttributes reads: Read on "topicName", get_topic_attributes;
+    DeleteTopic changes: Manage on "topicName", delete_topic;
+    PublishMessage changes: Send on "topicName", publish_message;
+    BatchPublishMessage changes: Send on "topicName", batch_publish_message;
+    Subscribe changes: Manage on "topicName", subscribe;
+    ListSubscriptionByTopic reads: Read on "topicName", list_subscription_by_topic;
+    SetSubscriptionAttributes changes: Manage on "topicName", set_subscription_attributes;
+    GetSubscriptionAttributes reads: Read on "topicName", get_subscription_attributes;
+    Unsubscribe changes: Manage on "topicName", unsubscribe;
+    ClearSubscriptionFilterTags changes: Manage on "topicName", clear_subscription_filter_tags;
+    QueryQueueRoute reads: Read on "queueName", query_queue_route;
+    QueryTopicRoute reads: Read on "topicName", query_topic_route;
+    ClearQueue changes: Manage on "queueName", clear_queue;
+    DescribeDeadLetterSourceQueues reads: Read on "deadLetterQueueName", describe_dead_letter_source_queues;
+    UnbindDeadLetter changes: Manage on "queueName", unbind_dead_letter;
+    ConfirmTransaction changes: Send on "queueName", confirm_transaction;
+    QueryTransaction changes: Send on "queueName", query_transaction;
+    DescribeMessageTrace reads: Manage on "queueName", describe_message_trace;
 }
 
 impl Action {
@@ -148,7 +133,7 @@ impl Action {
             }
         }
         self.authorize(caller, &Params::new(&pairs))?;
-        if self.resource_param == "topicName" && self.permission == Some(Permission::Manage) {
+        if self.resource_param == "topicName" && self.permission != Permission::Send {
             match_subscription(cmq, caller, &mut pairs).await?;
         }
         ActionCall { params: Params::new(&pairs), cmq, caller, idempotency_key, client }
@@ -159,34 +144,16 @@ impl Action {
     /// Checks the permission before the other parameters are read. The TCP SDK requests a route
     /// before it sends and before it receives, so a route query accepts any permission.
     pub(super) fn authorize(self, caller: &Caller, params: &Params<'_>) -> CmqResult<()> {
-        let resource = if self.resource_param.is_empty() {
-            ""
-        } else {
-            params.required(self.resource_param)?
-        };
-        let required = match self.permission {
-            None => RequiredPermission::AnyOn(resource),
-            Some(permission) => {
-                let mut needed = vec![(permission, resource)];
-                // A target queue needs the send permission; a URL needs none.
-                let target = self.target_param().and_then(|name| params.text(name));
-                let target = target.filter(|target| !target.contains("://"));
-                needed.extend(target.map(|target| (Permission::Send, target)));
-                RequiredPermission::All(needed)
-            }
-        };
-        caller.authorize(&required).map_err(|error| {
-            // A denied change never reaches the service, so it is written to the audit log here.
-            if self.permission == Some(Permission::Manage) && self.is_change {
-                let subject = match params.text("subscriptionName") {
-                    Some(subscription) => format!("{subscription} of {resource}"),
-                    None => resource.to_owned(),
-                };
-                let audit = AuditEntry::new(caller.name(), self.name, subject);
-                audit.finish::<()>(&Err(error.clone()), None);
-            }
-            error_of(&error, NameKind::Queue)
-        })
+        if self.resource_param.is_empty() {
+            return Ok(());
+        }
+        let mut needed = vec![(self.permission, params.required(self.resource_param)?)];
+        // A target queue needs the send permission; a URL needs none.
+        let target = self.target_param().and_then(|name| params.text(name));
+        let target = target.filter(|target| !target.contains("://"));
+        needed.extend(target.map(|target| (Permission::Send, target)));
+        let authorized = caller.authorize(self.name, &RequiredPermission::All(needed));
+        authorized.map_err(|error| error_of(&error, NameKind::Queue))
     }
 
     /// The parameter that may name a queue to which messages will be sent.

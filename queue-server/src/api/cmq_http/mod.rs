@@ -31,7 +31,6 @@ use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
 use tercet_net::{Budget, BudgetPermit};
-use tercet_proto::credentials::Credentials;
 use tercet_proto::traces;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
@@ -44,13 +43,15 @@ use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use super::cmq::{Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, codes, key_error};
+use super::cmq::{Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, codes};
 use super::http::{
     BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip,
     protect_connection,
 };
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
-use crate::service::{Caller, KeyRing};
+use crate::api::cmq::authentication_error;
+use crate::api::http::{head_bytes, origin_of};
+use crate::service::{Caller, KeyRing, Origin};
 
 /// The state that all requests of this API share.
 pub(crate) struct CmqHttp {
@@ -105,30 +106,45 @@ impl CmqHttp {
         if action.is_long_poll() && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
             return Err(codes::OUT_OF_RANGE.about("request"));
         }
+        let (origin, body_bytes) = (origin_of(parts, "cmq-http"), body_bytes + head_bytes(parts));
         if self.keys.accepts_any_key() {
-            let caller = Caller::keyless("dev").with_protocol("cmq-http");
+            let caller = Caller::keyless("dev", origin);
             return Ok(SignedCall { action, pairs, caller, body_bytes, request_key: None });
         }
+        let (caller, request_key) =
+            self.check_signature(parts, &pairs, origin).inspect_err(|error| {
+                self.keys.log_failure(
+                    origin,
+                    params.text("SecretId").unwrap_or_default(),
+                    &error.text,
+                );
+            })?;
+        let request_key = action.is_change.then_some(request_key);
+        Ok(SignedCall { action, pairs, caller, body_bytes, request_key })
+    }
+
+    fn check_signature(
+        &self,
+        parts: &Parts,
+        pairs: &[Parameter],
+        origin: Origin,
+    ) -> CmqResult<(Caller, RequestKey)> {
+        let params = Params::new(pairs);
         let id = params.required("SecretId")?;
         params.required("Signature")?;
         CmqError::ensure(id.starts_with("AKID"), codes::SECRET_ID)?;
         let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let signed =
-            Signed { method: parts.method.as_str(), host, path: parts.uri.path(), pairs: &pairs };
-        let verified = self.keys.with_pair(id, |pair, now| {
-            let (signature, secret) = signed.verify(pair.secrets(now))?;
-            Some((signature, Credentials::new(id, secret.expose())))
+        let signed = Signed { method: parts.method.as_str(), host, path: parts.uri.path(), pairs };
+        let mut signature = None;
+        let caller = self.keys.authenticate(origin, id, |secret| {
+            signature = signed.verify(secret);
+            signature.is_some()
         });
-        let unknown_key = || key_error(&self.keys.unknown_key_error(), codes::NO_SECRET_ID);
-        let (signature, credentials) = verified.ok_or_else(unknown_key)?.ok_or(codes::SIGNATURE)?;
+        let caller = caller.map_err(authentication_error)?;
         params.required("Timestamp")?;
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
         check_time(timestamp)?;
-        let caller = Caller::with_key(&self.keys, credentials)
-            .map_err(|error| key_error(&error, codes::SIGNATURE))?;
-        let caller = caller.with_protocol("cmq-http");
-        let request_key = action.is_change.then(|| RequestKey::new(id, &signature, timestamp));
-        Ok(SignedCall { action, pairs, caller, body_bytes, request_key })
+        Ok((caller, RequestKey::new(id, &signature.unwrap_or_default(), timestamp)))
     }
 
     /// Runs a call to completion even if its connection closes, because the client may repeat the
@@ -244,7 +260,7 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
         .and_then(|RequestBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
     let body = match call {
         Ok(call) => {
-            protect_connection(&parts.extensions);
+            protect_connection(&parts.extensions, &call.caller);
             let traceparent = traces::header(&parts.headers);
             let span = tercet_proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
             let budget = api.budgets.responses(&call.caller);

@@ -111,7 +111,12 @@ impl ActionCall<'_> {
         let (mut items, mut after) = (Vec::new(), String::new());
         loop {
             let queue = queue.to_owned();
-            let call = ListDeadLetterSourcesRequest { queue, after, limit: SERVICE_PAGE_SIZE };
+            let call = ListDeadLetterSourcesRequest {
+                queue,
+                after,
+                limit: SERVICE_PAGE_SIZE,
+                scope: None,
+            };
             let reply = self.call(NameKind::Queue, call).await?;
             let is_match = |source: &QueueName| matches_search(&source.queue, &page.search);
             items.extend(reply.queues.into_iter().filter(is_match).map(queue_item));

@@ -11,7 +11,6 @@ use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac as _};
 use sha1::Sha1;
 use sha2::Sha256;
-use tercet_queue_core::Secret;
 
 use super::form::Parameter;
 
@@ -27,12 +26,8 @@ pub(super) struct Signed<'a> {
 }
 
 impl Signed<'_> {
-    /// Returns the request's signature and the secret that produced it, or `None` if no secret
-    /// matches.
-    pub(super) fn verify<'s>(
-        &self,
-        secrets: impl Iterator<Item = &'s Secret>,
-    ) -> Option<(Vec<u8>, &'s Secret)> {
+    /// Returns the request's signature if `secret` has produced it.
+    pub(super) fn verify(&self, secret: &str) -> Option<Vec<u8>> {
         let value = |name: &str| {
             self.pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
         };
@@ -44,15 +39,9 @@ impl Signed<'_> {
         let has_at_values =
             self.method == "POST" && self.pairs.iter().any(|(_, value)| value.starts_with('@'));
         let texts = [Some(self.text(true)), has_at_values.then(|| self.text(false))];
-        let mut signer = None;
-        for secret in secrets {
-            for text in texts.iter().flatten() {
-                if is_valid_hmac(secret, text, &signature, is_sha256) {
-                    signer = Some(secret);
-                }
-            }
-        }
-        Some((signature, signer?))
+        let is_valid =
+            texts.iter().flatten().any(|text| is_valid_hmac(secret, text, &signature, is_sha256));
+        is_valid.then_some(signature)
     }
 
     /// The text that the client has signed: method, host, path and the sorted parameters.
@@ -73,13 +62,8 @@ impl Signed<'_> {
 }
 
 /// Whether `signature` is the HMAC of `text` with `secret`. The hash is SHA-256 or SHA-1.
-pub(crate) fn is_valid_hmac(
-    secret: &Secret,
-    text: &str,
-    signature: &[u8],
-    is_sha256: bool,
-) -> bool {
-    let (key, text) = (secret.expose().as_bytes(), text.as_bytes());
+pub(crate) fn is_valid_hmac(secret: &str, text: &str, signature: &[u8], is_sha256: bool) -> bool {
+    let (key, text) = (secret.as_bytes(), text.as_bytes());
     // An HMAC takes keys of any length.
     if is_sha256 {
         Hmac::<Sha256>::new_from_slice(key)
@@ -102,8 +86,7 @@ mod tests {
             super::super::form::parse(query.as_bytes(), b"").expect("the sample is well formed");
         pairs.push((SIGNATURE.to_owned(), signature.to_owned()));
         let signed = Signed { method, host: "127.0.0.1:8080", path, pairs: &pairs };
-        let secrets = [Secret::new("other".to_owned()), Secret::new(key.to_owned())];
-        signed.verify(secrets.iter()).is_some()
+        signed.verify(key).is_some()
     }
 
     /// The signature of a text, by SHA-1.

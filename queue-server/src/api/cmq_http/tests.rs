@@ -481,12 +481,9 @@ async fn a_key_pair_that_calls_too_often_is_throttled_and_its_call_not_applied()
 #[tokio::test(flavor = "multi_thread")]
 async fn every_action_needs_its_permission() {
     let api = Api::start().await;
-    for action in ACTIONS {
-        let on = if action.resource_param.is_empty() {
-            String::new()
-        } else {
-            format!("&{}=zebra", action.resource_param)
-        };
+    // The others list what the caller may read.
+    for action in ACTIONS.iter().filter(|action| !action.resource_param.is_empty()) {
+        let on = format!("&{}=zebra", action.resource_param);
         let answer = api.call("AKIDsend", &format!("Action={}{on}", action.name)).await;
         let denied = json!({ "code": 4000, "message": "(10461)no cam authentication" });
         assert_eq!(answer, denied, "{}", action.name);

@@ -76,7 +76,7 @@ impl ActionCall<'_> {
         let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
         loop {
             let search = page.search.clone();
-            let call = ListTopicsRequest { search, after, limit: SERVICE_PAGE_SIZE };
+            let call = ListTopicsRequest { search, after, limit: SERVICE_PAGE_SIZE, scope: None };
             let reply = self.call(NameKind::Topic, call).await?;
             items.extend(reply.topics.into_iter().map(|topic| -> ListItem {
                 let id = responses::id("topic", topic.shard, topic.topic_id);

@@ -86,7 +86,9 @@ impl ClientCalls {
     ) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, name).await?;
-        let authorized = self.caller.authorize(&RequiredPermission::one(permission, &name));
+        let authorized = self
+            .caller
+            .authorize(&format!("{permission:?}"), &RequiredPermission::one(permission, &name));
         authorized.map(|()| name).map_err(|error| key_error(&error, codes::NOT_LOGGED_IN))
     }
 

@@ -9,8 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Error;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
-use tercet_net::{Budget, BudgetPermit, Protection};
+use tercet_net::{Budget, BudgetPermit, PeerInfo, Schema};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -29,16 +28,21 @@ use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
 use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use crate::api::cmq::{Cmq, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
+use crate::api::cmq::{
+    Cmq, CmqError, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes,
+};
 use crate::api::limits::WRITE_STALL_TIMEOUT;
-use crate::service::KeyRing;
+use crate::service::{KeyRing, Origin};
 
 /// Concurrent calls on one connection.
 const MAX_CALLS: usize = 256;
 /// Total size of the requests of the concurrent calls on one connection.
 const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
-/// Responses that are buffered for a client that does not read.
-const MAX_WAITING_RESPONSES: usize = 8;
+/// Responses that are buffered for a client that does not read. Each call has a place for its response
+/// before it starts, so no result waits outside the budget.
+const MAX_WAITING_RESPONSES: usize = MAX_CALLS + 8;
+/// What a call counts in the request budget besides its frame.
+const CALL_BYTES: usize = 2 * 1024;
 /// Queues for which one connection receives transaction checks.
 const MAX_HALF_QUEUES: usize = 64;
 /// A connection that has not logged in within this time is closed.
@@ -57,17 +61,22 @@ struct FinishedCall {
     half_queue: Option<String>,
 }
 
+static SCHEMA: LazyLock<Schema> =
+    LazyLock::new(|| Schema::new(include_bytes!(concat!(env!("OUT_DIR"), "/cmq.bin"))));
+
+/// A request, and its permit from the request budget, if that had room.
+type ChargedRequest = (Envelope, Option<BudgetPermit>);
 type InFlight = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
 
 struct Connection {
     cmq: Cmq,
     keys: Arc<KeyRing>,
     client: DisconnectSignal,
-    protection: Protection,
+    peer: PeerInfo,
     /// `None` until the client has logged in.
     calls: Option<ClientCalls>,
-    /// The size limit of a frame. The login raises it.
-    max_frame_bytes: Arc<AtomicUsize>,
+    /// The budget for the requests of the key pair. The login sets it, and so allows large frames.
+    request_budget: Arc<OnceLock<Budget>>,
     responses: mpsc::Sender<QueuedResponse>,
     budgets: Arc<ApiBudgets>,
     /// The budget for the unread responses of the connection's key pair. It is empty before the
@@ -81,7 +90,7 @@ struct Connection {
 /// Serves a connection until it ends.
 pub(super) async fn serve<S>(
     stream: S,
-    protection: Protection,
+    peer: PeerInfo,
     cmq: Cmq,
     keys: Arc<KeyRing>,
     budgets: Arc<ApiBudgets>,
@@ -91,17 +100,17 @@ pub(super) async fn serve<S>(
     let (reader, writer) = tokio::io::split(stream);
     let (responses, queued) = mpsc::channel(MAX_WAITING_RESPONSES);
     let (requests, mut incoming) = mpsc::channel(1);
-    let max_frame_bytes = Arc::new(AtomicUsize::new(MAX_LOGIN_BYTES));
-    let reading = tokio::spawn(read_requests(reader, Arc::clone(&max_frame_bytes), requests));
+    let request_budget = Arc::default();
+    let reading = tokio::spawn(read_requests(reader, Arc::clone(&request_budget), requests));
     let writing = tokio::spawn(write_responses(writer, queued));
     let (connected, client) = DisconnectSignal::new();
     let mut connection = Connection {
         cmq,
         keys,
         client,
-        protection,
+        peer,
         calls: None,
-        max_frame_bytes,
+        request_budget,
         responses,
         budgets,
         response_budget: Budget::new(0),
@@ -128,7 +137,7 @@ struct Disconnected;
 impl Connection {
     async fn run(
         &mut self,
-        incoming: &mut mpsc::Receiver<Envelope>,
+        incoming: &mut mpsc::Receiver<ChargedRequest>,
         connected: watch::Sender<()>,
     ) -> Result<(), Disconnected> {
         let login_deadline = Instant::now() + LOGIN_TIMEOUT;
@@ -137,6 +146,9 @@ impl Connection {
         loop {
             let has_room =
                 self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
+            let places = self.in_flight.len() + 1;
+            let has_place = self.responses.capacity() >= places;
+            let responses = self.responses.clone();
             let idle_deadline = Instant::now() + IDLE_TIMEOUT;
             let deadline = if self.calls.is_some() { idle_deadline } else { login_deadline };
             // Requests before the login do not extend the login timeout.
@@ -151,7 +163,8 @@ impl Connection {
                         checks = self.transaction_checks();
                     }
                 }
-                request = timeout_at(deadline, incoming.recv()), if has_room => match request {
+                place = responses.reserve_many(places), if !has_place => drop(place.map_err(|_| Disconnected)?),
+                request = timeout_at(deadline, incoming.recv()), if has_room && has_place => match request {
                     Ok(Some(request)) => if self.start_call(request).await? {
                         checks = self.transaction_checks();
                     },
@@ -205,7 +218,10 @@ impl Connection {
     }
 
     /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
-    async fn start_call(&mut self, request: Envelope) -> Result<bool, Disconnected> {
+    async fn start_call(
+        &mut self,
+        (request, permit): ChargedRequest,
+    ) -> Result<bool, Disconnected> {
         match (request.cmd, self.calls.clone()) {
             (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request)).await,
             (cmd::AUTH, Some(_)) => {
@@ -220,7 +236,6 @@ impl Connection {
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
-                let permit = self.budgets.requests(&calls.caller).hold(bytes);
                 let mut call = run_call(request, calls, bytes, permit);
                 // The future proposes its command when it is first polled. Polling it here, before
                 // the next request is read, keeps the proposals in request order.
@@ -238,13 +253,17 @@ impl Connection {
         let Some(auth) = request.auth.take() else {
             return self.respond(&failed(&request, &codes::REQUEST.into())).await;
         };
-        match log_in(&auth, &self.keys) {
+        let origin =
+            Origin { protocol: "cmq-tcp", address: self.peer.address.map(|peer| peer.ip()) };
+        let log_failure =
+            |error: &CmqError| self.keys.log_failure(origin, &auth.secret_id, &error.text);
+        match log_in(&auth, &self.keys, origin).inspect_err(log_failure) {
             Ok(caller) => {
-                self.protection.for_client();
+                self.peer.protection.for_client(caller.name());
+                let _ = self.request_budget.set(self.budgets.requests(&caller));
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
                 self.response_budget = self.budgets.responses(&caller);
                 self.calls = Some(ClientCalls { cmq, caller, client });
-                self.max_frame_bytes.store(MAX_ENVELOPE_BYTES, Ordering::Relaxed);
                 self.respond(&reply_to(&request)).await
             }
             Err(error) => self.respond(&failed(&request, &error)).await,
@@ -316,13 +335,40 @@ fn half_queue(request: &Envelope) -> Option<String> {
     from_send.or(from_batch).cloned()
 }
 
+/// A request that finds no room in the budget is read only as far as its refusal needs.
+async fn read_request(
+    stream: &mut (impl AsyncRead + Unpin),
+    budget: &OnceLock<Budget>,
+) -> Result<Option<ChargedRequest>, Error> {
+    let admit = |head| match budget.get() {
+        Some(budget) => frame::body_bytes(head, MAX_ENVELOPE_BYTES)
+            .map(|length| (length, budget.hold(length + CALL_BYTES))),
+        None => frame::body_bytes(head, MAX_LOGIN_BYTES)
+            .map(|length| (length, Budget::new(usize::MAX).hold(0))),
+    };
+    let Some((body, permit)) = frame::read(stream, IDLE_TIMEOUT, admit).await? else {
+        return Ok(None);
+    };
+    let envelope = SCHEMA.find(".cmq.Envelope");
+    let decoding = envelope.and_then(|kind| kind.decoding_bytes(&body, 2 * MAX_ENVELOPE_BYTES));
+    let permit =
+        permit.zip(decoding).and_then(|(mut permit, bytes)| permit.grow(bytes).then_some(permit));
+    if permit.is_some() {
+        return Ok(Some((frame::envelope(body)?, permit)));
+    }
+    // The number and the command of a request come first, and survive the error at the cut.
+    let mut start = Envelope::default();
+    let _ = start.merge(&body[..body.len().min(MAX_LOGIN_BYTES)]);
+    Ok(Some((start, None)))
+}
+
 async fn read_requests(
     mut stream: impl AsyncRead + Unpin,
-    max_frame_bytes: Arc<AtomicUsize>,
-    requests: mpsc::Sender<Envelope>,
+    request_budget: Arc<OnceLock<Budget>>,
+    requests: mpsc::Sender<ChargedRequest>,
 ) {
     loop {
-        match frame::read(&mut stream, &max_frame_bytes, IDLE_TIMEOUT).await {
+        match read_request(&mut stream, &request_budget).await {
             Ok(Some(request)) => {
                 if requests.send(request).await.is_err() {
                     return;

@@ -5,7 +5,6 @@
 //! ```
 
 use std::io::{Error, ErrorKind};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -29,14 +28,15 @@ fn invalid_data(what: &'static str) -> Error {
     Error::new(ErrorKind::InvalidData, what)
 }
 
-/// Reads the next envelope of at most `limit` bytes, and waits up to `idle` for its first byte.
-/// Returns `None` if the client has closed the connection. Fails if the frame is too large, too
-/// slow or invalid; the connection cannot be used after that.
-pub(super) async fn read(
+/// Reads the next frame, and waits up to `idle` for its first byte. `admit` gets the head, and returns
+/// the size of the envelope and a permit for it. Without a permit, all but the first
+/// [`MAX_LOGIN_BYTES`] are discarded. Returns `None` if the client has closed the connection. Fails if
+/// the frame is not admitted or too slow; the connection cannot be used after that.
+pub(super) async fn read<P>(
     stream: &mut (impl AsyncRead + Unpin),
-    limit: &AtomicUsize,
     idle: Duration,
-) -> Result<Option<Envelope>, Error> {
+    admit: impl FnOnce([u8; HEAD_BYTES]) -> Result<(usize, Option<P>), Error>,
+) -> Result<Option<(Bytes, Option<P>)>, Error> {
     let mut head = [0; HEAD_BYTES];
     let bytes_read = timeout(idle, stream.read(&mut head))
         .await
@@ -47,10 +47,15 @@ pub(super) async fn read(
     let rest = async {
         let (_, missing) = head.split_at_mut(bytes_read);
         stream.read_exact(missing).await?;
-        // Read after the head: a login may have raised the limit while the reader was waiting.
-        let mut body = BytesMut::zeroed(body_bytes(head, limit.load(Ordering::Relaxed))?);
+        let (length, permit) = admit(head)?;
+        let mut body =
+            BytesMut::zeroed(if permit.is_some() { length } else { length.min(MAX_LOGIN_BYTES) });
         stream.read_exact(&mut body).await?;
-        envelope(body.freeze())
+        if body.len() < length {
+            let mut rest = (&mut *stream).take((length - body.len()) as u64);
+            tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+        }
+        Ok((body.freeze(), permit))
     };
     timeout(FRAME_TIMEOUT, rest).await.map_err(|_| Error::from(ErrorKind::TimedOut))?.map(Some)
 }

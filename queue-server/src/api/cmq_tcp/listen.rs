@@ -21,8 +21,8 @@ pub(crate) async fn serve_tcp(
     let budgets = Arc::new(ApiBudgets::new());
     let incoming = Incoming::new(listener, acceptor, limiter, CONNECTION_TIMEOUTS);
     let served = incoming.serve_each(cmq.service.node().shutdown(), |connection| {
-        let protection = connection.peer().protection.clone();
-        serve(connection, protection, cmq.clone(), Arc::clone(&keys), Arc::clone(&budgets))
+        let peer = connection.peer().clone();
+        serve(connection, peer, cmq.clone(), Arc::clone(&keys), Arc::clone(&budgets))
     });
     served.await;
 }

@@ -5,35 +5,27 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tercet_proto::credentials::Credentials;
 
 use super::wire::Auth;
-use crate::api::cmq::{CmqError, CmqResult, codes, key_error};
+use crate::api::cmq::{CmqError, CmqResult, authentication_error, codes};
 use crate::api::cmq_http::is_valid_hmac;
-use crate::service::{Caller, KeyRing};
+use crate::service::{Caller, KeyRing, Origin};
 
 /// Bytes of a client id. The Java SDK forms it from the client's address and a name.
 const MAX_CLIENT_ID_BYTES: usize = 256;
 
 /// Fails if there is no such key pair, or if the signature was made with another secret.
-pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
+pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>, origin: Origin) -> CmqResult<Caller> {
     if keys.accepts_any_key() {
-        return Ok(Caller::keyless("dev").with_protocol("cmq-tcp"));
+        return Ok(Caller::keyless("dev", origin));
     }
     let Auth { secret_id, client_id, signature, signature_method } = auth;
     CmqError::ensure(secret_id.starts_with("AKID"), codes::SECRET_ID)?;
     CmqError::ensure(client_id.len() <= MAX_CLIENT_ID_BYTES, codes::SIGNATURE)?;
     let signature = STANDARD.decode(signature).map_err(|_| codes::SIGNATURE)?;
     let (text, is_sha256) = (format!("{client_id}{secret_id}"), signature_method == "HmacSHA256");
-    let credentials = keys.with_pair(secret_id, |pair, now| {
-        let signer = pair.secrets(now).find(|key| is_valid_hmac(key, &text, &signature, is_sha256));
-        signer.map(|secret| Credentials::new(secret_id, secret.expose()))
-    });
-    let unknown_key = || key_error(&keys.unknown_key_error(), codes::NO_SECRET_ID);
-    let credentials = credentials.ok_or_else(unknown_key)?.ok_or(codes::SIGNATURE)?;
-    let caller =
-        Caller::with_key(keys, credentials).map_err(|error| key_error(&error, codes::SIGNATURE))?;
-    Ok(caller.with_protocol("cmq-tcp"))
+    let is_proof = |secret: &str| is_valid_hmac(secret, &text, &signature, is_sha256);
+    keys.authenticate(origin, secret_id, is_proof).map_err(authentication_error)
 }
 
 #[cfg(test)]
@@ -46,7 +38,7 @@ mod tests {
         let (node, _) = TestNode::starting();
         let keys = Arc::new(KeyRing::new(Arc::clone(node.service.node()), None, false, 0));
         let auth = Auth { secret_id: "AKIDx".to_owned(), ..Auth::default() };
-        let code = log_in(&auth, &keys).err().map(|error| error.code);
+        let code = log_in(&auth, &keys, Origin::LOCAL).err().map(|error| error.code);
         assert_eq!(code, Some(codes::THROTTLED.code));
     }
 }

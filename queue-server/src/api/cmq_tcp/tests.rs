@@ -1,7 +1,6 @@
 //! Tests the protocol on a real node, with test vectors from the Java SDK and with each command.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -21,7 +20,7 @@ use super::{cmd, frame};
 use crate::api::budget::ApiBudgets;
 use crate::api::cmq::Cmq;
 use crate::service::test_node::TestNode;
-use crate::service::{Caller, KeyRing, ServiceOperation, pair};
+use crate::service::{Caller, KeyRing, Origin, ServiceOperation, pair};
 
 const AUTH_FRAME: &str = "000050000000080110fc07ba0c420a05414b494478121c3942342b74513746592f6768463675736b4b7250627268634331733d\
                           1a113132372e302e302e314044454641554c542208486d616353484131";
@@ -71,7 +70,7 @@ async fn node() -> TestNode {
 }
 
 async fn run_operation<O: ServiceOperation>(node: &TestNode, operation: O) {
-    let done = node.service.call(&Caller::keyless("test"), operation).await;
+    let done = node.service.call(&Caller::keyless("test", Origin::LOCAL), operation).await;
     assert_eq!(done.err(), None, "{}", O::NAME);
 }
 
@@ -96,7 +95,7 @@ impl Client {
         let (stream, server_stream) = tokio::io::duplex(64 * 1024);
         tokio::spawn(serve(
             server_stream,
-            tercet_net::Protection::default(),
+            tercet_net::PeerInfo::default(),
             cmq,
             Arc::new(keys),
             budgets,
@@ -119,9 +118,10 @@ impl Client {
     }
 
     async fn read_response(&mut self) -> Envelope {
-        let limit = AtomicUsize::new(1 << 20);
-        let read = frame::read(&mut self.stream, &limit, Duration::from_secs(10)).await;
-        read.expect("the server answers").expect("the connection is open")
+        let admit = |head| Ok((frame::body_bytes(head, 1 << 20)?, Some(())));
+        let read = frame::read(&mut self.stream, Duration::from_secs(10), admit).await;
+        let (body, _) = read.expect("the server answers").expect("the connection is open");
+        frame::envelope(body).expect("the response is an envelope")
     }
 
     async fn call(&mut self, envelope: &Envelope) -> Envelope {

@@ -4,22 +4,23 @@
 //! |---|---|
 //! | `tercet dev` without `--keys` | none |
 //! | loopback, keyless | `Host` is a name of this machine, against DNS rebinding |
-//! | loopback, with keys | a key pair that may manage everything |
-//! | not loopback | such a key pair, sent over TLS that the node or a proxy terminates |
+//! | loopback, with keys | a key pair; its grants decide what it sees |
+//! | not loopback | a key pair, sent over TLS that the node or a trusted proxy terminates |
+//!
+//! The page's files are public. The page sends the key pair with each request.
 //!
 //! Against CSRF, a POST must also come from the page's origin and have a JSON body, which a
 //! cross-site form cannot send.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use tercet_net::is_own_host;
 use tercet_proto::credentials::Credentials;
-use tercet_queue_core::Permission;
 
 use super::error::ConsoleError;
-use crate::service::{Caller, KeyRing, RequiredPermission, ServiceError, ServiceRefusal};
+use crate::service::{Caller, KeyError, KeyRing, Origin};
 
 /// Authenticates callers.
 pub(super) struct AccessControl {
@@ -37,12 +38,10 @@ pub(super) enum Denied {
     ForeignHost,
     /// The listener is reachable from other machines and has no TLS.
     Unencrypted,
-    /// No key pair, or an invalid one.
-    Key,
-    /// The node cannot read the key pairs yet, so the pair may be valid.
-    NotReady,
-    /// The key pair may not manage everything.
-    Permission,
+    /// No key pair.
+    NoKey,
+    /// The key pair is not accepted.
+    Key(KeyError),
     /// A change that does not come from the page itself.
     Origin,
     /// A change that is not JSON.
@@ -58,56 +57,47 @@ impl AccessControl {
         Self { is_keyless_loopback, is_encrypted, keys }
     }
 
-    /// Checks a request. Returns the caller's credentials, or `None` if this listener needs none.
+    /// Checks a request. Returns its caller, with credentials unless this listener needs none.
     pub(super) fn check(
         &self,
         method: &Method,
         headers: &HeaderMap,
-    ) -> Result<Option<Credentials>, Denied> {
-        let credentials = if self.keys.accepts_any_key() {
-            Ok(None)
+        origin: Origin,
+    ) -> Result<(Caller, Option<Credentials>), Denied> {
+        let caller = if self.keys.accepts_any_key() {
+            (Caller::keyless("dev", origin), None)
         } else if self.is_keyless_loopback {
-            check_loopback_host(headers).map(|()| None)
+            is_own_host(header_text(headers, "host")).then_some(()).ok_or(Denied::ForeignHost)?;
+            (Caller::keyless("loopback", origin), None)
         } else {
-            self.check_key(headers).map(Some)
-        }?;
+            self.check_key(headers, origin)?
+        };
         if !matches!(*method, Method::GET | Method::HEAD) {
             check_origin(headers)?;
         }
-        Ok(credentials)
+        Ok(caller)
     }
 
-    fn check_key(&self, headers: &HeaderMap) -> Result<Credentials, Denied> {
-        // The header can be forged, but a caller that does so only exposes its own secret.
+    fn check_key(
+        &self,
+        headers: &HeaderMap,
+        origin: Origin,
+    ) -> Result<(Caller, Option<Credentials>), Denied> {
         if !self.is_encrypted && header_text(headers, "x-forwarded-proto") != "https" {
             return Err(Denied::Unencrypted);
         }
         let credentials =
             Credentials::from_header(header_text(headers, header::AUTHORIZATION.as_str()));
-        let credentials = credentials.ok_or(Denied::Key)?;
-        let authorized = Caller::with_key(&self.keys, credentials.clone())
-            .and_then(|caller| caller.authorize(&RequiredPermission::one(Permission::Manage, "")));
-        authorized.map_err(|error| match error {
-            ServiceError::NotApplied { .. } => Denied::NotReady,
-            _ if error.is(ServiceRefusal::KeyWrong) => Denied::Key,
-            _ => Denied::Permission,
-        })?;
-        Ok(credentials)
+        let credentials = credentials.ok_or(Denied::NoKey)?;
+        let caller = self.keys.authenticate_secret(origin, &credentials);
+        let log_failure =
+            |error: &KeyError| self.keys.log_failure(origin, credentials.id(), &error.to_string());
+        Ok((caller.inspect_err(log_failure).map_err(Denied::Key)?, Some(credentials)))
     }
 }
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
-}
-
-fn check_loopback_host(headers: &HeaderMap) -> Result<(), Denied> {
-    let authority = header_text(headers, "host")
-        .parse::<axum::http::uri::Authority>()
-        .map_err(|_| Denied::ForeignHost)?;
-    let host = authority.host().trim_matches(['[', ']']);
-    let is_local_host = host.eq_ignore_ascii_case("localhost")
-        || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback());
-    if is_local_host { Ok(()) } else { Err(Denied::ForeignHost) }
 }
 
 /// Browsers send the origin of every POST. A request without an origin, or with a foreign one, does
@@ -134,24 +124,22 @@ impl IntoResponse for Denied {
             Self::Unencrypted => (
                 StatusCode::FORBIDDEN,
                 "the console accepts a key pair only over TLS; start the node with --tls, or use a \
-                 proxy that terminates TLS and sets X-Forwarded-Proto, or use an SSH tunnel",
+                 --proxy that terminates TLS and sets X-Forwarded-Proto, or use an SSH tunnel",
             ),
-            Self::Key => (StatusCode::UNAUTHORIZED, "sign in with the id and secret of a key pair"),
-            Self::NotReady => {
-                let text = "the node is not ready to check key pairs; retry";
-                return ConsoleError::unavailable(text).into_response();
+            Self::NoKey => {
+                (StatusCode::UNAUTHORIZED, "sign in with the id and secret of a key pair")
             }
-            Self::Permission => (StatusCode::FORBIDDEN, "the key pair needs the grant *=manage"),
+            Self::Key(error @ KeyError::NotReady) => {
+                return ConsoleError::unavailable(&error.to_string()).into_response();
+            }
+            Self::Key(error) => {
+                return ConsoleError::refused(StatusCode::UNAUTHORIZED, &error.to_string())
+                    .into_response();
+            }
             Self::Origin => (StatusCode::FORBIDDEN, "changes must come from the console's page"),
             Self::ContentType => (StatusCode::FORBIDDEN, "changes must be sent as JSON"),
         };
-        let mut response = ConsoleError::refused(status, text).into_response();
-        if self == Self::Key {
-            let challenge =
-                HeaderValue::from_static("Basic realm=\"Tercet console: key id and secret\"");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
-        }
-        response
+        ConsoleError::refused(status, text).into_response()
     }
 }
 
@@ -160,7 +148,8 @@ mod tests {
     use super::*;
     use crate::service::pair;
     use crate::service::test_node::TestNode;
-    use tercet_queue_core::Grant;
+    use axum::http::HeaderValue;
+    use tercet_queue_core::{Grant, Permission};
 
     fn keys() -> Arc<KeyRing> {
         let partial_grants =
@@ -181,11 +170,13 @@ mod tests {
         for (name, value) in header_lines {
             headers.insert(*name, HeaderValue::from_str(value).expect("the sample is a header"));
         }
+        let admitted = AccessControl::new(is_keyless_loopback, false, keys()).check(
+            method,
+            &headers,
+            Origin::LOCAL,
+        );
         let admitted =
-            AccessControl::new(is_keyless_loopback, false, keys()).check(method, &headers);
-        // All samples with a key pair have the same one.
-        let expected =
-            expected.map(|()| (!is_keyless_loopback).then(|| Credentials::new("AKIDall", "s1")));
+            admitted.map(|(caller, _)| assert_eq!(caller.has_key(), !is_keyless_loopback));
         assert_eq!(admitted, expected, "{header_lines:?}");
     }
 
@@ -210,12 +201,12 @@ mod tests {
         };
         let table = [
             ("http", basic("AKIDall:s1"), Err(Denied::Unencrypted)),
-            ("https", String::new(), Err(Denied::Key)),
-            ("https", "Basic !".to_owned(), Err(Denied::Key)),
-            ("https", basic("AKIDall"), Err(Denied::Key)),
-            ("https", basic("AKIDnone:s1"), Err(Denied::Key)),
-            ("https", basic("AKIDall:s2"), Err(Denied::Key)),
-            ("https", basic("AKIDsome:s2"), Err(Denied::Permission)),
+            ("https", String::new(), Err(Denied::NoKey)),
+            ("https", "Basic !".to_owned(), Err(Denied::NoKey)),
+            ("https", basic("AKIDall"), Err(Denied::NoKey)),
+            ("https", basic("AKIDnone:s1"), Err(Denied::Key(KeyError::Unknown))),
+            ("https", basic("AKIDall:s2"), Err(Denied::Key(KeyError::WrongSecret))),
+            ("https", basic("AKIDsome:s2"), Ok(())),
             ("https", basic("AKIDall:s1"), Ok(())),
         ];
         for (scheme, given, expected) in table {
@@ -235,7 +226,9 @@ mod tests {
         // The credentials are `AKIDx:s`.
         let basic = HeaderValue::from_static("Basic QUtJRHg6cw==");
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, basic)]);
-        let checked = AccessControl::new(false, true, keys).check(&Method::GET, &headers);
+        let checked = AccessControl::new(false, true, keys)
+            .check(&Method::GET, &headers, Origin::LOCAL)
+            .map(drop);
         let response = checked.expect_err("the pair cannot be checked").into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(!response.headers().contains_key(header::WWW_AUTHENTICATE));

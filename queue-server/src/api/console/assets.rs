@@ -27,6 +27,7 @@ embed_files! {
     SCRIPT "forms.js", SCRIPT "rates.js", SCRIPT "cluster.js", SCRIPT "diagram.js",
     SCRIPT "queues.js", SCRIPT "queue.js", SCRIPT "queue-dialogs.js", SCRIPT "messages.js",
     SCRIPT "message.js", SCRIPT "topics.js", SCRIPT "keys.js", SCRIPT "audit.js",
+    SCRIPT "sign-in.js", SCRIPT "quotas.js",
 }
 
 pub(super) fn page() -> Response {

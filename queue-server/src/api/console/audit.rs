@@ -6,10 +6,12 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::backup::to_hex;
 use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
+use tercet_queue_core::Permission;
 
 use super::error::ConsoleError;
 use super::limits::AUDIT_TIMEOUT;
 use super::request::{Authenticated, ConsoleRequest, JsonResult};
+use crate::service::RequiredPermission;
 
 /// Summarizes the comparison of one shard. It is incomplete if a replica is missing, or if there
 /// are fewer than two.
@@ -24,6 +26,9 @@ fn comparison_result(hashes: &ShardHashes) -> &'static str {
 }
 
 pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
+    console
+        .caller
+        .authorize("CompareReplicas", &RequiredPermission::one(Permission::Manage, ""))?;
     let _running = console
         .audit
         .try_lock()

@@ -8,19 +8,35 @@ use serde_json::{Value, json};
 use tercet_admin::health::disk_problem;
 use tercet_proto::admin::v1::{OutboxBacklog, QueueOverview};
 use tercet_proto::partitions::sum_partitions;
+use tercet_queue_core::Permission;
 
 use super::convert::{kind_name, role_name};
 use super::limits::{PEER_TIMEOUT, SNAPSHOT_TTL};
 use super::node_view::{self, NodeView};
 use super::request::{Authenticated, ConsoleRequest};
 
-/// A recent snapshot, or a new one. Concurrent requests wait for the same new snapshot.
+/// The cluster as the caller may see it. Warnings and outbox errors name queues of any team.
 pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
+    let mut cluster = snapshot(&console).await;
+    cluster["caller"] = console.caller_json();
+    if !console.caller.may(Permission::Read, "") {
+        for field in ["reasons", "warnings", "outbox"] {
+            cluster[field] = json!([]);
+        }
+        if cluster["health"] != "healthy" {
+            cluster["reasons"] = json!(["The reasons are shown to key pairs that may read *."]);
+        }
+    }
+    Json(cluster)
+}
+
+/// A recent snapshot, or a new one. Concurrent requests wait for the same new snapshot.
+async fn snapshot(console: &ConsoleRequest) -> Value {
     let mut cached = console.snapshot.lock().await;
     if let Some((taken_at, snapshot)) = &*cached
         && taken_at.elapsed() < SNAPSHOT_TTL
     {
-        return Json(snapshot.clone());
+        return snapshot.clone();
     }
     let views = node_view::poll_nodes(&console.service, PEER_TIMEOUT).await;
     let health = node_view::health_report(&views);
@@ -30,7 +46,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     let backlogs: Vec<Value> = backlogs.collect();
     let snapshot = json!({
         "served_by": console.service.node().name(),
-        "now_ms": now_ms(&console),
+        "now_ms": now_ms(console),
         "health": health.summary(),
         "reasons": health.reasons,
         "warnings": health.warnings,
@@ -39,7 +55,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
         "outbox": backlogs,
     });
     *cached = Some((Instant::now(), snapshot.clone()));
-    Json(snapshot)
+    snapshot
 }
 
 /// The current time of the directory shard, or the wall clock if the directory cannot be read.
@@ -109,9 +125,10 @@ fn backlog_json(pair: &OutboxBacklog) -> Value {
     })
 }
 
-/// All queues. The counters of a partitioned queue are summed over its partitions.
+/// The queues that the caller may read. The counters of a partitioned queue are summed over its partitions.
 pub(super) async fn queues(console: &ConsoleRequest) -> Vec<QueueOverview> {
     let (mut queues, _) = console.service.overview(PEER_TIMEOUT).await;
+    queues.retain(|queue| console.caller.may(Permission::Read, &queue.queue));
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());
     sum_partitions(queues)
 }

@@ -4,14 +4,17 @@
 use axum::extract::Query;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tercet_proto::admin::v1::{
-    CreateKeyRequest, GrantKeyRequest, Key, KeyGrant, ListKeysRequest, RevokeKeyRequest,
-    RotateKeyRequest,
+    CreateKeyRequest, GrantKeyRequest, KeyGrant, ListKeysRequest, ListQuotasRequest,
+    RevokeKeyRequest, RotateKeyRequest,
 };
+use tercet_telemetry::AuditKind;
 
+use super::cluster::now_ms;
 use super::limits::MAX_ROWS;
 use super::request::{Authenticated, JsonResult};
+use crate::service::AuditEntry;
 
 /// The permissions on the queues and topics that match a pattern.
 #[derive(Default, Deserialize, Serialize)]
@@ -21,17 +24,18 @@ struct GrantForm {
     send: bool,
     receive: bool,
     manage: bool,
+    read: bool,
 }
 
 impl From<GrantForm> for KeyGrant {
-    fn from(GrantForm { pattern, send, receive, manage }: GrantForm) -> Self {
-        Self { pattern, send, receive, manage }
+    fn from(GrantForm { pattern, send, receive, manage, read }: GrantForm) -> Self {
+        Self { pattern, send, receive, manage, read }
     }
 }
 
 impl From<KeyGrant> for GrantForm {
-    fn from(KeyGrant { pattern, send, receive, manage }: KeyGrant) -> Self {
-        Self { pattern, send, receive, manage }
+    fn from(KeyGrant { pattern, send, receive, manage, read }: KeyGrant) -> Self {
+        Self { pattern, send, receive, manage, read }
     }
 }
 
@@ -46,9 +50,18 @@ pub(super) async fn list(
     Query(KeyPageQuery { after }): Query<KeyPageQuery>,
 ) -> JsonResult {
     let page = console.call(ListKeysRequest { after, limit: MAX_ROWS }).await?;
-    let keys = page.keys.into_iter().map(|Key { id, grants, created_ms, rotated_ms }| {
-        let grants: Vec<GrantForm> = grants.into_iter().map(GrantForm::from).collect();
-        json!({"id": id, "grants": grants, "created_ms": created_ms, "rotated_ms": rotated_ms})
+    let keys = page.keys.into_iter().map(|key| {
+        let grants: Vec<GrantForm> = key.grants.into_iter().map(GrantForm::from).collect();
+        json!({
+            "id": key.id,
+            "name": key.name,
+            "grants": grants,
+            "created_ms": key.created_ms,
+            "rotated_ms": key.rotated_ms,
+            "expires_ms": key.expires_ms,
+            "last_used_ms": key.last_used_ms,
+            "undecryptable": key.undecryptable,
+        })
     });
     Ok(Json(json!({"keys": keys.collect::<Vec<_>>(), "next": page.next})))
 }
@@ -59,6 +72,8 @@ pub(super) async fn list(
 pub(super) struct KeyForm {
     id: String,
     grant: GrantForm,
+    name: String,
+    expires_days: Option<u32>,
     /// Time for which the old secret stays valid after a rotation.
     overlap_minutes: u32,
 }
@@ -67,7 +82,10 @@ pub(super) async fn create(
     Extension(console): Authenticated,
     Json(form): Json<KeyForm>,
 ) -> JsonResult {
-    let key = console.call(CreateKeyRequest { grants: vec![form.grant.into()] }).await?;
+    let expires_ms =
+        form.expires_days.map_or(0, |days| now_ms(&console) + u64::from(days) * 86_400_000);
+    let call = CreateKeyRequest { grants: vec![form.grant.into()], name: form.name, expires_ms };
+    let key = console.call(call).await?;
     Ok(Json(json!({"id": key.id, "secret": key.secret})))
 }
 
@@ -94,4 +112,26 @@ pub(super) async fn revoke(
 ) -> JsonResult {
     console.call(RevokeKeyRequest { id: form.id }).await?;
     Ok(Json(json!({})))
+}
+
+/// Writes a sign-in or a sign-out to the audit log. The server keeps no session.
+pub(super) fn record_session(Extension(console): &Authenticated, operation: &str) -> Json<Value> {
+    AuditEntry::new(&console.caller, operation, "console", AuditKind::Read).finish(&Ok(()));
+    Json(console.caller_json())
+}
+
+pub(super) async fn list_quotas(Extension(console): Authenticated) -> JsonResult {
+    let quotas = console.call(ListQuotasRequest {}).await?.quotas.into_iter().map(|status| {
+        let quota = status.quota.unwrap_or_default();
+        json!({
+            "pattern": quota.pattern,
+            "queues": status.queues,
+            "max_queues": quota.max_queues,
+            "stored_bytes": status.stored_bytes,
+            "max_stored_bytes": quota.max_stored_bytes,
+            "sends_per_s": status.sends_per_s,
+            "max_sends_per_s": quota.max_sends_per_s,
+        })
+    });
+    Ok(Json(json!({"quotas": quotas.collect::<Vec<_>>()})))
 }

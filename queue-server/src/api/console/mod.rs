@@ -28,7 +28,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderValue, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 
@@ -36,11 +36,15 @@ pub(crate) use self::node_view::cluster_health;
 pub(crate) use self::request::Console;
 use self::request::ConsoleRequest;
 use super::http::{peer_ip, protect_connection};
+use crate::api::http::origin_of;
 
 impl Console {
     /// The routes of the console. Every change is a POST.
     pub(crate) fn router(self) -> Router {
         let api = Router::new()
+            .route("/sign-in", post(async |console| keys::record_session(&console, "SignIn")))
+            .route("/sign-out", post(async |console| keys::record_session(&console, "SignOut")))
+            .route("/quotas", get(keys::list_quotas))
             .route("/cluster", get(cluster::show))
             .route("/audit", get(audit::run))
             .route("/queues", get(queues::list))
@@ -67,13 +71,14 @@ impl Console {
             .route("/key/create", post(keys::create))
             .route("/key/grant", post(keys::grant))
             .route("/key/rotate", post(keys::rotate))
-            .route("/key/revoke", post(keys::revoke));
+            .route("/key/revoke", post(keys::revoke))
+            .route_layer(from_fn_with_state(Arc::new(self), authenticate));
         Router::new()
             .route("/console", get(async || assets::page()))
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
             .route("/vendor/preact.js", get(async || assets::preact()))
             .nest("/console/api", api)
-            .route_layer(from_fn_with_state(Arc::new(self), authenticate))
+            .route_layer(map_response(set_security_headers))
     }
 }
 
@@ -82,24 +87,27 @@ const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 
                                img-src 'self'; connect-src 'self'; base-uri 'none'; \
                                form-action 'none'; frame-ancestors 'none'";
 
-/// Authenticates a request, and sets the security headers of its response.
 async fn authenticate(
     State(console): State<Arc<Console>>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
-    let credentials = console.access.check(request.method(), request.headers());
-    let mut response = match credentials {
-        Ok(credentials) => match ConsoleRequest::new(Arc::clone(&console), credentials) {
-            Ok(console_request) => {
-                protect_connection(request.extensions());
-                request.extensions_mut().insert(Arc::new(console_request));
-                read_body_and_run(&console, request, next).await
-            }
-            Err(error) => error.into_response(),
-        },
-        Err(denied) => denied.into_response(),
+    let (mut parts, body) = request.into_parts();
+    let checked = console.access.check(&parts.method, &parts.headers, origin_of(&parts, "console"));
+    let (caller, credentials) = match checked {
+        Ok(checked) => checked,
+        Err(denied) => return denied.into_response(),
     };
+    if let Err(error) = caller.count_call() {
+        return error::ConsoleError::from(error).into_response();
+    }
+    protect_connection(&parts.extensions, &caller);
+    let authenticated = ConsoleRequest { console: Arc::clone(&console), caller, credentials };
+    parts.extensions.insert(Arc::new(authenticated));
+    read_body_and_run(&console, Request::from_parts(parts, body), next).await
+}
+
+async fn set_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

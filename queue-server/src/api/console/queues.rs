@@ -47,6 +47,7 @@ pub(super) async fn show(
         queue: queue.clone(),
         after: String::new(),
         limit: MAX_ROWS,
+        scope: None,
     };
     let sources = console.call(call).await?.queues;
     let redrive = console.call(GetRedriveRequest { queue }).await?;

@@ -8,6 +8,7 @@ use std::time::Instant;
 use axum::{Extension, Json};
 use serde_json::Value;
 use tercet_proto::credentials::Credentials;
+use tercet_queue_core::Permission;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -28,7 +29,6 @@ pub(super) type JsonResult = Result<Json<Value>, ConsoleError>;
 pub(crate) struct Console {
     pub(super) service: QueueService,
     pub(super) access: AccessControl,
-    keys: Arc<KeyRing>,
     pub(super) buffers: BodyBuffers,
     pub(super) connections: NodeConnections,
     /// The cached response of `/console/api/cluster`, and when it was computed.
@@ -39,8 +39,8 @@ pub(crate) struct Console {
 
 /// An authenticated request.
 pub(super) struct ConsoleRequest {
-    console: Arc<Console>,
-    caller: Caller,
+    pub(super) console: Arc<Console>,
+    pub(super) caller: Caller,
     /// Passed on in calls to other nodes.
     pub(super) credentials: Option<Credentials>,
 }
@@ -61,9 +61,8 @@ impl Console {
         let is_encrypted = is_loopback || config.is_dev || !listeners.http.is_plain();
         let connections = NodeConnections::new(listeners.identity.connector());
         Self {
-            access: AccessControl::new(is_keyless_loopback, is_encrypted, Arc::clone(&keys)),
+            access: AccessControl::new(is_keyless_loopback, is_encrypted, keys),
             service,
-            keys,
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             connections,
             snapshot: Mutex::default(),
@@ -73,16 +72,11 @@ impl Console {
 }
 
 impl ConsoleRequest {
-    /// Fails if the key pair was revoked after the access check.
-    pub(super) fn new(
-        console: Arc<Console>,
-        credentials: Option<Credentials>,
-    ) -> Result<Self, ConsoleError> {
-        let caller = match credentials.clone() {
-            Some(credentials) => Caller::with_key(&console.keys, credentials)?,
-            None => Caller::keyless("loopback"),
-        };
-        Ok(Self { console, caller: caller.with_protocol("console"), credentials })
+    /// The caller as the page shows it.
+    pub(super) fn caller_json(&self) -> Value {
+        let pair = self.caller.with_pair(|pair| (pair.id.clone(), pair.name.clone()));
+        let (id, name) = pair.ok().flatten().unwrap_or_default();
+        serde_json::json!({"id": id, "name": name, "is_admin": self.caller.may(Permission::Manage, "")})
     }
 
     pub(super) async fn call<O: ServiceOperation>(

@@ -3,101 +3,134 @@
 //!
 //! The name of the queue is in the body, so the service checks the permission later.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use axum::body::Body;
 use axum::extract::{Request as HttpRequest, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderMap;
-use tercet_net::{BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget};
-use tercet_proto::credentials::{AUTHORIZATION, Credentials};
+use http::header::AUTHORIZATION;
+use http_body_util::BodyExt as _;
+use tercet_net::{
+    Budget, BudgetPermit, MessageError, MessageLimits, PeerInfo, RequestMessages, Schema,
+    SharedBudget,
+};
+use tercet_proto::credentials::Credentials;
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::traces;
 use tonic::{Request, Status};
 use tracing::Instrument as _;
 
 use super::response_buffer;
-use crate::api::budget::{ApiBudgets, body_error_status, reserve_response};
+use super::services::GrpcServices;
+use crate::api::budget::{ApiBudgets, message_error_status, reserve_response};
 use crate::api::limits::{
-    GRPC_BODY_TIMEOUT, GRPC_CALL_TIMEOUT, MAX_GRPC_PUBLIC_BUFFERED_BYTES,
-    MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP,
+    GRPC_BODY_TIMEOUT, GRPC_CALL_BYTES, GRPC_CALL_TIMEOUT, GRPC_STREAM_BYTES,
+    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_PUBLIC_BYTES_PER_CONNECTION, MAX_GRPC_PUBLIC_REQUEST_BYTES,
 };
-use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
 
-/// Services that need no key pair. They reveal nothing about queues, keys or nodes.
-const PUBLIC_SERVICES: [&str; 2] =
-    ["/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/"];
+/// The only service that needs no key pair. It reveals nothing about queues, keys or nodes.
+const HEALTH: &str = "/grpc.health.v1.Health/";
+/// tonic reads this stream itself, and only while its replies are read.
+const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
 /// The streaming calls, which have no time limit.
-const STREAMS: [&str; 2] = ["/tercet.queue.v1.Queue/Consume", "/tercet.queue.v1.Queue/Exchange"];
+const CONSUME: &str = "/tercet.queue.v1.Queue/Consume";
+const EXCHANGE: &str = "/tercet.queue.v1.Queue/Exchange";
 /// A peek reserves memory for its response before it starts, because it reads many bodies. If the
 /// response budget is exhausted, the peek is refused.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
 /// The memory that a peek reserves. It holds the bodies twice: as read, and encoded.
 const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;
 
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::new(tercet_proto::FILE_DESCRIPTOR_SET));
+
 pub(crate) struct CallAuthentication {
     keys: Arc<KeyRing>,
     is_keyless: bool,
     budgets: ApiBudgets,
-    /// Bodies of calls to [`PUBLIC_SERVICES`].
-    public_bodies: SharedBudget,
+    /// Health checks, by connection. So a probe is answered whatever others do.
+    health_checks: SharedBudget,
 }
 
 impl CallAuthentication {
     /// With `is_keyless`, calls need no key pair. That is meant for clusters on one machine.
     pub(crate) fn new(keys: Arc<KeyRing>, is_keyless: bool) -> Self {
-        Self {
-            keys,
-            is_keyless,
-            budgets: ApiBudgets::new(),
-            public_bodies: SharedBudget::new(
-                MAX_GRPC_PUBLIC_BUFFERED_BYTES,
-                MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP,
-            ),
-        }
+        let health_checks = SharedBudget::new(usize::MAX, MAX_GRPC_PUBLIC_BYTES_PER_CONNECTION);
+        Self { keys, is_keyless, budgets: ApiBudgets::new(), health_checks }
     }
 
     /// Identifies the caller. Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`,
     /// `KeyWrong`. Errors: `RateLimited`.
-    fn caller(&self, headers: &HeaderMap, connection: Option<&PeerInfo>) -> ServiceResult<Caller> {
-        let Some(header) = headers.get(AUTHORIZATION) else {
-            let name = connection.cloned().unwrap_or_default().caller_name();
-            let refused = || Err(ServiceRefusal::KeyNeeded.into());
-            return if self.is_keyless { Ok(Caller::keyless(&name)) } else { refused() };
+    fn caller(&self, headers: &HeaderMap, peer: &PeerInfo) -> ServiceResult<Caller> {
+        let origin = Origin { protocol: "grpc", address: peer.client_address(headers) };
+        let header = headers.get(AUTHORIZATION);
+        let credentials = header.and_then(|header| Credentials::from_header(header.to_str().ok()?));
+        let caller = match (header, &credentials) {
+            (None, _) if self.is_keyless => Ok(Caller::keyless(&peer.caller_name(), origin)),
+            (None, _) => Err(ServiceRefusal::KeyNeeded.into()),
+            (_, None) => Err(ServiceRefusal::CredentialsMalformed.into()),
+            (_, Some(given)) => {
+                self.keys.authenticate_secret(origin, given).map_err(ServiceError::from)
+            }
         };
-        let credentials = header.to_str().ok().and_then(Credentials::from_header);
-        let credentials = credentials.ok_or(ServiceRefusal::CredentialsMalformed)?;
-        let caller = Caller::with_key(&self.keys, credentials)?;
+        if let Err(ServiceError::Refused { text, .. }) = &caller {
+            self.keys.log_failure(origin, credentials.as_ref().map_or("", Credentials::id), text);
+        }
         // Calls with a wrong secret do not count against the key pair.
-        caller.count_call()?;
-        Ok(caller)
+        caller.and_then(|caller| caller.count_call().map(|()| caller))
     }
 }
 
+fn hold(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
+    budget.hold(bytes).ok_or_else(|| message_error_status(MessageError::BudgetExhausted))
+}
+
+/// Keeps `permit` until the response has ended.
+fn holding(response: Response, permit: BudgetPermit) -> Response {
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            let _permit = &permit;
+            frame
+        }))
+    })
+}
+
+/// Reads the only message of a call, and passes the call on. The message counts until it is answered.
+async fn run_charged(
+    request: HttpRequest,
+    next: Next,
+    limits: MessageLimits,
+) -> Result<Response, Status> {
+    let (parts, body) = request.into_parts();
+    let message = RequestMessages::read_one(body, limits).await.map_err(message_error_status)?;
+    let _permit = message.permit;
+    Ok(next.run(HttpRequest::from_parts(parts, message.frame.into())).await)
+}
+
 /// Runs a call that is not a stream, within its timeout and the budget for its response.
-async fn run_unary(request: HttpRequest, next: Next, responses: &Budget) -> Response {
+async fn run_unary(
+    request: HttpRequest,
+    next: Next,
+    limits: MessageLimits,
+    responses: &Budget,
+) -> Result<Response, Status> {
     let is_peek = request.uri().path() == PEEK;
-    let reservation = match is_peek.then(|| reserve_response(responses, PEEK_BYTES)).transpose() {
-        Ok(permit) => permit,
-        Err(status) => return status.into_http(),
-    };
+    let reservation = is_peek.then(|| reserve_response(responses, PEEK_BYTES)).transpose()?;
     let span = tercet_proto::remote_span!(
         traces::header(request.headers()),
         "queue.call",
         otel.name = request.uri().path().trim_start_matches('/'),
         otel.kind = "server",
     );
-    let response =
-        tokio::time::timeout(GRPC_CALL_TIMEOUT, next.run(request).instrument(span)).await;
+    let call = run_charged(request, next, limits).instrument(span);
+    let response = tokio::time::timeout(GRPC_CALL_TIMEOUT, call).await;
     // From here on the actual size of the response counts.
     drop(reservation);
-    match response {
-        Ok(response) => response_buffer::buffer_unary(response, responses).await,
-        Err(_) => {
-            let error = ServiceError::unknown("the call was not answered in time");
-            Status::from(error).into_http()
-        }
-    }
+    let response =
+        response.map_err(|_| ServiceError::unknown("the call was not answered in time"))?;
+    Ok(response_buffer::buffer_unary(response?, responses).await)
 }
 
 /// The authenticated caller of a request.
@@ -106,56 +139,66 @@ pub(super) fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
     Ok(caller.ok_or_else(|| ServiceError::from(ServiceRefusal::KeyNeeded))?)
 }
 
-/// The budget for the unread responses of the request's caller.
-pub(super) fn response_budget<T>(request: &Request<T>) -> Result<Budget, Status> {
-    let budget = request.extensions().get::<Budget>().cloned();
-    Ok(budget.ok_or_else(|| ServiceError::from(ServiceRefusal::KeyNeeded))?)
-}
-
-/// Limits the bytes and the time of a request's body.
-fn limit_body(request: HttpRequest, budget: Budget) -> HttpRequest {
-    let is_stream = STREAMS.contains(&request.uri().path());
-    let limits =
-        BodyLimits { budget, timeout: GRPC_BODY_TIMEOUT, is_stream, to_status: body_error_status };
-    request.map(|body| axum::body::Body::new(LimitedBody::new(body, limits)))
-}
-
 /// The middleware in front of all services.
 pub(super) async fn authenticate(
-    State(authentication): State<Arc<CallAuthentication>>,
+    State(state): State<Arc<(CallAuthentication, GrpcServices)>>,
     request: HttpRequest,
     next: Next,
 ) -> Response {
-    let connection = request.extensions().get::<PeerInfo>();
-    if PUBLIC_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
-        if let Some(connection) = connection {
-            connection.protection.count_as_stranger();
-        }
-        let address = connection.and_then(|connection| connection.address);
-        let budget = authentication.public_bodies.of_address(address.map(|address| address.ip()));
-        return next.run(limit_body(request, budget)).await;
+    serve(&state.0, &state.1, request, next).await.unwrap_or_else(Status::into_http)
+}
+
+async fn serve(
+    authentication: &CallAuthentication,
+    services: &GrpcServices,
+    mut request: HttpRequest,
+    next: Next,
+) -> Result<Response, Status> {
+    let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
+    let uri = request.uri().clone();
+    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    let call_bytes = GRPC_CALL_BYTES + uri.path().len() + headers.sum::<usize>();
+    let (message_type, timeout) = (SCHEMA.find(uri.path()), GRPC_BODY_TIMEOUT);
+    if uri.path().starts_with(HEALTH) {
+        peer.protection.count_as_stranger();
+        let budget = authentication.health_checks.of(&format!("{:?}", peer.address));
+        let (permit, max_bytes) = (hold(&budget, call_bytes)?, MAX_GRPC_PUBLIC_REQUEST_BYTES);
+        let limits = MessageLimits { budget, message_type, max_bytes, timeout };
+        return Ok(holding(run_charged(request, next, limits).await?, permit));
     }
-    let caller = match authentication.caller(request.headers(), connection) {
-        Ok(caller) => caller,
-        Err(error) => return Status::from(error).into_http(),
-    };
-    if let Some(connection) = connection {
-        connection.protection.for_client();
-    }
+    let caller = authentication.caller(request.headers(), &peer)?;
+    peer.protection.for_client(caller.name());
+    let budget = authentication.budgets.requests(&caller);
     let responses = authentication.budgets.responses(&caller);
-    let mut request = limit_body(request, authentication.budgets.requests(&caller));
-    request.extensions_mut().insert(caller);
-    request.extensions_mut().insert(responses.clone());
-    if STREAMS.contains(&request.uri().path()) {
-        return next.run(request).await;
+    let limits =
+        MessageLimits { budget: budget.clone(), message_type, max_bytes: MAX_WIRE_BYTES, timeout };
+    match uri.path() {
+        path @ (CONSUME | EXCHANGE) => {
+            let permit = hold(&budget, call_bytes + GRPC_STREAM_BYTES)?;
+            let requests = RequestMessages::new(request.into_body(), limits);
+            let response = match path {
+                CONSUME => {
+                    Box::pin(services.consume_stream(caller, &peer, &responses, requests)).await?
+                }
+                _ => services.exchange_stream(caller, peer, &responses, requests),
+            };
+            Ok(holding(response, permit))
+        }
+        path if path.starts_with(REFLECTION) => {
+            let permit = hold(&budget, call_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
+            Ok(holding(next.run(request).await, permit))
+        }
+        _ => {
+            let permit = hold(&budget, call_bytes)?;
+            request.extensions_mut().insert(caller);
+            Ok(holding(run_unary(request, next, limits, &responses).await?, permit))
+        }
     }
-    run_unary(request, next, &responses).await
 }
 
 #[cfg(test)]
 mod tests {
     use axum::Router;
-    use axum::body::Body;
     use axum::middleware::from_fn_with_state;
     use hyper::service::Service as _;
     use hyper_util::service::TowerToHyperService;
@@ -169,22 +212,24 @@ mod tests {
     async fn call_failure(router: &Router, key_id: &str, path: &str) -> Option<Outcome> {
         let request = http::Request::post(path)
             .header(http::header::AUTHORIZATION, Credentials::new(key_id, "key").header())
-            .body(Body::empty())
+            .body(Body::from(vec![0; 5]))
             .expect("the request is valid");
         let service = TowerToHyperService::new(router.clone());
         let response = service.call(request).await.expect("a router cannot fail");
         Status::from_header_map(response.headers()).map(|status| outcome_of(&status))
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
         const RECEIVE: &str = "/tercet.queue.v1.Queue/Receive";
         let pairs = ["AKIDfull", "AKIDother"].map(|id| pair(id, "key", Vec::new()));
         let authentication = CallAuthentication::new(Arc::new(KeyRing::of(pairs.into())), false);
         let permit = authentication.budgets.exhaust_responses("AKIDfull");
+        let (node, _) = crate::service::test_node::TestNode::starting();
+        let services = GrpcServices::new(node.service.clone());
         let router = Router::new()
             .fallback(async || vec![0_u8; MIN_COUNTED_RESPONSE_BYTES])
-            .layer(from_fn_with_state(Arc::new(authentication), authenticate));
+            .layer(from_fn_with_state(Arc::new((authentication, services)), authenticate));
         let peek = call_failure(&router, "AKIDfull", PEEK).await;
         assert!(matches!(peek, Some(Outcome::NotApplied(_))), "{peek:?}");
         let receive = call_failure(&router, "AKIDfull", RECEIVE).await;
@@ -214,7 +259,8 @@ mod tests {
         ] {
             for (is_keyless, expected) in [(false, expected), (true, in_keyless)] {
                 let keys = Arc::new(KeyRing::of(vec![pair("AKIDx", "key", Vec::new())]));
-                let caller = CallAuthentication::new(keys, is_keyless).caller(&headers, None);
+                let caller = CallAuthentication::new(keys, is_keyless)
+                    .caller(&headers, &PeerInfo::default());
                 let error = caller.err();
                 assert_eq!(error, expected.map(ServiceError::from), "{headers:?} {is_keyless}");
             }
@@ -229,7 +275,7 @@ mod tests {
             (PeerInfo { names, ..PeerInfo::default() }, "certificate client ops"),
             (PeerInfo::default(), "loopback"),
         ] {
-            let caller = keyless.caller(&HeaderMap::new(), Some(&connection));
+            let caller = keyless.caller(&HeaderMap::new(), &connection);
             assert_eq!(caller.map(|caller| caller.name().to_owned()).as_deref(), Ok(expected));
         }
     }

@@ -12,15 +12,17 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use tercet_net::Budget;
+use tercet_net::{Budget, RequestMessages};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
-use tercet_queue_core::Permission;
-use tonic::{Status, Streaming};
+use tercet_queue_core::{Permission, is_queue_name, split_partition_name};
+use tonic::Status;
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
+use crate::api::budget::message_error_status;
 use crate::service::{
-    Caller, QueueService, RequiredPermission, ServiceRefusal, ServiceResult, Undelivered,
+    Caller, QueueService, RequiredPermission, ServiceError, ServiceRefusal, ServiceResult,
+    Undelivered,
 };
 
 /// Maximum unused credits on one stream.
@@ -49,10 +51,14 @@ pub(super) async fn consume(
     service: QueueService,
     caller: Caller,
     budget: &Budget,
-    mut requests: Streaming<ConsumeRequest>,
+    mut requests: RequestMessages,
 ) -> Result<BoxStream<'static, Result<ConsumeReply, Status>>, Status> {
-    let first = requests.message().await?.unwrap_or_default();
+    let first = next_request(&mut requests).await?.unwrap_or_default();
     let ConsumeRequest { queue, credits, lease_ms } = first;
+    if !is_queue_name(split_partition_name(&queue).0) {
+        caller.authorize("Consume", &RequiredPermission::one(Permission::Receive, &queue))?;
+        return Err(ServiceError::from(ServiceRefusal::QueueNotFound).into());
+    }
     let mut consumer = Consumer { service, caller, queue, lease_ms, credits: 0 };
     consumer.authorize()?;
     consumer.service.check_local_leader(&consumer.queue).await?;
@@ -67,9 +73,15 @@ pub(super) async fn consume(
     Ok(stream.map(move |messages| messages.map(reply)).boxed())
 }
 
+async fn next_request(requests: &mut RequestMessages) -> Result<Option<ConsumeRequest>, Status> {
+    let Some(message) = requests.next().await else { return Ok(None) };
+    let decoded = message.map_err(message_error_status)?.decode();
+    Ok(Some(decoded.map_err(|error| Status::invalid_argument(error.to_string()))?.0))
+}
+
 impl Consumer {
     fn authorize(&self) -> ServiceResult<()> {
-        self.caller.authorize(&RequiredPermission::one(Permission::Receive, &self.queue))
+        self.caller.authorize("Consume", &RequiredPermission::one(Permission::Receive, &self.queue))
     }
 
     fn grant(&mut self, credits: u32) -> ServiceResult<()> {
@@ -84,13 +96,13 @@ impl Consumer {
     /// Serves until the client closes its side or disconnects. An error ends the stream.
     async fn serve(
         mut self,
-        mut requests: Streaming<ConsumeRequest>,
+        mut requests: RequestMessages,
         replies: &mut ReplySender<Undelivered>,
     ) -> Result<(), Status> {
         let mut pause = MIN_BUDGET_BACKOFF;
         loop {
             while self.credits == 0 {
-                match requests.message().await? {
+                match next_request(&mut requests).await? {
                     Some(request) => self.grant(request.credits)?,
                     None => return Ok(()),
                 }
@@ -109,7 +121,7 @@ impl Consumer {
                 tokio::select! {
                     reply = &mut received => break reply?.messages,
                     // Dropping the receive cancels it.
-                    request = requests.message() => match request {
+                    request = next_request(&mut requests) => match request {
                         Ok(Some(request)) => self.grant(request.credits)?,
                         Ok(None) | Err(_) => return Ok(()),
                     },
@@ -128,7 +140,7 @@ impl Consumer {
                 self.service.check_not_closing()?;
                 continue;
             }
-            match replies.send(messages, bytes).await {
+            match requests.read_during(replies.send(messages, bytes)).await {
                 Ok(()) => {
                     self.credits = self.credits.saturating_sub(count);
                     pause = MIN_BUDGET_BACKOFF;
@@ -137,7 +149,7 @@ impl Consumer {
                 Err(SendFailure::NoRoom(messages)) => {
                     // The messages return to the queue, for other consumers.
                     drop(messages);
-                    tokio::time::sleep(pause).await;
+                    requests.read_during(tokio::time::sleep(pause)).await;
                     pause = MAX_BUDGET_BACKOFF.min(pause * 2);
                 }
             }

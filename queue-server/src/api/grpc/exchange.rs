@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
-use tercet_net::{Budget, PeerInfo};
+use tercet_net::{Budget, BudgetPermit, MessageError, PeerInfo, RequestMessages};
 use tercet_proto::outcome::{self, Hint, failure_of};
 use tercet_proto::queue::v1::exchange_reply::Outcome;
 use tercet_proto::queue::v1::exchange_request::Call;
 use tercet_proto::queue::v1::{ExchangeReply, ExchangeRequest};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
@@ -22,10 +22,12 @@ use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
 
-/// Concurrent calls on one stream. At this limit the stream is not read until a call completes.
+/// Calls on one stream that are running, or whose replies are unread. Each has a place for its reply
+/// before it starts, so no result waits outside the budget.
 const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
-/// Replies that are buffered for a client that does not read.
-const MAX_BUFFERED_REPLIES: usize = 64;
+
+/// A reply keeps the permit of its request until it is read, so that small ones count too.
+type ChargedReply = (ExchangeReply, BudgetPermit);
 
 /// The client of a stream.
 pub(super) struct StreamClient {
@@ -38,17 +40,17 @@ pub(super) struct StreamClient {
 pub(super) fn exchange(
     client: StreamClient,
     budget: &Budget,
-    requests: Streaming<ExchangeRequest>,
+    requests: RequestMessages,
 ) -> BoxStream<'static, Result<ExchangeReply, Status>> {
-    let (replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
+    let (replies, stream) = reply_stream(budget, MAX_CALLS);
     tokio::spawn(serve(Arc::new(client), requests, replies));
-    stream
+    stream.map(|reply| reply.map(|(reply, _)| reply)).boxed()
 }
 
 async fn serve(
     client: Arc<StreamClient>,
-    mut requests: Streaming<ExchangeRequest>,
-    mut replies: ReplySender<ExchangeReply>,
+    mut requests: RequestMessages,
+    mut replies: ReplySender<ChargedReply>,
 ) {
     // `FuturesUnordered` wakes its own task after polling all its futures in one pass, which would
     // cost a thread switch whenever only one call is in flight. The set therefore holds one extra
@@ -56,6 +58,7 @@ async fn serve(
     let mut in_flight = FuturesUnordered::from_iter([pending().boxed()]);
     let mut is_open = true;
     while is_open || in_flight.len() > 1 {
+        let places = in_flight.len();
         tokio::select! {
             biased;
             Some(reply) = in_flight.next(), if in_flight.len() > 1 => {
@@ -65,9 +68,9 @@ async fn serve(
                     return;
                 }
             }
-            request = requests.next(), if is_open && in_flight.len() <= MAX_CALLS => match request {
-                Some(Ok(request)) => {
-                    let mut call = handle_call(Arc::clone(&client), request).boxed();
+            request = next_request(&mut requests, &mut replies, places), if is_open => match request {
+                Ok(Some((request, permit))) => {
+                    let mut call = handle_call(Arc::clone(&client), request, permit).boxed();
                     // The future proposes its command when it is first polled. Polling it here,
                     // before the next request is read, keeps the proposals in request order.
                     match (&mut call).now_or_never() {
@@ -79,15 +82,33 @@ async fn serve(
                         None => in_flight.push(call),
                     }
                 }
-                Some(Err(_)) | None => is_open = false,
+                Ok(None) => is_open = false,
+                // The client must not wait for the long polls before it repeats its other calls.
+                Err(error) => return replies.end(Status::unavailable(error.to_string())).await,
             },
         }
     }
 }
 
+/// The next request, once `count` replies have room. Returns `None` if no more can be read; the client
+/// then repeats the unanswered calls on a new stream.
+async fn next_request(
+    requests: &mut RequestMessages,
+    replies: &mut ReplySender<ChargedReply>,
+    count: usize,
+) -> Result<Option<(ExchangeRequest, BudgetPermit)>, MessageError> {
+    if !replies.has_room(count) && !requests.read_during(replies.wait_for_room(count)).await {
+        return Ok(None);
+    }
+    match requests.next().await {
+        Some(Err(error @ MessageError::BudgetExhausted)) => Err(error),
+        message => Ok(message.and_then(|message| message.ok()?.decode().ok())),
+    }
+}
+
 /// Sends a reply. Fails if the client has disconnected or has stopped reading.
-async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) -> Result<(), ()> {
-    let bytes = match &reply.outcome {
+async fn send(replies: &mut ReplySender<ChargedReply>, reply: ChargedReply) -> Result<(), ()> {
+    let bytes = match &reply.0.outcome {
         Some(Outcome::Receive(received)) => reply_bytes(&received.messages),
         _ => 0,
     };
@@ -95,10 +116,10 @@ async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) ->
         Ok(()) => Ok(()),
         Err(SendFailure::Disconnected) => Err(()),
         // The leases remain; a retry under the same request id returns the messages.
-        Err(SendFailure::NoRoom(reply)) => {
+        Err(SendFailure::NoRoom((reply, permit))) => {
             let error = ServiceError::unknown("too many responses are unread");
             let outcome = Some(Outcome::Failure(failure_of(&error.into())));
-            replies.send(ExchangeReply { outcome, ..reply }, 0).await.map_err(drop)
+            replies.send((ExchangeReply { outcome, ..reply }, permit), 0).await.map_err(drop)
         }
     }
 }
@@ -119,14 +140,18 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
     )
 }
 
-async fn handle_call(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
+async fn handle_call(
+    client: Arc<StreamClient>,
+    request: ExchangeRequest,
+    permit: BudgetPermit,
+) -> ChargedReply {
     let ExchangeRequest { correlation, call, traceparent } = request;
     let span = call_span(call.as_ref(), &traceparent);
     // The client can make `traceparent` very long, so it is freed before a receive starts to wait.
     drop(traceparent);
     let outcome = call_service(&client, call).instrument(span).await;
     let outcome = outcome.unwrap_or_else(|status| Outcome::Failure(failure_of(&status)));
-    ExchangeReply { correlation, outcome: Some(outcome) }
+    (ExchangeReply { correlation, outcome: Some(outcome) }, permit)
 }
 
 async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outcome, Status> {
@@ -158,15 +183,22 @@ mod tests {
     #[tokio::test]
     async fn attributes_of_unread_messages_count_against_the_budget() {
         let budget = Budget::new(10_000);
-        let (mut replies, _stream) = reply_stream(&budget, MAX_BUFFERED_REPLIES);
+        let (mut replies, _stream) = reply_stream(&budget, MAX_CALLS);
         let attribute = MessageAttribute { value: vec![0; 6_000].into(), ..Default::default() };
         let messages = vec![Message { attributes: vec![attribute], ..Default::default() }];
         let outcome = Some(Outcome::Receive(ReceiveReply { messages }));
-        assert_eq!(send(&mut replies, ExchangeReply { correlation: 1, outcome }).await, Ok(()));
+        assert_eq!(
+            send(
+                &mut replies,
+                (ExchangeReply { correlation: 1, outcome }, BudgetPermit::empty(&budget))
+            )
+            .await,
+            Ok(())
+        );
         assert!(budget.used_bytes() >= 6_000, "{} bytes", budget.used_bytes());
     }
 
-    fn future_bytes<F>(_: impl Fn(Arc<StreamClient>, ExchangeRequest) -> F) -> usize {
+    fn future_bytes<F>(_: impl Fn(Arc<StreamClient>, ExchangeRequest, BudgetPermit) -> F) -> usize {
         size_of::<F>()
     }
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  connection ─┬─> a node's certificate ─> Replication, which authenticates its callers itself
-//!              ├─> a key pair ───────────> Queue, Topics, History, Keys, Admin …
-//!              └─> no credentials ───────> Health, Reflection
+//!              ├─> a key pair ───────────> Queue, Topics, History, Keys, Admin, Reflection …
+//!              └─> no credentials ───────> Health
 //! ```
 
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tercet_proto::admin::v1::admin_server::AdminServer;
 use tercet_proto::admin::v1::backups_server::BackupsServer;
 use tercet_proto::admin::v1::keys_server::KeysServer;
 use tercet_proto::admin::v1::members_server::MembersServer;
+use tercet_proto::admin::v1::quotas_server::QuotasServer;
 use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use tercet_proto::queue::v1::history_server::HistoryServer;
 use tercet_proto::queue::v1::migrations_server::MigrationsServer;
@@ -30,8 +31,9 @@ use tonic_health::ServingStatus;
 use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
 use crate::api::limits::{
-    GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_TIMEOUTS, MAX_GRPC_HEADER_BYTES,
-    MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES, MAX_GRPC_STREAMS,
+    GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_STREAM_WINDOW_BYTES, GRPC_TIMEOUTS,
+    MAX_GRPC_HEADER_BYTES, MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES,
+    MAX_GRPC_STREAMS,
 };
 use crate::service::QueueService;
 
@@ -58,11 +60,12 @@ pub(crate) async fn serve_grpc(
         .register_encoded_file_descriptor_set(tercet_proto::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| error.to_string())?;
-    let services = authenticated_services(GrpcServices::new(service.clone()))
+    let handlers = GrpcServices::new(service.clone());
+    let services = authenticated_services(handlers.clone())
         .add_service(health_service.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
         .add_service(reflection.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
         .into_axum_router()
-        .layer(from_fn_with_state(Arc::new(authentication), authenticate));
+        .layer(from_fn_with_state(Arc::new((authentication, handlers)), authenticate));
     let routes = Routes::from(services).add_service(service.node().replica().service());
     let incoming = Incoming::new(
         listener,
@@ -75,7 +78,7 @@ pub(crate) async fn serve_grpc(
         Some((Ok::<_, std::io::Error>(connection), incoming))
     });
     Server::builder()
-        .initial_stream_window_size(4 * 1024 * 1024)
+        .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(16 * 1024 * 1024)
         .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(GRPC_KEEPALIVE_INTERVAL))
@@ -106,6 +109,7 @@ fn authenticated_services(services: GrpcServices) -> Routes {
         .add_service(MigrationsServer::new(services.clone()))
         .add_service(PartitionsServer::new(services.clone()))
         .add_service(KeysServer::new(services.clone()))
+        .add_service(QuotasServer::new(services.clone()))
         .add_service(MembersServer::new(services.clone()))
         .add_service(AdminServer::new(services))
 }

@@ -26,6 +26,9 @@ use tonic::Status;
 use crate::api::budget::hold_response;
 use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
 
+/// A chunk of a stream takes no further reply at this size.
+const CHUNK_BYTES: usize = 32 * 1024;
+
 /// A buffered response with its permit. It is removed either when the client reads it or when the
 /// timeout ends.
 struct Buffered<T>(Arc<Slot<T>>);
@@ -132,6 +135,46 @@ pub(super) fn reply_bytes(messages: &[Message]) -> usize {
     messages.iter().map(prost::Message::encoded_len).sum()
 }
 
+/// The response of a streaming call. Replies that are ready together share a chunk, and no buffer
+/// outlives its chunk.
+pub(super) fn stream_response<T: prost::Message + 'static>(
+    replies: BoxStream<'static, Result<T, Status>>,
+) -> Response {
+    let (mut replies, mut end) = (Some(replies), None);
+    let frames = futures::stream::poll_fn(move |context| {
+        let mut chunk = Vec::new();
+        while let Some(open) = replies.as_mut().filter(|_| chunk.len() < CHUNK_BYTES) {
+            match open.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(reply))) => {
+                    let length = reply.encoded_len();
+                    chunk.reserve(5 + length);
+                    chunk.push(0);
+                    chunk.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+                    // Cannot fail: a vector grows.
+                    let _ = reply.encode(&mut chunk);
+                }
+                Poll::Ready(last) => {
+                    end = Some(last.and_then(Result::err).unwrap_or_else(|| Status::ok("")));
+                    replies = None;
+                }
+                Poll::Pending if chunk.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+            }
+        }
+        if !chunk.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(Bytes::from(chunk)))));
+        }
+        let mut trailers = http::HeaderMap::new();
+        Poll::Ready(
+            end.take().map(|end| end.add_header(&mut trailers).map(|()| Frame::trailers(trailers))),
+        )
+    });
+    let mut response = Response::new(Body::new(http_body_util::StreamBody::new(frames)));
+    let content_type = http::HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
+    response
+}
+
 /// Why a reply was not sent.
 pub(super) enum SendFailure<T> {
     /// The client is gone, or reads nothing.
@@ -146,7 +189,6 @@ pub(super) struct ReplySender<T> {
     /// Weak references to the replies that may still wait in the channel, so that they can be freed
     /// if the client stops reading.
     unread: VecDeque<Weak<Slot<T>>>,
-    capacity: usize,
     budget: Budget,
 }
 
@@ -169,32 +211,41 @@ pub(super) fn reply_stream<T: Send + 'static>(
             })
         },
     );
-    (
-        ReplySender { sender, unread: VecDeque::new(), capacity, budget: budget.clone() },
-        stream.boxed(),
-    )
+    (ReplySender { sender, unread: VecDeque::new(), budget: budget.clone() }, stream.boxed())
 }
 
 impl<T> ReplySender<T> {
     /// Sends a reply of about `bytes`. Replies that the client does not read in time are dropped.
     pub(super) async fn send(&mut self, reply: T, bytes: usize) -> Result<(), SendFailure<T>> {
         let Some(permit) = self.budget.hold(bytes) else { return Err(SendFailure::NoRoom(reply)) };
-        let channel_permit = match timeout(WRITE_STALL_TIMEOUT, self.sender.reserve()).await {
-            Ok(Ok(channel_permit)) => channel_permit,
-            Ok(Err(_)) => return Err(SendFailure::Disconnected),
-            Err(_) => {
-                let waiting = self.unread.drain(..).filter_map(|slot| slot.upgrade());
-                waiting.for_each(|slot| drop(Buffered(slot).take()));
-                return Err(SendFailure::Disconnected);
-            }
-        };
+        if !self.has_room(1) && !self.wait_for_room(1).await {
+            return Err(SendFailure::Disconnected);
+        }
         let buffered = Buffered::new(reply, permit);
-        self.unread.push_back(Arc::downgrade(&buffered.0));
-        channel_permit.send(Ok(buffered));
-        if self.unread.len() > self.capacity {
+        while self.unread.front().is_some_and(|slot| slot.strong_count() == 0) {
             self.unread.pop_front();
         }
-        Ok(())
+        self.unread.push_back(Arc::downgrade(&buffered.0));
+        self.sender.try_send(Ok(buffered)).map_err(|_| SendFailure::Disconnected)
+    }
+
+    /// Whether `count` more replies can be sent without a wait.
+    pub(super) fn has_room(&self, count: usize) -> bool {
+        self.sender.capacity() >= count
+    }
+
+    /// Waits until [`Self::has_room`]. Returns `false` if the client is gone or reads nothing.
+    pub(super) async fn wait_for_room(&mut self, count: usize) -> bool {
+        if count > self.sender.max_capacity() {
+            return std::future::pending().await;
+        }
+        let room = timeout(WRITE_STALL_TIMEOUT, self.sender.reserve_many(count)).await;
+        let has_room = room.is_ok_and(|room| room.is_ok());
+        if !has_room {
+            let waiting = self.unread.drain(..).filter_map(|slot| slot.upgrade());
+            waiting.for_each(|slot| drop(Buffered(slot).take()));
+        }
+        has_room
     }
 
     /// Ends the stream with an error, if its client is still there.

@@ -2,10 +2,12 @@
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use tercet_net::{Budget, PeerInfo, RequestMessages};
 use tercet_proto::admin::v1::admin_server::Admin;
 use tercet_proto::admin::v1::backups_server::Backups;
 use tercet_proto::admin::v1::keys_server::Keys;
 use tercet_proto::admin::v1::members_server::Members;
+use tercet_proto::admin::v1::quotas_server::Quotas;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::history_server::History;
 use tercet_proto::queue::v1::migrations_server::Migrations;
@@ -15,11 +17,12 @@ use tercet_proto::queue::v1::topics_server::Topics;
 use tercet_proto::queue::v1::*;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::authentication::{caller_of, response_budget};
+use super::authentication::caller_of;
 use super::long_calls::LongCalls;
+use super::response_buffer::stream_response;
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
-use crate::service::{NamedCall, QueueService, ServiceOperation, calls};
+use crate::service::{Caller, NamedCall, QueueService, ServiceOperation, calls};
 
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -60,35 +63,40 @@ impl GrpcServices {
         Ok(self.service.call_leader(&caller, request.into_inner()).await?)
     }
 
-    async fn consume_stream(
+    pub(super) async fn consume_stream(
         &self,
-        request: Request<Streaming<ConsumeRequest>>,
-    ) -> Result<Replies<ConsumeReply>, Status> {
-        let (caller, budget) = (caller_of(&request)?, response_budget(&request)?);
-        let call = self.long_calls.begin(request.extensions().get())?;
-        let service = self.service.clone();
-        let replies = consume::consume(service, caller, &budget, request.into_inner()).await?;
+        caller: Caller,
+        peer: &PeerInfo,
+        budget: &Budget,
+        requests: RequestMessages,
+    ) -> Result<axum::response::Response, Status> {
+        let call = self.long_calls.begin(Some(peer))?;
+        let replies = consume::consume(self.service.clone(), caller, budget, requests).await?;
         let replies = replies.map(move |reply| {
             // The closure owns the `LongCall`, so the call counts until the stream is dropped.
             let _call = &call;
             reply
         });
-        Ok(replies.boxed())
+        Ok(stream_response(replies.boxed()))
     }
 
-    #[expect(clippy::unused_async, reason = "all entries have the same form")]
-    async fn exchange_stream(
+    pub(super) fn exchange_stream(
         &self,
-        request: Request<Streaming<ExchangeRequest>>,
-    ) -> Result<Replies<ExchangeReply>, Status> {
-        let client = exchange::StreamClient {
-            service: self.service.clone(),
-            caller: caller_of(&request)?,
-            long_calls: self.long_calls.clone(),
-            connection: request.extensions().get().cloned(),
-        };
-        let budget = response_budget(&request)?;
-        Ok(exchange::exchange(client, &budget, request.into_inner()))
+        caller: Caller,
+        peer: PeerInfo,
+        budget: &Budget,
+        requests: RequestMessages,
+    ) -> axum::response::Response {
+        let (service, long_calls) = (self.service.clone(), self.long_calls.clone());
+        let client = exchange::StreamClient { service, caller, long_calls, connection: Some(peer) };
+        stream_response(exchange::exchange(client, budget, requests))
+    }
+
+    /// tonic keeps the buffers of a stream at their largest size, so the middleware serves the
+    /// streams itself.
+    #[expect(clippy::unused_async, reason = "all entries have the same form")]
+    async fn not_by_tonic<T, R>(&self, _: Request<Streaming<T>>) -> Result<Replies<R>, Status> {
+        Err(Status::internal("the stream has passed the middleware"))
     }
 
     async fn backup_stream(

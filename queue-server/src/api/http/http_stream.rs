@@ -3,39 +3,40 @@
 //!
 //! Invariant: a flush is reported only after the socket has taken all that hyper had buffered.
 
-use std::io::Error;
+use std::io::{Error, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::ResponseSlot;
 
-/// A socket that reports its flushes.
+/// A socket that reports its reads and its flushes.
 pub(super) struct HttpStream<S> {
-    stream: TokioIo<S>,
+    stream: S,
     slot: ResponseSlot,
 }
 
 impl<S> HttpStream<S> {
-    pub(super) fn new(stream: S, slot: ResponseSlot) -> Self {
-        Self { stream: TokioIo::new(stream), slot }
+    pub(super) const fn new(stream: S, slot: ResponseSlot) -> Self {
+        Self { stream, slot }
     }
 }
 
-impl<S: AsyncRead + Unpin> Read for HttpStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HttpStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        buffer: ReadBufCursor<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<(), Error>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let filled_before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        self.slot.count_read(buffer.filled().len() - filled_before);
+        Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for HttpStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -64,7 +65,7 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        bytes: &[std::io::IoSlice<'_>],
+        bytes: &[IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
         Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
     }
@@ -75,7 +76,7 @@ mod tests {
     use bytes::Bytes;
     use futures::FutureExt as _;
     use http_body_util::BodyExt as _;
-    use hyper_util::rt::TokioIo;
+
     use tercet_net::Budget;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex};
 
@@ -89,7 +90,7 @@ mod tests {
         assert!(body.frame().await.is_some());
         // The socket takes one byte at a time. `BufWriter` holds the rest, as a TLS stream does.
         let (socket, mut client) = duplex(1);
-        let mut stream = TokioIo::new(HttpStream::new(BufWriter::new(socket), slot));
+        let mut stream = HttpStream::new(BufWriter::new(socket), slot);
         stream.write_all(b"ab").await.expect("the bytes are buffered");
         assert!(stream.flush().now_or_never().is_none(), "the client has not read yet");
         assert_eq!(budget.used_bytes(), 2);

@@ -3,6 +3,7 @@
 //! The number of series is bounded by the limits on queues and topics.
 
 use tercet_machine::ShardId;
+use tercet_proto::admin::v1::QuotaStatus;
 use tercet_queue_core::limits::MAX_NAMES;
 use tercet_queue_core::{
     DirectoryMachine, QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus,
@@ -46,6 +47,7 @@ pub(super) async fn render(service: &QueueService) -> String {
     add_queues(&mut page, &queues);
     add_topics(&mut page, &topics);
     add_blocked(&mut page, &shards);
+    add_quotas(&mut page, service.quota_statuses().unwrap_or_default());
     page.encode()
 }
 
@@ -138,6 +140,24 @@ fn add_topics(page: &mut MetricsPage, topics: &[Sample<TopicStatus>]) {
     add_requests(page, "topic_", topics);
 }
 
+fn add_quotas(page: &mut MetricsPage, statuses: Vec<QuotaStatus>) {
+    let (mut uses, mut limits) = (Vec::new(), Vec::new());
+    for status in statuses {
+        let quota = status.quota.unwrap_or_default();
+        for (resource, used, limit) in [
+            ("queues", status.queues, quota.max_queues),
+            ("stored_bytes", status.stored_bytes, quota.max_stored_bytes),
+            ("sends_per_second", status.sends_per_s, quota.max_sends_per_s),
+        ] {
+            let labels = vec![("quota", quota.pattern.clone()), ("resource", resource.to_owned())];
+            limits.extend(limit.map(|limit| (labels.clone(), limit)));
+            uses.push((labels, used));
+        }
+    }
+    page.gauges("quota_used", "What the queues and topics of a quota use", uses);
+    page.gauges("quota_limit", "What a quota allows", limits);
+}
+
 /// Adds the request counters with names that begin with `prefix`.
 fn add_requests<S>(page: &mut MetricsPage, prefix: &str, samples: &[Sample<S>]) {
     for (request, name, help) in CountedRequest::ALL {
@@ -173,6 +193,7 @@ fn add_blocked(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
 
 #[cfg(test)]
 mod tests {
+    use crate::service::Origin;
     use std::time::Duration;
 
     use tercet_proto::queue::v1::*;
@@ -183,7 +204,7 @@ mod tests {
     use crate::service::{Caller, ServiceOperation};
 
     async fn run<O: ServiceOperation>(node: &TestNode, operation: O) {
-        let result = node.service.call(&Caller::keyless("test"), operation).await;
+        let result = node.service.call(&Caller::keyless("test", Origin::LOCAL), operation).await;
         assert_eq!(result.err(), None, "{}", O::NAME);
     }
 
@@ -247,7 +268,8 @@ mod tests {
             let keys =
                 crate::service::KeyRing::of(vec![crate::service::pair("AKIDx", "s", grants)]);
             let credentials = tercet_proto::credentials::Credentials::new("AKIDx", "s");
-            let caller = Caller::with_key(&std::sync::Arc::new(keys), credentials)
+            let caller = std::sync::Arc::new(keys)
+                .authenticate_secret(Origin::LOCAL, &credentials)
                 .expect("the pair is valid");
             let status =
                 node.service.call(&caller, tercet_proto::admin::v1::StatusRequest::default()).await;

@@ -1,6 +1,7 @@
 //! The HTTP listener of a node, with the routes for health, readiness and metrics. SQS, CMQ and the
 //! console add their own routes.
 
+mod guard;
 mod http_stream;
 mod listen;
 mod metrics;
@@ -8,17 +9,17 @@ mod request_body;
 mod response_body;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
-use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tercet_telemetry::MetricsAccess;
 
+pub(crate) use self::guard::guard;
 #[cfg(test)]
 pub(crate) use self::listen::serve as serve_connection;
-pub(crate) use self::listen::{peer_ip, protect_connection, serve_http};
+pub(crate) use self::listen::{head_bytes, origin_of, peer_ip, protect_connection, serve_http};
 pub(crate) use self::request_body::{BodyBuffers, BodyReadError, RequestBody};
 pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
 use crate::service::QueueService;
@@ -30,16 +31,6 @@ pub(crate) fn http_router(service: QueueService, access: MetricsAccess) -> Route
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics).with_state((service.clone(), access)))
         .with_state(service)
-}
-
-/// Refuses cross-site browser requests to a loopback address, for all protocols.
-pub(crate) fn refuse_cross_site(router: Router) -> Router {
-    router.layer(from_fn(async |request: Request, next: Next| {
-        match tercet_net::cross_site(&request) {
-            Some(reason) => (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response(),
-            None => next.run(request).await,
-        }
-    }))
 }
 
 async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {

@@ -3,15 +3,22 @@
 //! The signatures of SQS and CMQ cover the body, so the caller is unknown while the body is read.
 //! The memory is therefore limited for each client address. After the signature check, those APIs
 //! count the body against the budget of its key pair instead (see `api/budget.rs`).
+//!
+//! Behind a load balancer many clients have one address. So a body that finds no room evicts the
+//! oldest unfinished one of its address: a stranger's bodies wait, and honest ones arrive at once.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::iter::successors;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tercet_net::{BudgetPermit, SharedBudget};
 use tokio::time::timeout;
 
@@ -43,8 +50,23 @@ pub(crate) enum BodyReadError {
 /// The memory for the bodies that one API is reading.
 pub(crate) struct BodyBuffers {
     budget: SharedBudget,
+    /// The bodies above [`SMALL_BODY_BYTES`] that are arriving, by address and then by age.
+    unfinished: Mutex<BTreeMap<(IpAddr, u64), PartialBody>>,
+    last_number: AtomicU64,
     read_timeout: Duration,
     max_bytes: usize,
+}
+
+/// The part of a body that has arrived. It is `None` after an eviction.
+type PartialBody = Arc<Mutex<Option<(BytesMut, BudgetPermit)>>>;
+
+/// Lists a body as unfinished until it is dropped.
+struct Unfinished<'a>(&'a BodyBuffers, (IpAddr, u64));
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        self.0.unfinished.lock().remove(&self.1);
+    }
 }
 
 /// A complete body. It counts against the limit of its client's address until `permit` is dropped.
@@ -57,7 +79,13 @@ impl BodyBuffers {
     /// `max_bytes` is the size limit of one body.
     pub(crate) fn new(max_bytes: usize) -> Self {
         let budget = SharedBudget::new(MAX_BUFFERED_BYTES, MAX_BUFFERED_BYTES_PER_IP);
-        Self { budget, read_timeout: READ_TIMEOUT, max_bytes }
+        Self {
+            budget,
+            unfinished: Mutex::default(),
+            last_number: AtomicU64::new(0),
+            read_timeout: READ_TIMEOUT,
+            max_bytes,
+        }
     }
 
     /// Reads a body to its end.
@@ -82,24 +110,46 @@ impl BodyBuffers {
     }
 
     async fn collect(&self, peer: IpAddr, body: Body) -> Result<RequestBody, BodyReadError> {
-        let mut permit = BudgetPermit::empty(&self.budget.of_address(Some(peer)));
-        let (mut bytes, mut frames) = (BytesMut::new(), body.into_data_stream());
+        let permit = BudgetPermit::empty(&self.budget.of_address(Some(peer)));
+        let partial: PartialBody = Arc::new(Mutex::new(Some((BytesMut::new(), permit))));
+        let key = (peer, self.last_number.fetch_add(1, Ordering::Relaxed));
+        let (mut frames, mut length, mut listed) = (body.into_data_stream(), 0, None);
         let refusal = loop {
             let Some(frame) = frames.next().await else {
+                let (bytes, permit) =
+                    partial.lock().take().ok_or(BodyReadError::BudgetExhausted)?;
                 return Ok(RequestBody { bytes: bytes.freeze(), permit });
             };
             let frame = frame.map_err(|error| cause_of(&error))?;
-            if bytes.len() + frame.len() > self.max_bytes {
+            length += frame.len();
+            if length > self.max_bytes {
                 break BodyReadError::TooLarge;
             }
-            if !permit.grow(frame.len()) && bytes.len() + frame.len() > SMALL_BODY_BYTES {
+            if length > SMALL_BODY_BYTES && listed.is_none() {
+                self.unfinished.lock().insert(key, Arc::clone(&partial));
+                listed = Some(Unfinished(self, key));
+            }
+            if !self.append(&partial, key, &frame) {
                 break BodyReadError::BudgetExhausted;
             }
-            bytes.extend_from_slice(&frame);
         };
-        drop((bytes, permit));
+        drop((partial, listed));
         drain(frames, self.max_bytes).await;
         Err(refusal)
+    }
+
+    /// Returns `false` if the body was evicted, or finds no room. It evicts only older bodies, so two
+    /// never wait for each other's locks.
+    fn append(&self, partial: &PartialBody, key: (IpAddr, u64), frame: &[u8]) -> bool {
+        let mut partial = partial.lock();
+        let Some((bytes, permit)) = partial.as_mut() else { return false };
+        while !permit.grow(frame.len()) && bytes.len() + frame.len() > SMALL_BODY_BYTES {
+            let oldest = self.unfinished.lock().extract_if((key.0, 0)..key, |_, _| true).next();
+            let Some((_, oldest)) = oldest else { return false };
+            oldest.lock().take();
+        }
+        bytes.extend_from_slice(frame);
+        true
     }
 }
 
@@ -162,6 +212,21 @@ mod tests {
         let frames = futures::stream::iter([Err::<Bytes, _>(BodyReadError::BudgetExhausted)]);
         let refused = BodyBuffers::new(MAX_BYTES).read(CLIENT_IP, Body::from_stream(frames)).await;
         assert_eq!(refused.err(), Some(BodyReadError::BudgetExhausted));
+    }
+
+    #[tokio::test]
+    async fn unfinished_bodies_give_way_to_a_new_one_of_their_address() {
+        let buffers = BodyBuffers::new(MAX_BYTES);
+        let unfinished = || {
+            let start = futures::stream::iter([Ok::<_, BodyReadError>(vec![b'x'; MAX_BYTES - 1])]);
+            buffers.read(CLIENT_IP, Body::from_stream(start.chain(futures::stream::pending())))
+        };
+        let mut strangers = Box::pin(futures::future::join_all((0..20).map(|_| unfinished())));
+        assert!(futures::poll!(&mut strangers).is_pending());
+        assert!(buffers.read(CLIENT_IP, Body::from(vec![b'x'; MAX_BYTES])).await.is_ok());
+        assert!(buffers.held_bytes() <= MAX_BUFFERED_BYTES_PER_IP);
+        drop(strangers);
+        assert!(buffers.held_bytes() == 0 && buffers.unfinished.lock().is_empty());
     }
 
     #[tokio::test]

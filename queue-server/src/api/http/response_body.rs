@@ -8,17 +8,43 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
-use tercet_net::BudgetPermit;
+use tercet_net::{Budget, BudgetPermit};
+
+use crate::api::limits::{LARGE_HTTP_REQUEST_BYTES, MAX_HTTP_HEADER_BYTES};
 
 /// Holds the permit of the response that a connection is writing. hyper drops a body before its
 /// bytes are written, so the body moves its permit here.
 #[derive(Clone, Default)]
-pub(crate) struct ResponseSlot(Arc<Mutex<Option<BudgetPermit>>>);
+pub(crate) struct ResponseSlot(Arc<Mutex<ConnectionMemory>>);
+
+#[derive(Default)]
+struct ConnectionMemory {
+    response: Option<BudgetPermit>,
+    /// The bytes that were read since the last response.
+    read_bytes: usize,
+    /// For the read buffer, once a large request has made it grow.
+    buffer: Option<BudgetPermit>,
+}
 
 impl ResponseSlot {
     /// Releases the permit. Called when the connection has flushed all buffered data.
     pub(crate) fn flushed(&self) {
-        self.0.lock().take();
+        self.0.lock().response = None;
+    }
+
+    pub(super) fn count_read(&self, bytes: usize) {
+        self.0.lock().read_bytes += bytes;
+    }
+
+    /// Charges the read buffer after a large request, until the connection ends. Returns `false` if
+    /// the budget has no room, so that the connection must end now.
+    pub(super) fn charge_buffer(&self, budget: impl FnOnce() -> Budget) -> bool {
+        let mut memory = self.0.lock();
+        if std::mem::take(&mut memory.read_bytes) <= LARGE_HTTP_REQUEST_BYTES {
+            return true;
+        }
+        memory.buffer = memory.buffer.take().or_else(|| budget().hold(MAX_HTTP_HEADER_BYTES));
+        memory.buffer.is_some()
     }
 }
 
@@ -50,7 +76,7 @@ impl Body for ResponseBody {
         let bytes = self.bytes.take();
         if bytes.is_some() {
             let permit = self.permit.take();
-            *self.slot.0.lock() = permit;
+            self.slot.0.lock().response = permit;
         }
         Poll::Ready(bytes.map(|bytes| Ok(Frame::data(bytes))))
     }

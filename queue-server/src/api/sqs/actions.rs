@@ -14,28 +14,11 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{ACCOUNT, arn};
 use super::request::SqsParams;
 use crate::service::{
-    AuditEntry, Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation,
-    ServiceResult,
+    Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
 };
 
 /// Timeout of a call to the service, excluding a long poll. SDKs wait 30 s or more.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Administrative changes that check a permission before they call the service. The service does
-/// not see such a refusal, so [`SqsCall::authorize`] writes it to the audit log.
-const AUDITED_ACTIONS: [&str; 11] = [
-    "AddPermission",
-    "CancelMessageMoveTask",
-    "CreateQueue",
-    "DeleteQueue",
-    "DeleteTopic",
-    "PurgeQueue",
-    "RemovePermission",
-    "SetQueueAttributes",
-    "StartMessageMoveTask",
-    "TagQueue",
-    "UntagQueue",
-];
 
 /// An authenticated call.
 pub(super) struct SqsCall<'a> {
@@ -55,8 +38,7 @@ pub(super) struct SqsCall<'a> {
     pub(super) idempotency_key: &'a str,
 }
 
-/// Defines the dispatch for actions on a queue URL. A line reads `action: permission, method`. With
-/// the permission `None`, any permission on the queue suffices.
+/// Defines the dispatch for actions on a queue URL. A line reads `action: permission, method`.
 macro_rules! queue_actions {
     ($($action:literal: $permission:expr, $method:ident;)*) => {
         impl SqsCall<'_> {
@@ -78,23 +60,23 @@ macro_rules! queue_actions {
 }
 
 queue_actions! {
-    "SendMessage": Some(Permission::Send), send_message;
-    "SendMessageBatch": Some(Permission::Send), send_message_batch;
-    "ReceiveMessage": Some(Permission::Receive), receive_message;
-    "DeleteMessage": Some(Permission::Receive), delete_message;
-    "DeleteMessageBatch": Some(Permission::Receive), delete_message_batch;
-    "ChangeMessageVisibility": Some(Permission::Receive), change_visibility;
-    "ChangeMessageVisibilityBatch": Some(Permission::Receive), change_visibility_batch;
-    "GetQueueAttributes": None, get_queue_attributes;
-    "ListQueueTags": None, list_queue_tags;
-    "ListDeadLetterSourceQueues": None, list_dead_letter_sources;
-    "SetQueueAttributes": Some(Permission::Manage), set_queue_attributes;
-    "PurgeQueue": Some(Permission::Manage), purge_queue;
-    "DeleteQueue": Some(Permission::Manage), delete_queue;
-    "TagQueue": Some(Permission::Manage), tag_queue;
-    "UntagQueue": Some(Permission::Manage), untag_queue;
-    "AddPermission": Some(Permission::Manage), add_permission;
-    "RemovePermission": Some(Permission::Manage), remove_permission;
+    "SendMessage": Permission::Send, send_message;
+    "SendMessageBatch": Permission::Send, send_message_batch;
+    "ReceiveMessage": Permission::Receive, receive_message;
+    "DeleteMessage": Permission::Receive, delete_message;
+    "DeleteMessageBatch": Permission::Receive, delete_message_batch;
+    "ChangeMessageVisibility": Permission::Receive, change_visibility;
+    "ChangeMessageVisibilityBatch": Permission::Receive, change_visibility_batch;
+    "GetQueueAttributes": Permission::Read, get_queue_attributes;
+    "ListQueueTags": Permission::Read, list_queue_tags;
+    "ListDeadLetterSourceQueues": Permission::Read, list_dead_letter_sources;
+    "SetQueueAttributes": Permission::Manage, set_queue_attributes;
+    "PurgeQueue": Permission::Manage, purge_queue;
+    "DeleteQueue": Permission::Manage, delete_queue;
+    "TagQueue": Permission::Manage, tag_queue;
+    "UntagQueue": Permission::Manage, untag_queue;
+    "AddPermission": Permission::Manage, add_permission;
+    "RemovePermission": Permission::Manage, remove_permission;
 }
 
 impl SqsCall<'_> {
@@ -138,27 +120,16 @@ impl SqsCall<'_> {
         arn("sqs", self.region, queue)
     }
 
-    /// Checks that the caller has `permission` on the queue or topic `name`. With `None`, any
-    /// permission on it is enough.
-    pub(super) fn authorize(&self, permission: Option<Permission>, name: &str) -> SqsResult<()> {
-        let (needed, permission_text) = match permission {
-            Some(permission) => {
-                (RequiredPermission::one(permission, name), format!("the {permission:?}"))
-            }
-            None => (RequiredPermission::AnyOn(name), "a".to_owned()),
-        };
-        let authorized = self.caller.authorize(&needed);
-        if authorized.is_err()
-            && let Some(action) = AUDITED_ACTIONS.into_iter().find(|action| *action == self.action)
-        {
-            AuditEntry::new(self.caller.name(), action, name.to_owned()).finish(&authorized, None);
-        }
+    /// Checks that the caller has `permission` on the queue or topic `name`.
+    pub(super) fn authorize(&self, permission: Permission, name: &str) -> SqsResult<()> {
+        let authorized =
+            self.caller.authorize(self.action, &RequiredPermission::one(permission, name));
         authorized.map_err(|error| match SqsError::from(error) {
             SqsError { kind: kind @ SqsErrorKind::AccessDenied, .. } => kind.because(format!(
-                "Access to the resource {name} is denied. The key pair {} needs {} permission on \
+                "Access to the resource {name} is denied. The key pair {} needs the {} permission on \
                  it; see: tercet key grant",
                 self.caller.name(),
-                permission_text.to_lowercase(),
+                format!("{permission:?}").to_lowercase(),
             )),
             other => other,
         })
@@ -169,17 +140,7 @@ impl SqsCall<'_> {
         with_timeout(CALL_TIMEOUT, self.service.call(self.caller, request)).await
     }
 
-    /// Calls the service for a read without checking permissions, because SQS requires weaker
-    /// permissions for reads than the service does. The action has already made its own check.
-    pub(super) async fn call_unchecked<O: ServiceOperation>(
-        &self,
-        request: O,
-    ) -> ServiceResult<O::Reply> {
-        let reader = Caller::keyless(self.caller.name()).with_protocol("sqs");
-        with_timeout(CALL_TIMEOUT, self.service.call(&reader, request)).await
-    }
-
-    /// Reads the attributes of a queue. Like [`Self::call_unchecked`], it checks no permission.
+    /// Reads the attributes of a queue. It checks no permission.
     pub(super) async fn read_attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
         Ok(with_timeout(CALL_TIMEOUT, self.service.queue_attributes(queue).boxed()).await?)
     }

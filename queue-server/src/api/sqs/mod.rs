@@ -46,8 +46,7 @@ use futures::FutureExt as _;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tercet_net::Budget;
-use tercet_proto::credentials::Credentials;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use self::actions::{CALL_TIMEOUT, SqsCall};
@@ -63,7 +62,8 @@ use super::http::{
     protect_connection,
 };
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
-use crate::service::{Caller, KeyRing, QueueService};
+use crate::api::http::{head_bytes, origin_of};
+use crate::service::{Caller, KeyError, KeyRing, QueueService, ServiceError};
 
 /// Bytes of a request. JSON escaping may turn each byte of a message into six.
 const MAX_REQUEST_BYTES: usize = 6 * MAX_MESSAGE_BYTES as usize + 64 * 1024;
@@ -169,27 +169,34 @@ impl Sqs {
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
         let region = region.filter(|region| (1..=MAX_REGION_BYTES).contains(&region.len()));
         self.wait_for_start().await;
-        let signature = match self.check_claims(claimed, parts) {
+        let (origin, key_id) =
+            (origin_of(parts, "sqs"), claimed.as_ref().map_or("", |claimed| claimed.key_id));
+        let log_failure = |error: &SqsError| {
+            if error.kind.is_sender_fault() {
+                self.keys.log_failure(origin, key_id, error.kind.query_code());
+            }
+        };
+        let signature = match self.check_claims(claimed, parts).inspect_err(log_failure) {
             Ok(signature) => signature,
             Err(error) => {
                 self.buffers.discard(body).await;
                 return Err(error);
             }
         };
-
         let RequestBody { bytes, permit: address_permit } =
             self.buffers.read(peer_ip(parts), body).await.map_err(body_error)?;
         format.is_body_read = true;
         let body_hash = format!("{:x}", Sha256::digest(&bytes));
         let caller = match &signature {
-            Some(signature) => self.authenticate(signature, (parts, &query), &body_hash)?,
-            None => Caller::keyless("dev"),
+            Some(signature) => self
+                .authenticate(signature, (parts, &query), &body_hash)
+                .inspect_err(log_failure)?,
+            None => Caller::keyless("dev", origin),
         };
-        let caller = caller.with_protocol("sqs");
-        protect_connection(&parts.extensions);
+        protect_connection(&parts.extensions, &caller);
         format.budget = Some(self.budgets.responses(&caller));
         // From here on the body counts against the key pair instead of the client's address.
-        let key_permit = self.budgets.requests(&caller).hold(bytes.len());
+        let key_permit = self.budgets.requests(&caller).hold(bytes.len() + head_bytes(parts));
         let _key_permit = key_permit
             .ok_or_else(|| SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED))?;
         drop(address_permit);
@@ -238,12 +245,13 @@ impl Sqs {
         }
     }
 
-    /// Waits until the node's shards are open. A node accepts connections before that, and failing
+    /// Waits until the node's shards are open, unless one takes long. A node accepts connections before that, and failing
     /// at once would use up the three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
-        let (node, deadline) = (self.service.node(), Instant::now() + CALL_TIMEOUT);
-        let is_open = || node.shard_ids().into_iter().all(|id| node.shard(id).is_some());
-        while !is_open() && Instant::now() < deadline {
+        let node = self.service.node();
+        let is_open =
+            || node.directory().is_some() && node.shards().len() == node.shard_ids().len();
+        while node.replica().uptime() < CALL_TIMEOUT && !is_open() {
             sleep(START_POLL_INTERVAL).await;
         }
     }
@@ -259,7 +267,7 @@ impl Sqs {
             return Ok(None);
         }
         let signature = claimed?;
-        self.keys.with_pair(signature.key_id, |_, _| ()).ok_or_else(|| self.unknown_key())?;
+        self.keys.check_id(signature.key_id).map_err(|_| self.unknown_key())?;
         signature.check_claims(parts, tercet_replica::system_wall_nanos() / 1_000_000_000)?;
         Ok(Some(signature))
     }
@@ -286,14 +294,10 @@ impl Sqs {
         let hosts = [header(request.0, "host"), forwarded(request.0, "x-forwarded-host")];
         for host in hosts.into_iter().filter(|host| !host.is_empty()) {
             let hash = signature.request_hash(request, host, body_hash);
-            let credentials = self.keys.with_pair(signature.key_id, |pair, now| {
-                let mut secrets = pair.secrets(now);
-                let secret =
-                    secrets.find(|secret| signature.is_signed_with(&hash, secret.expose()))?;
-                Some(Credentials::new(signature.key_id, secret.expose()))
-            });
-            if let Some(credentials) = credentials.flatten() {
-                return Ok(Caller::with_key(&self.keys, credentials)?);
+            let is_proof = |secret: &str| signature.is_signed_with(&hash, secret);
+            match self.keys.authenticate(origin_of(request.0, "sqs"), signature.key_id, is_proof) {
+                Err(KeyError::WrongSecret) => {}
+                caller => return Ok(caller.map_err(ServiceError::from)?),
             }
         }
         Err(SqsErrorKind::SignatureDoesNotMatch.because(
@@ -302,8 +306,7 @@ impl Sqs {
         ))
     }
 
-    /// Scheme, host and port as the caller sees them. Forged proxy headers are harmless, because
-    /// they affect only the caller's own response.
+    /// Scheme, host and port as the caller sees them. Only trusted proxies can send these headers.
     fn endpoint(&self, parts: &Parts) -> String {
         let scheme = match forwarded(parts, "x-forwarded-proto") {
             scheme @ ("http" | "https") => scheme,

@@ -14,8 +14,7 @@ use super::ids::{decode_json, queue_in_arn, random_uuid, uuid_of};
 impl SqsCall<'_> {
     pub(super) async fn start_move_task(&self) -> SqsResult<Value> {
         let source = self.source_queue(self.params.required("SourceArn")?).await?;
-        let sources = ListDeadLetterSourcesRequest { queue: source.into(), ..Default::default() };
-        if self.call(sources).await?.queues.is_empty() {
+        if self.service.dead_letter_sources(source).await?.is_empty() {
             return Err(SqsError::invalid(
                 "Source queue must be configured as a Dead Letter Queue.",
             ));
@@ -54,7 +53,9 @@ impl SqsCall<'_> {
     }
 
     pub(super) async fn list_move_tasks(&self) -> SqsResult<Value> {
-        let source = self.source_queue(self.params.required("SourceArn")?).await?;
+        let source = self
+            .existing_queue("SourceArn", self.params.required("SourceArn")?, Permission::Read)
+            .await?;
         let reason = "Must be between 1 and 10, if provided.";
         let limit = self.params.number("MaxResults", 1..=10, reason)?.unwrap_or(1);
         let tasks = self.read_tasks(source).await?;
@@ -98,7 +99,7 @@ impl SqsCall<'_> {
     ) -> SqsResult<&'a str> {
         let invalid = || SqsError::invalid_value(parameter, arn, "It is not the ARN of a queue.");
         let queue = queue_in_arn(arn).ok_or_else(invalid)?;
-        self.authorize(Some(permission), queue)?;
+        self.authorize(permission, queue)?;
         let missing = || {
             SqsErrorKind::ResourceNotFound.because(format!(
                 "The resource that you specified for the {parameter} parameter doesn't exist."

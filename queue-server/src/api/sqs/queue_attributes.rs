@@ -178,7 +178,7 @@ impl SqsAttributeChange {
 impl SqsCall<'_> {
     pub(super) async fn get_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
         let names = self.params.texts("AttributeNames")?;
-        let reply = self.call_unchecked(GetQueueRequest { queue: queue.to_owned() }).await?;
+        let reply = self.call(GetQueueRequest { queue: queue.to_owned() }).await?;
         let mut attributes = self.settings(queue, &reply.attributes.unwrap_or_default());
         // Without a KMS key, the default reuse period is not reported.
         if attributes[KMS_KEY].is_empty() && attributes[KMS_PERIOD] == KMS_PERIOD_DEFAULT {
@@ -315,7 +315,7 @@ impl SqsCall<'_> {
         policy: &str,
     ) -> SqsResult<()> {
         let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", policy, reason);
-        self.authorize(Some(Permission::Send), target)?;
+        self.authorize(Permission::Send, target)?;
         let missing = || invalid("Dead letter target does not exist.");
         let attributes =
             self.read_attributes(target).await.map_err(|error| error.or_if_no_queue(missing))?;

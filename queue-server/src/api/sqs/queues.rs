@@ -36,7 +36,7 @@ impl SqsCall<'_> {
                  length"
             }));
         }
-        self.authorize(Some(Permission::Manage), queue)?;
+        self.authorize(Permission::Manage, queue)?;
         let mut request = sqs_queue_request(queue);
         let defaults = request.attributes.take().unwrap_or_default();
         let change = self.parse_change(queue, &given, &defaults).await?;
@@ -60,7 +60,7 @@ impl SqsCall<'_> {
         if !is_queue_name(queue) {
             return Err(SqsError::no_queue());
         }
-        self.authorize(None, queue)?;
+        self.authorize(Permission::Read, queue)?;
         self.read_attributes(queue).await?;
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }
@@ -71,7 +71,7 @@ impl SqsCall<'_> {
         while let Some(cursor) = page.cursor.take() {
             let (prefix, limit) = (prefix.to_owned(), MAX_PAGE_SIZE);
             let request = ListQueuesRequest { prefix, after: cursor, limit, ..Default::default() };
-            let reply = self.call_unchecked(request).await?;
+            let reply = self.call(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
         Ok(self.page_json("QueueUrls", page))
@@ -85,8 +85,9 @@ impl SqsCall<'_> {
                 queue: queue.to_owned(),
                 after: cursor,
                 limit: MAX_PAGE_SIZE,
+                scope: None,
             };
-            let reply = self.call_unchecked(request).await?;
+            let reply = self.call(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
         Ok(self.page_json("queueUrls", page))
@@ -103,10 +104,9 @@ impl SqsCall<'_> {
         })
     }
 
-    /// Adds the queues on which the caller has a permission.
     fn extend_page(&self, page: &mut QueueUrlPage, queues: Vec<QueueName>, next: String) {
         let names = queues.into_iter().map(|name| name.queue);
-        page.names.extend(names.filter(|name| self.authorize(None, name).is_ok()));
+        page.names.extend(names);
         page.cursor = Some(next).filter(|next| !next.is_empty() && page.names.len() <= page.limit);
     }
 

@@ -96,7 +96,7 @@ impl SqsCall<'_> {
     /// Removes the subscriptions first. Deleting a topic that does not exist succeeds.
     async fn delete_topic(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
-        self.authorize(Some(Permission::Manage), &topic)?;
+        self.authorize(Permission::Manage, &topic)?;
         let mut has_unsubscribed = false;
         let deletion = async {
             // A topic has fewer subscriptions than this, so one page lists all of them.
@@ -119,31 +119,19 @@ impl SqsCall<'_> {
     }
 
     async fn list_topics(&self) -> SqsResult<Value> {
-        let mut after = page_start(self.params.non_empty("NextToken")?)?;
-        let mut names = Vec::new();
-        // The service's cursor cannot serve as `NextToken`: it may be the name of a topic on which
-        // the caller has no permission. So pages are read until there are enough permitted names.
-        while names.len() <= PAGE_SIZE as usize {
-            let request = ListTopicsRequest { after, limit: PAGE_SIZE, ..Default::default() };
-            let reply = self.call_unchecked(request).await?;
-            let page_names = reply.topics.into_iter().map(|topic| topic.topic);
-            names.extend(page_names.filter(|name| self.authorize(None, name).is_ok()));
-            after = reply.next;
-            if after.is_empty() {
-                break;
-            }
-        }
-        let has_more = names.len() > PAGE_SIZE as usize;
-        names.truncate(PAGE_SIZE as usize);
-        let token = names.last().filter(|_| has_more).map(|last| page_token(last));
-        let topics = names.iter().map(|name| json!({"TopicArn": self.topic_arn(name)}));
+        let after = page_start(self.params.non_empty("NextToken")?)?;
+        let reply =
+            self.call(ListTopicsRequest { after, limit: PAGE_SIZE, ..Default::default() }).await?;
+        let token = (!reply.next.is_empty()).then(|| page_token(&reply.next));
+        let topics =
+            reply.topics.iter().map(|topic| json!({"TopicArn": self.topic_arn(&topic.topic)}));
         Ok(json!({"Topics": topics.collect::<Value>(), "NextToken": token}))
     }
 
     async fn get_topic_attributes(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
-        self.authorize(None, &topic)?;
-        let reply = self.call_unchecked(GetTopicRequest { topic }).await?;
+        self.authorize(Permission::Read, &topic)?;
+        let reply = self.call(GetTopicRequest { topic }).await?;
         Ok(json!({"Attributes": {
             "TopicArn": self.topic_arn(&reply.topic),
             "Owner": ACCOUNT,
@@ -159,16 +147,16 @@ impl SqsCall<'_> {
     /// new topic.
     async fn set_topic_attributes(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
-        self.authorize(Some(Permission::Manage), &topic)?;
-        self.call_unchecked(GetTopicRequest { topic }).await?;
+        self.authorize(Permission::Manage, &topic)?;
+        self.call(GetTopicRequest { topic }).await?;
         Ok(Value::Null)
     }
 
     /// Topics have no tags.
     async fn list_topic_tags(&self) -> SqsResult<Value> {
         let topic = parse_topic("ResourceArn", self.params.non_empty("ResourceArn")?)?;
-        self.authorize(None, &topic)?;
-        self.call_unchecked(GetTopicRequest { topic }).await?;
+        self.authorize(Permission::Read, &topic)?;
+        self.call(GetTopicRequest { topic }).await?;
         Ok(json!({"Tags": []}))
     }
 

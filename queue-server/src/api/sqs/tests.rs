@@ -293,7 +293,7 @@ async fn only_signed_requests_of_permitted_keys_are_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denied_changes_are_audited() {
+async fn denied_calls_are_audited() {
     let (sender, entries) = mpsc::channel();
     tracing::subscriber::set_global_default(AuditRecorder(sender)).expect("no other test sets one");
     let api = SqsTestApi::start(keys()).await;
@@ -303,8 +303,8 @@ async fn denied_changes_are_audited() {
     }
     let entries: Vec<_> =
         entries.try_iter().filter(|entry| entry.contains("\"audited\"")).collect();
-    assert_eq!(entries.len(), 2, "{entries:?}");
-    for (entry, action) in entries.iter().zip(["CreateQueue", "PurgeQueue"]) {
+    assert_eq!(entries.len(), 3, "{entries:?}");
+    for (entry, action) in entries.iter().zip(["CreateQueue", "ReceiveMessage", "PurgeQueue"]) {
         let expected = format!(r#"operation="{action}" subject="audited" outcome="refused""#);
         assert!(entry.contains(&expected), "{entry}");
     }

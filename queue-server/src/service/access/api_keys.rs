@@ -7,12 +7,13 @@
 
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
+use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::*;
-use tercet_queue_core::{
-    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, Secret,
-};
+use tercet_proto::admin::v1::{UpdateKeyReply, UpdateKeyRequest};
+use tercet_queue_core::{DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission};
 
 use crate::service::QueueService;
+use crate::service::access::cluster_key::ClusterKeys;
 use crate::service::calls::router::{DIRECTORY_TIMEOUT, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::queues::lists::{page, page_limit};
@@ -27,9 +28,14 @@ impl QueueService {
         call: CreateKeyRequest,
     ) -> ServiceResult<CreateKeyReply> {
         let (id, secret) = (format!("AKID{}", random_text()), random_text());
-        let (grants, stored_secret) = (from_wire_grants(call.grants), Secret::new(secret.clone()));
-        self.change_key(KeyCommand::Create { id: id.clone(), secret: stored_secret, grants })
-            .await?;
+        self.change_key(KeyCommand::Create {
+            id: id.clone(),
+            secret: self.node().cluster_keys.encrypt(&secret)?,
+            grants: from_wire_grants(call.grants),
+            name: call.name,
+            expires: (call.expires_ms > 0).then_some(TimestampMs(call.expires_ms)),
+        })
+        .await?;
         Ok(CreateKeyReply { id, secret })
     }
 
@@ -40,7 +46,10 @@ impl QueueService {
         let limit = page_limit(call.limit)?;
         let directory = self.router().directory()?;
         let keys = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
-            view.machine.key_pairs().map(to_wire_key).collect()
+            view.machine
+                .key_pairs()
+                .map(|pair| to_wire_key(pair, &self.node().cluster_keys))
+                .collect()
         });
         let keys: Vec<Key> = keys.await.map_err(ServiceError::not_applied)?;
         let (keys, next) = page(keys, |key| &key.id, (&call.after, limit));
@@ -53,7 +62,7 @@ impl QueueService {
     ) -> ServiceResult<RotateKeyReply> {
         let RotateKeyRequest { id, overlap_ms } = call;
         let secret = random_text();
-        let stored_secret = Secret::new(secret.clone());
+        let stored_secret = self.node().cluster_keys.encrypt(&secret)?;
         self.change_key(KeyCommand::Rotate { id, secret: stored_secret, overlap_ms }).await?;
         Ok(RotateKeyReply { secret })
     }
@@ -65,6 +74,15 @@ impl QueueService {
         self.change_key(KeyCommand::Grant { id: call.id, grants: from_wire_grants(call.grants) })
             .await?;
         Ok(GrantKeyReply {})
+    }
+
+    pub(in crate::service) async fn update_key(
+        &self,
+        UpdateKeyRequest { id, name, expires_ms }: UpdateKeyRequest,
+    ) -> ServiceResult<UpdateKeyReply> {
+        self.change_key(KeyCommand::Update { id, name, expires: expires_ms.map(TimestampMs) })
+            .await?;
+        Ok(UpdateKeyReply {})
     }
 
     pub(in crate::service) async fn revoke_key(
@@ -93,6 +111,7 @@ fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
             (grant.send, Permission::Send),
             (grant.receive, Permission::Receive),
             (grant.manage, Permission::Manage),
+            (grant.read, Permission::Read),
         ];
         flags
             .into_iter()
@@ -106,17 +125,22 @@ fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
         .collect()
 }
 
-fn to_wire_key(pair: &KeyPair) -> Key {
+fn to_wire_key(pair: &KeyPair, cluster_keys: &ClusterKeys) -> Key {
     let grant = |grant: &Grant| KeyGrant {
         pattern: grant.pattern.clone(),
         send: grant.permissions & Permission::Send as u8 != 0,
         receive: grant.permissions & Permission::Receive as u8 != 0,
         manage: grant.permissions & Permission::Manage as u8 != 0,
+        read: grant.permissions & Permission::Read as u8 != 0,
     };
     Key {
         id: pair.id.clone(),
         grants: pair.grants.iter().map(grant).collect(),
         created_ms: pair.created.0,
         rotated_ms: pair.rotated.0,
+        name: pair.name.clone(),
+        expires_ms: pair.expires.map_or(0, |expires| expires.0),
+        last_used_ms: pair.last_used.map_or(0, |used| used.0),
+        undecryptable: !cluster_keys.can_decrypt(&pair.secret),
     }
 }

@@ -1,77 +1,49 @@
-//! The audit log: each call that changes queues, topics, subscriptions, keys or nodes is a line in
-//! the log, under the target `audit`.
-//!
-//! | field | holds |
-//! |---|---|
-//! | caller | id of the key pair; or `certificate` and the certificate's name; or `loopback` |
-//! | operation | the rpc, or the action of SQS or CMQ |
-//! | subject | name of the queue, topic or key, or the numbers of the shard and the node |
-//! | outcome | `done`, `refused`, `not-applied`, `unknown` |
-//! | error | text of the failure |
-//!
-//! Invariant: an entry holds no secret, no address that may contain one, and nothing of a message.
+//! The entries of the audit log for calls: changes of queues, topics, subscriptions, keys, quotas and
+//! nodes, looks at messages, and every call that is denied. See [`tercet_telemetry::AuditEvent`].
 
-use crate::service::error::ServiceResult;
+use tercet_telemetry::{AuditEvent, AuditKind};
 
-/// Logged fields are truncated to this length. No valid name is longer.
-const MAX_TEXT_BYTES: usize = 256;
+use crate::service::access::caller::Caller;
+use crate::service::error::{ServiceError, ServiceResult};
 
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
 pub(crate) struct AuditEntry {
-    caller: String,
-    operation: &'static str,
-    subject: String,
-    outcome: &'static str,
-    error: Option<String>,
+    event: AuditEvent,
+    kind: AuditKind,
 }
 
 impl AuditEntry {
-    pub(crate) fn new(caller: &str, operation: &'static str, subject: String) -> Self {
-        Self {
-            caller: caller.to_owned(),
-            operation: operation.trim_end_matches("Request"),
-            subject,
+    /// `kind` applies unless the call is known to have failed.
+    pub(crate) fn new(caller: &Caller, operation: &str, subject: &str, kind: AuditKind) -> Self {
+        let event = AuditEvent {
+            caller: caller.name().to_owned(),
+            address: caller.origin.address,
+            operation: operation.trim_end_matches("Request").to_owned(),
+            subject: subject.to_owned(),
             outcome: "unknown",
             error: Some("the call ended before it was answered".to_owned()),
+        };
+        Self { event, kind }
+    }
+
+    /// Logs the entry with the result of the call.
+    pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>) {
+        let (event, failure) = (&mut self.event, result.as_ref().err());
+        event.outcome = failure.map_or("done", |error| error.outcome().name());
+        event.error = failure.map(ToString::to_string);
+        if failure.is_some_and(|error| !matches!(error, ServiceError::Unknown { .. })) {
+            self.kind = AuditKind::Failure;
         }
     }
 
-    /// Logs the entry with the result of the call. `subject`, if given, replaces the subject of the
-    /// entry: the id of a new key, for example, is known only from the reply.
-    pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>, subject: Option<String>) {
-        self.subject = subject.unwrap_or(std::mem::take(&mut self.subject));
-        let failure = result.as_ref().err();
-        self.outcome = failure.map_or("done", |error| error.outcome().name());
-        self.error = failure.map(ToString::to_string);
+    /// Replaces the subject. The id of a new key, for example, is known only from the reply.
+    pub(in crate::service) fn set_subject(&mut self, subject: String) {
+        self.event.subject = subject;
     }
 }
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
-        let Self { caller, operation, subject, outcome, error } = self;
-        // Written as quoted strings: a caller may choose a name with line breaks.
-        tracing::info!(
-            target: "audit",
-            caller = truncate(caller),
-            operation,
-            subject = truncate(subject),
-            outcome,
-            error = error.as_deref().map(truncate),
-        );
-    }
-}
-
-fn truncate(text: &str) -> &str {
-    text.get(..text.floor_char_boundary(MAX_TEXT_BYTES)).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_long_text_is_cut_between_characters() {
-        assert_eq!(truncate("orders"), "orders");
-        assert_eq!(truncate(&"包".repeat(100)), "包".repeat(MAX_TEXT_BYTES / "包".len()));
+        std::mem::take(&mut self.event).log(self.kind);
     }
 }

@@ -1,59 +1,65 @@
 //! The authenticated client of a call. A protocol creates a [`Caller`], and the service uses it to
 //! check permissions, to apply the rate limit and to write the audit log.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tercet_machine::key_hash;
-use tercet_proto::credentials::Credentials;
+use tercet_proto::queue::v1::NameScope;
+use tercet_queue_core::{EncryptedSecret, KeyPair, Permission};
+use tercet_telemetry::AuditKind;
 
+use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::key_ring::KeyRing;
 use crate::service::access::permissions::RequiredPermission;
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceRefusal, ServiceResult};
 
 /// The session owner that all callers without a key pair share. See [`Caller::session_owner`].
 const KEYLESS_OWNER: u64 = 1;
-const DEFAULT_PROTOCOL: &str = "grpc";
+
+/// How a call has reached the node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    /// The label `protocol` in the metrics.
+    pub(crate) protocol: &'static str,
+    /// The client's address.
+    pub(crate) address: Option<IpAddr>,
+}
+
+impl Origin {
+    /// A call of the server itself.
+    pub(crate) const LOCAL: Self = Self { protocol: "grpc", address: None };
+}
 
 /// A client of the service.
 #[derive(Clone)]
 pub(crate) struct Caller {
     name: Arc<str>,
-    protocol: &'static str,
+    pub(in crate::service) origin: Origin,
     /// A caller without a key may do everything.
     key: Option<Arc<AuthenticatedKey>>,
 }
 
-/// A key pair that was valid when the caller was authenticated. It is checked again at each use,
-/// because it may be rotated or revoked meanwhile.
+/// The secret that the caller has proved. It is checked again at each use, because the key pair may
+/// be rotated, be revoked or expire meanwhile.
 struct AuthenticatedKey {
     keys: Arc<KeyRing>,
-    credentials: Credentials,
+    secret: EncryptedSecret,
 }
 
 impl Caller {
     /// A caller that needs no key pair. `name` identifies it in the audit log.
-    pub(crate) fn keyless(name: &str) -> Self {
-        Self { name: name.into(), protocol: DEFAULT_PROTOCOL, key: None }
+    pub(crate) fn keyless(name: &str, origin: Origin) -> Self {
+        Self { name: name.into(), origin, key: None }
     }
 
-    /// Authenticates a caller by its key pair. Refuses: `KeyWrong`.
-    pub(crate) fn with_key(keys: &Arc<KeyRing>, credentials: Credentials) -> ServiceResult<Self> {
-        if keys.accepts_any_key() {
-            return Ok(Self::keyless("dev"));
-        }
-        keys.authorize(&credentials, &RequiredPermission::AnyKey)?;
-        let (keys, name) = (Arc::clone(keys), credentials.id().into());
-        let key = AuthenticatedKey { keys, credentials };
-        Ok(Self { name, protocol: DEFAULT_PROTOCOL, key: Some(Arc::new(key)) })
-    }
-
-    /// Sets the label `protocol` of the caller's requests in the metrics. The default is `grpc`.
-    pub(crate) fn with_protocol(self, protocol: &'static str) -> Self {
-        Self { protocol, ..self }
-    }
-
-    pub(in crate::service) const fn protocol(&self) -> &'static str {
-        self.protocol
+    pub(super) fn with_key(
+        keys: Arc<KeyRing>,
+        id: &str,
+        secret: EncryptedSecret,
+        origin: Origin,
+    ) -> Self {
+        Self { name: id.into(), origin, key: Some(Arc::new(AuthenticatedKey { keys, secret })) }
     }
 
     /// The caller's name in the audit log. For a caller with a key pair, this is the pair's id.
@@ -71,22 +77,64 @@ impl Caller {
         key.keys.count_call(&self.name)
     }
 
+    /// Returns `None` for a caller without a key pair. Refuses: `KeyWrong`.
+    pub(crate) fn with_pair<T>(
+        &self,
+        inspect: impl FnOnce(&KeyPair) -> T,
+    ) -> ServiceResult<Option<T>> {
+        let Some(key) = &self.key else { return Ok(None) };
+        Ok(Some(key.keys.with_valid_pair(&self.name, &key.secret, inspect)?))
+    }
+
+    /// Whether the caller has a permission on a name.
+    pub(crate) fn may(&self, permission: Permission, name: &str) -> bool {
+        self.with_pair(|pair| pair.allows(permission, name))
+            .is_ok_and(|allows| allows != Some(false))
+    }
+
+    /// Checks the permission for an operation, and writes a refusal to the audit log.
+    ///
     /// Refuses: `KeyWrong` if the key pair was revoked, or `PermissionDenied`.
-    pub(crate) fn authorize(&self, needed: &RequiredPermission<'_>) -> ServiceResult<()> {
-        let Some(key) = &self.key else { return Ok(()) };
-        key.keys.authorize(&key.credentials, needed)
+    pub(crate) fn authorize(
+        &self,
+        operation: &str,
+        needed: &RequiredPermission<'_>,
+    ) -> ServiceResult<()> {
+        let checked =
+            self.with_pair(|pair| needed.check(pair)).and_then(|denied| denied.unwrap_or(Ok(())));
+        if checked.is_err() {
+            AuditEntry::new(self, operation, needed.shown_name(), AuditKind::Failure)
+                .finish(&checked);
+        }
+        checked
+    }
+
+    /// Sets a request's scope to the names on which the caller has a permission. `None` is all.
+    pub(in crate::service) fn set_scope(
+        &self,
+        scope: &mut Option<NameScope>,
+        permission: Permission,
+    ) -> ServiceResult<()> {
+        if scope.is_some() {
+            return Err(ServiceRefusal::ValueMissing.because("only the server sets the scope"));
+        }
+        let patterns =
+            self.with_pair(|pair| pair.patterns(permission).map(str::to_owned).collect())?;
+        *scope = patterns.map(|patterns| NameScope { patterns });
+        Ok(())
     }
 
     /// The number that a shard stores as the owner of this caller's sessions. Only the owner
     /// of a session can send requests in it.
     pub(in crate::service) fn session_owner(&self) -> u64 {
-        self.key.as_ref().map_or(KEYLESS_OWNER, |key| key_hash(key.credentials.id().as_bytes()))
+        if self.has_key() { key_hash(self.name.as_bytes()) } else { KEYLESS_OWNER }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tercet_queue_core::{Grant, Permission};
+    use tercet_proto::credentials::Credentials;
+    use tercet_queue_core::Grant;
 
     use super::*;
     use crate::service::access::key_ring::pair;
@@ -101,7 +149,8 @@ mod tests {
     }
 
     fn caller(keys: KeyRing) -> Caller {
-        Caller::with_key(&Arc::new(keys), Credentials::new("AKIDx", "key"))
+        Arc::new(keys)
+            .authenticate_secret(Origin::LOCAL, &Credentials::new("AKIDx", "key"))
             .expect("the key pair is valid")
     }
 
@@ -118,13 +167,14 @@ mod tests {
             (Permission::Manage, "", Err(lacks(r#"manage permission on "*""#))),
         ] {
             let needed = RequiredPermission::one(permission, queue);
-            assert_eq!(caller.authorize(&needed), expected, "{needed:?}");
+            assert_eq!(caller.authorize("Test", &needed), expected, "{needed:?}");
         }
         let key = caller.key.expect("the caller has a key");
         let keys = Arc::new(KeyRing::of(Vec::new()));
-        let revoked = AuthenticatedKey { keys, credentials: key.credentials.clone() };
-        let revoked = Caller { key: Some(Arc::new(revoked)), ..Caller::keyless("AKIDx") };
-        let refused = revoked.authorize(&RequiredPermission::AnyKey);
+        let revoked = AuthenticatedKey { keys, secret: key.secret.clone() };
+        let revoked =
+            Caller { key: Some(Arc::new(revoked)), ..Caller::keyless("AKIDx", Origin::LOCAL) };
+        let refused = revoked.authorize("Test", &RequiredPermission::AnyKey);
         assert_eq!(refused, Err(ServiceRefusal::KeyWrong.into()));
     }
 
@@ -134,7 +184,7 @@ mod tests {
         // Even on a slow machine, two of a thousand calls fall within the same second.
         let refused = (0..1_000).find_map(|_| caller.count_call().err());
         assert!(matches!(refused, Some(ServiceError::RateLimited { .. })));
-        let keyless = Caller::keyless("loopback");
+        let keyless = Caller::keyless("loopback", Origin::LOCAL);
         assert!((0..1_000).all(|_| keyless.count_call().is_ok()));
     }
 }

@@ -2,27 +2,30 @@
 //! every node has a copy of), the operator's pair from a file, and the well-known pair for local
 //! clusters.
 
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq as _;
-use tercet_machine::TimestampMs;
+use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::credentials::Credentials;
-use tercet_queue_core::{Grant, KeyPair, Secret};
+use tercet_queue_core::limits::KEY_USE_INTERVAL_MS;
+use tercet_queue_core::{DirectoryCommand, EncryptedSecret, Grant, KeyCommand, KeyPair};
+use tercet_telemetry::{AuditEvent, AuditKind};
+use tokio::sync::Notify;
 
 use crate::node::Node;
-use crate::service::access::permissions::RequiredPermission;
+use crate::service::access::caller::{Caller, Origin};
+use crate::service::access::cluster_key::{ClusterKeys, LOCAL_CLUSTER_KEY};
 use crate::service::access::rate_limits::RateLimits;
+use crate::service::calls::router::DIRECTORY_TIMEOUT;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
 /// The id and the secret that the examples of CMQ's SDKs use against a local server.
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
-
-/// Minimum length of the operator's secret.
-const MIN_SECRET_CHARS: usize = 16;
-/// The bits of a file mode that give access to users other than the owner.
-const GROUP_AND_OTHER_BITS: u32 = 0o077;
+/// The pause between two reports of used key pairs.
+const USE_REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct KeyRing {
     /// Gives access to the directory. It is `None` only in tests.
@@ -31,6 +34,37 @@ pub(crate) struct KeyRing {
     fixed: Vec<KeyPair>,
     rate_limits: RateLimits,
     accepts_any_key: bool,
+    /// The stored pairs that were used, and whose last recorded use is old.
+    used: Mutex<BTreeSet<String>>,
+    has_used: Notify,
+}
+
+/// Why a caller is not authenticated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error("{}", ServiceRefusal::KeyWrong)]
+    Unknown,
+    #[error("{}", ServiceRefusal::KeyWrong)]
+    WrongSecret,
+    #[error("the key pair has expired; an operator can extend it with: tercet key update")]
+    Expired,
+    #[error(
+        "this node cannot decrypt the secret of the key pair; an operator must start it with the \
+         right --cluster-key, or rotate the key pair"
+    )]
+    Undecryptable,
+    /// The node cannot read the directory, for example because it is starting. The pair may be valid.
+    #[error("the node is not ready to check key pairs; retry")]
+    NotReady,
+}
+
+impl From<KeyError> for ServiceError {
+    fn from(error: KeyError) -> Self {
+        match error {
+            KeyError::NotReady => Self::not_applied(error),
+            _ => ServiceRefusal::KeyWrong.because(error),
+        }
+    }
 }
 
 impl KeyRing {
@@ -43,12 +77,25 @@ impl KeyRing {
     ) -> Self {
         let local =
             accepts_local_key.then(|| pair(LOCAL_KEY.0, LOCAL_KEY.1, vec![Grant::everything()]));
+        let fixed = operator.into_iter().chain(local).collect();
+        Self { node: Some(node), ..Self::of(fixed).limited(calls_per_s) }
+    }
+
+    /// A key ring with only these pairs.
+    pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
+        let (used, has_used) = (Mutex::default(), Notify::new());
         Self {
-            node: Some(node),
-            fixed: operator.into_iter().chain(local).collect(),
-            rate_limits: RateLimits::new(calls_per_s),
+            node: None,
+            fixed,
+            rate_limits: RateLimits::new(0),
             accepts_any_key: false,
+            used,
+            has_used,
         }
+    }
+
+    pub(crate) fn limited(self, calls_per_s: u32) -> Self {
+        Self { rate_limits: RateLimits::new(calls_per_s), ..self }
     }
 
     /// Turns all checks of keys and signatures off, for `tercet dev`.
@@ -62,193 +109,172 @@ impl KeyRing {
 
     /// Counts a call against the rate limit of the key pair `id`. Errors: `RateLimited`.
     pub(in crate::service) fn count_call(&self, id: &Arc<str>) -> ServiceResult<()> {
-        let counted = self.rate_limits.count_call(id);
-        counted.map_err(|retry_after| ServiceError::RateLimited { retry_after })
+        self.rate_limits.count_call(id).map_err(|retry_after| ServiceError::RateLimited {
+            text: "the key pair has exceeded its rate limit; retry later".to_owned(),
+            retry_after,
+        })
     }
 
-    /// Looks up a key pair by its id, and passes it to `inspect` with the current time. The time
-    /// decides whether the previous secret of a rotated pair is still valid. Returns `None` if
-    /// there is no such pair.
-    pub(crate) fn with_pair<T>(
+    /// Passes a key pair to `inspect`, with the current time and the keys that decrypt its secrets.
+    fn with_pair<T>(
         &self,
         id: &str,
-        inspect: impl FnOnce(&KeyPair, TimestampMs) -> T,
-    ) -> Option<T> {
+        inspect: impl FnOnce(&KeyPair, TimestampMs, &ClusterKeys) -> T,
+    ) -> Result<T, KeyError> {
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
-            return Some(inspect(
-                pair,
-                TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000),
-            ));
+            let now = TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000);
+            return Ok(inspect(pair, now, &LOCAL_CLUSTER_KEY));
         }
-        let directory = self.node.as_ref()?.directory()?;
-        let now = directory.current_time().ok()?;
-        let read =
-            directory.with_machine(|machine| machine.key_pair(id).map(|pair| inspect(pair, now)));
-        read.ok().flatten()
-    }
-
-    /// Checks the secret, in constant time, and then the permission.
-    ///
-    /// Refuses: `KeyWrong`, `PermissionDenied`. Errors: `NotApplied` if the directory cannot be
-    /// read.
-    pub(in crate::service) fn authorize(
-        &self,
-        credentials: &Credentials,
-        needed: &RequiredPermission<'_>,
-    ) -> ServiceResult<()> {
-        let secret = credentials.secret().as_bytes();
-        let matches_secret = |known: &Secret| known.expose().as_bytes().ct_eq(secret).into();
-        let checked = self.with_pair(credentials.id(), |pair, now| {
-            if !pair.secrets(now).any(matches_secret) {
-                Err(ServiceRefusal::KeyWrong.into())
-            } else if needed.is_granted_to(pair) {
-                Ok(())
-            } else {
-                Err(ServiceRefusal::PermissionDenied.because(needed.denial_text(pair)))
-            }
+        let node = self.node.as_ref().ok_or(KeyError::Unknown)?;
+        let directory = node.directory().ok_or(KeyError::NotReady)?;
+        let now = directory.current_time().map_err(|_| KeyError::NotReady)?;
+        let read = directory.with_machine(|machine| {
+            machine.key_pair(id).map(|pair| inspect(pair, now, &node.cluster_keys))
         });
-        checked.unwrap_or_else(|| Err(self.unknown_key_error()))
+        read.map_err(|_| KeyError::NotReady)?.ok_or(KeyError::Unknown)
     }
 
-    /// The error for an id that was not found. A node that cannot read the directory, for example
-    /// because it is starting, must not refuse permanently: the pair may be valid.
-    pub(crate) fn unknown_key_error(&self) -> ServiceError {
-        let can_read_directory = |node: &Node| {
-            node.directory().is_some_and(|directory| directory.with_machine(|_| ()).is_ok())
+    /// Checks that a key pair has this id, before a body is read for it.
+    pub(crate) fn check_id(&self, id: &str) -> Result<(), KeyError> {
+        self.with_pair(id, |_, _, _| ())
+    }
+
+    /// Authenticates a caller. `is_proof` gets each valid secret of the pair `id`, and checks in
+    /// constant time whether the request proves it.
+    pub(crate) fn authenticate(
+        self: &Arc<Self>,
+        origin: Origin,
+        id: &str,
+        mut is_proof: impl FnMut(&str) -> bool,
+    ) -> Result<Caller, KeyError> {
+        if self.accepts_any_key {
+            return Ok(Caller::keyless("dev", origin));
+        }
+        // A signature may cover megabytes, so it is checked after the directory is unlocked.
+        let secrets = self.with_pair(id, |pair, now, cluster_keys| {
+            let decrypt =
+                |secret: &EncryptedSecret| Some((secret.clone(), cluster_keys.decrypt(secret)?));
+            pair.secrets(now).filter_map(decrypt).collect::<Vec<_>>()
+        })?;
+        let error =
+            if secrets.is_empty() { KeyError::Undecryptable } else { KeyError::WrongSecret };
+        let (secret, _) = secrets.into_iter().find(|(_, plain)| is_proof(plain)).ok_or(error)?;
+        self.with_valid_pair(id, &secret, |_| ())?;
+        Ok(Caller::with_key(Arc::clone(self), id, secret, origin))
+    }
+
+    /// Authenticates a caller that has sent its secret.
+    pub(crate) fn authenticate_secret(
+        self: &Arc<Self>,
+        origin: Origin,
+        credentials: &Credentials,
+    ) -> Result<Caller, KeyError> {
+        let given = credentials.secret().as_bytes();
+        self.authenticate(origin, credentials.id(), |secret| secret.as_bytes().ct_eq(given).into())
+    }
+
+    /// Passes the pair `id` to `inspect`, unless it has expired or no longer has `secret`.
+    pub(super) fn with_valid_pair<T>(
+        &self,
+        id: &str,
+        secret: &EncryptedSecret,
+        inspect: impl FnOnce(&KeyPair) -> T,
+    ) -> Result<T, KeyError> {
+        self.with_pair(id, |pair, now, _| {
+            if !pair.secrets(now).any(|valid| valid == secret) {
+                return Err(KeyError::WrongSecret);
+            }
+            if pair.expires.is_some_and(|expires| expires <= now) {
+                return Err(KeyError::Expired);
+            }
+            let is_recorded =
+                pair.last_used.is_some_and(|used| now.since(used) < KEY_USE_INTERVAL_MS);
+            let is_stored = pair.created > TimestampMs(0);
+            if is_stored && !is_recorded && self.used.lock().insert(pair.id.clone()) {
+                self.has_used.notify_one();
+            }
+            Ok(inspect(pair))
+        })?
+    }
+
+    /// Writes a failed authentication to the audit log. An unknown id is left out, because it may be
+    /// a secret in the wrong field.
+    pub(crate) fn log_failure(&self, origin: Origin, id: &str, error: &str) {
+        let event = AuditEvent {
+            caller: self.check_id(id).map(|()| id.to_owned()).unwrap_or_default(),
+            address: origin.address,
+            operation: "Authenticate".to_owned(),
+            subject: origin.protocol.to_owned(),
+            outcome: "refused",
+            error: Some(error.to_owned()),
         };
-        if self.node.as_deref().is_none_or(can_read_directory) {
-            ServiceRefusal::KeyWrong.into()
-        } else {
-            ServiceError::not_applied("the node is not ready to check key pairs; retry")
+        event.log(AuditKind::Unauthenticated);
+    }
+
+    /// Records the use of key pairs in the directory, for as long as the node runs.
+    pub(crate) async fn record_uses(self: Arc<Self>) {
+        loop {
+            self.has_used.notified().await;
+            let ids: Vec<String> = self.used.lock().iter().cloned().collect();
+            if let Some(directory) = self.node.as_ref().and_then(|node| node.directory()) {
+                let command = DirectoryCommand::Key(KeyCommand::RecordUse { ids: ids.clone() });
+                // After a failure, the next use is reported again.
+                let _ = directory
+                    .propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT)
+                    .await;
+            }
+            tokio::time::sleep(USE_REPORT_PAUSE).await;
+            self.used.lock().retain(|id| ids.binary_search(id).is_err());
         }
-    }
-
-    /// A key ring with only these pairs.
-    #[cfg(test)]
-    pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
-        Self { node: None, fixed, rate_limits: RateLimits::new(0), accepts_any_key: false }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn limited(self, calls_per_s: u32) -> Self {
-        Self { rate_limits: RateLimits::new(calls_per_s), ..self }
     }
 }
 
-/// Reads the operator's pair, `AKID… SECRET`, which may do everything.
-///
-/// Errors: the file cannot be read, it is readable by other users, or it holds something else.
-pub(crate) fn read_operator_key(file: &Path) -> Result<KeyPair, String> {
-    let failed = |what: String| format!("the operator's key {}: {what}", file.display());
-    let mode =
-        std::fs::metadata(file).map_err(|error| failed(error.to_string()))?.permissions().mode();
-    if mode & GROUP_AND_OTHER_BITS != 0 {
-        return Err(failed(format!(
-            "other users have access to it (mode {:o}); run chmod 600 on it",
-            mode & 0o777
-        )));
-    }
-    let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-    match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [id, secret] if id.starts_with("AKID") && secret.len() >= MIN_SECRET_CHARS => {
-            Ok(pair(id, secret, vec![Grant::everything()]))
-        }
-        _ => Err(failed(format!(
-            "it must hold AKID… and a secret of {MIN_SECRET_CHARS} characters or more"
-        ))),
-    }
-}
-
-/// A key pair without a previous secret.
+/// A key pair of the node's configuration.
 pub(crate) fn pair(id: &str, secret: &str, grants: Vec<Grant>) -> KeyPair {
-    let (created, rotated) = (TimestampMs(0), TimestampMs(0));
-    KeyPair {
-        id: id.to_owned(),
-        secret: Secret::new(secret.to_owned()),
-        former: None,
-        grants,
-        created,
-        rotated,
-    }
+    let secret = LOCAL_CLUSTER_KEY.encrypt(secret).unwrap_or_default();
+    KeyPair { id: id.to_owned(), secret, grants, ..KeyPair::default() }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
     use crate::service::test_node::TestNode;
+
+    fn check(keys: &Arc<KeyRing>, id: &str, secret: &str) -> Option<KeyError> {
+        keys.authenticate_secret(Origin::LOCAL, &Credentials::new(id, secret)).err()
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_starting_node_does_not_refuse_a_key_pair_permanently() {
         let (test_node, config) = TestNode::starting();
         let node = test_node.service.node();
-        let keys = KeyRing::new(Arc::clone(node), None, false, 0);
-        let check = || keys.authorize(&Credentials::new("AKIDx", "s"), &RequiredPermission::AnyKey);
-        assert!(matches!(check(), Err(ServiceError::NotApplied { .. })), "{:?}", check());
+        let keys = Arc::new(KeyRing::new(Arc::clone(node), None, false, 0));
+        assert_eq!(check(&keys, "AKIDx", "s"), Some(KeyError::NotReady));
         node.open_shards(&config).await.expect("the shards open");
-        assert_eq!(check(), Err(ServiceRefusal::KeyWrong.into()));
+        assert_eq!(check(&keys, "AKIDx", "s"), Some(KeyError::Unknown));
     }
 
     #[test]
-    fn a_caller_authenticates_with_the_current_or_the_previous_secret() {
-        let rotated = KeyPair {
-            former: Some((Secret::new("old".to_owned()), TimestampMs(u64::MAX))),
-            ..pair("AKIDx", "new", Vec::new())
+    fn a_caller_needs_a_secret_that_is_valid_now() {
+        let rotated = |id, until| KeyPair {
+            former: Some((pair(id, "old", Vec::new()).secret, TimestampMs(until))),
+            ..pair(id, "new", Vec::new())
         };
-        let keys = KeyRing::of(vec![rotated, pair("AKIDy", "other", Vec::new())]);
-        for (id, secret, is_accepted) in [
-            ("AKIDx", "new", true),
-            ("AKIDx", "old", true),
-            ("AKIDx", "nev", false),
-            ("AKIDx", "", false),
-            ("AKIDx", "newer", false),
-            ("AKIDx", "other", false),
-            ("AKIDz", "new", false),
+        let expired = KeyPair { expires: Some(TimestampMs(1)), ..pair("AKIDe", "new", Vec::new()) };
+        let keys =
+            Arc::new(KeyRing::of(vec![rotated("AKIDx", u64::MAX), rotated("AKIDy", 1), expired]));
+        for (id, secret, error) in [
+            ("AKIDx", "new", None),
+            ("AKIDx", "old", None),
+            ("AKIDx", "nev", Some(KeyError::WrongSecret)),
+            ("AKIDx", "", Some(KeyError::WrongSecret)),
+            ("AKIDx", "newer", Some(KeyError::WrongSecret)),
+            ("AKIDy", "old", Some(KeyError::WrongSecret)),
+            ("AKIDe", "new", Some(KeyError::Expired)),
+            ("AKIDe", "old", Some(KeyError::WrongSecret)),
+            ("AKIDz", "new", Some(KeyError::Unknown)),
         ] {
-            let checked =
-                keys.authorize(&Credentials::new(id, secret), &RequiredPermission::AnyKey);
-            assert_eq!(checked.is_ok(), is_accepted, "{id} {secret}");
+            assert_eq!(check(&keys, id, secret), error, "{id} {secret}");
         }
-    }
-
-    #[test]
-    fn a_previous_secret_expires_by_the_wall_clock() {
-        let former = Some((Secret::new("old".to_owned()), TimestampMs(1)));
-        let keys = KeyRing::of(vec![KeyPair { former, ..pair("AKIDx", "new", Vec::new()) }]);
-        let checked =
-            keys.authorize(&Credentials::new("AKIDx", "old"), &RequiredPermission::AnyKey);
-        assert_eq!(checked, Err(ServiceRefusal::KeyWrong.into()));
-    }
-
-    #[test]
-    fn an_operators_key_file_is_readable_by_its_owner_alone() {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let file = folder.path().join("key");
-        let good = "AKIDop 0123456789abcdef\n";
-        let table = [
-            (good, 0o600, true),
-            (good, 0o400, true),
-            (good, 0o640, false),
-            (good, 0o604, false),
-            ("AKIDop short", 0o600, false),
-            ("op 0123456789abcdef", 0o600, false),
-            ("AKIDop", 0o600, false),
-            ("", 0o600, false),
-        ];
-        for (text, mode, is_accepted) in table {
-            let _ = fs::remove_file(&file);
-            fs::write(&file, text).expect("the file can be written");
-            fs::set_permissions(&file, fs::Permissions::from_mode(mode))
-                .expect("its mode can be set");
-            let read = read_operator_key(&file);
-            assert_eq!(read.is_ok(), is_accepted, "{text:?} {mode:o}");
-            assert!(
-                read.is_err()
-                    || read.is_ok_and(|pair| pair.id == "AKIDop"
-                        && pair.allows(tercet_queue_core::Permission::Manage, ""))
-            );
-        }
-        assert!(read_operator_key(&folder.path().join("none")).is_err());
     }
 }

@@ -3,6 +3,8 @@
 pub(super) mod api_keys;
 pub(super) mod audit_log;
 pub(super) mod caller;
+pub(super) mod cluster_key;
+pub(super) mod key_file;
 pub(super) mod key_ring;
 pub(super) mod permissions;
 pub(super) mod rate_limits;

@@ -5,13 +5,14 @@
 //! |---|---|
 //! | send | send, publish; commit and roll back half (transactional) messages |
 //! | receive | receive; acknowledge, extend and release received messages |
+//! | read | settings, counts and lists, but no message; every other permission includes it |
 //! | manage | everything else; requests about all queues, keys or nodes need it on the name "" |
 //!
 //! A request that routes messages to another queue (dead letters, a subscription, a redrive) needs
 //! the permission to send there, too.
 //!
-//! `audit` marks requests that the audit log records: administrative changes, but not sends,
-//! receives and acknowledgements. `id` marks requests that may carry a request id, and defines what
+//! `audit` marks requests that the audit log records: administrative changes and looks at
+//! messages, but not sends, receives and acknowledgements. `id` marks requests that may carry a request id, and defines what
 //! its digest covers (see [`crate::service::calls::request_ids`]).
 //!
 //! Invariant: the subject of an audit entry holds names and numbers, never an address or a secret.
@@ -19,22 +20,25 @@
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{KeyPair, Permission};
+use tercet_queue_core::{KeyPair, Permission, matches_pattern};
 
 use crate::service::calls::request_ids::{contents, set_owner};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
-use Permission::{Manage, Receive, Send};
+use Permission::{Manage, Send};
+use tercet_proto::admin::v1::SetQuotaRequest;
+use tercet_proto::queue::v1::NameScope;
+use tercet_telemetry::AuditKind;
 
 /// The resource name for permissions on all queues, keys and nodes.
 pub(in crate::service) const ALL: &str = "";
+const MAX_SHOWN_NAME_BYTES: usize = 200;
 
 /// What a key pair must be allowed to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequiredPermission<'a> {
     /// Any valid key pair will do.
     AnyKey,
-    /// Any permission on a name.
-    AnyOn(&'a str),
     /// Each of these permissions, on the queue or topic that is named with it.
     All(Vec<(Permission, &'a str)>),
 }
@@ -53,51 +57,52 @@ impl<'a> RequiredPermission<'a> {
         Self::All([(Manage, name)].into_iter().chain(targets.map(|to| (Send, to))).collect())
     }
 
-    pub(crate) fn is_granted_to(&self, pair: &KeyPair) -> bool {
-        match self {
-            Self::AnyKey => true,
-            Self::AnyOn(name) => {
-                [Send, Receive, Manage].into_iter().any(|permission| pair.allows(permission, name))
-            }
-            Self::All(permissions) => {
-                permissions.iter().all(|(permission, name)| pair.allows(*permission, name))
-            }
+    /// Refuses: `PermissionDenied`, with the first missing permission in its text.
+    pub(crate) fn check(&self, pair: &KeyPair) -> ServiceResult<()> {
+        let Self::All(permissions) = self else { return Ok(()) };
+        match permissions.iter().find(|(permission, name)| !pair.allows(*permission, name)) {
+            Some((permission, name)) => Err(denial(*permission, name)),
+            None => Ok(()),
         }
     }
 
-    /// The error text for a key pair that is refused. It names the first missing permission.
-    pub(in crate::service) fn denial_text(&self, pair: &KeyPair) -> String {
-        let missing = match self {
-            Self::AnyKey | Self::AnyOn(_) => None,
-            Self::All(permissions) => {
-                permissions.iter().find(|(permission, name)| !pair.allows(*permission, name))
-            }
-        };
-        let (what, name) = match missing {
-            Some((Send, name)) => ("the send permission", *name),
-            Some((Receive, name)) => ("the receive permission", *name),
-            Some((Manage, name)) => ("the manage permission", *name),
-            None => ("a permission", self.name()),
-        };
-        let name = if name == ALL { "*" } else { name };
-        // The name comes from the request and has not been validated, so its length is limited.
-        format!("the key pair lacks {what} on \"{:.200}\"", name.escape_debug().to_string())
+    /// As [`Self::name`], in the form in which users write it.
+    pub(in crate::service) fn shown_name(&self) -> &str {
+        shown(self.name())
     }
 
     /// The queue or topic that the request is about.
     pub(in crate::service) fn name(&self) -> &str {
         match self {
             Self::AnyKey => ALL,
-            Self::AnyOn(name) => name,
             Self::All(permissions) => permissions.first().map_or(ALL, |(_, name)| name),
         }
     }
+}
+
+/// The name comes from the request and has not been validated, so its length is limited.
+fn shown(name: &str) -> &str {
+    if name == ALL { "*" } else { &name[..name.floor_char_boundary(MAX_SHOWN_NAME_BYTES)] }
+}
+
+/// The refusal for a key pair that lacks a permission on a name.
+pub(in crate::service) fn denial(permission: Permission, name: &str) -> ServiceError {
+    let (permission, name) = (format!("{permission:?}").to_lowercase(), shown(name).escape_debug());
+    ServiceRefusal::PermissionDenied
+        .because(format!("the key pair lacks the {permission} permission on \"{name}\""))
+}
+
+/// Whether the scope of a request includes a name.
+pub(in crate::service) fn is_in_scope(scope: Option<&NameScope>, name: &str) -> bool {
+    scope.is_none_or(|scope| scope.patterns.iter().any(|pattern| matches_pattern(pattern, name)))
 }
 
 /// A request to the service.
 pub(crate) trait ServiceRequest {
     /// The name of the type.
     const NAME: &'static str;
+    /// What a successful call is in the audit log, if it has an [`Self::audit_subject`].
+    const AUDIT_KIND: AuditKind = AuditKind::Change;
 
     fn permission(&self) -> RequiredPermission<'_>;
 
@@ -127,7 +132,7 @@ impl ServiceRequest for LocateRequest {
 
     fn permission(&self) -> RequiredPermission<'_> {
         let name = if self.topic.is_empty() { &self.queue } else { &self.topic };
-        RequiredPermission::AnyOn(name)
+        RequiredPermission::one(Permission::Read, name)
     }
 }
 
@@ -144,10 +149,23 @@ impl ServiceRequest for BackupRequest {
     }
 }
 
+impl ServiceRequest for SetQuotaRequest {
+    const NAME: &'static str = "SetQuotaRequest";
+
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit_subject(&self) -> Option<String> {
+        Some(self.quota.as_ref().map(|quota| quota.pattern.clone()).unwrap_or_default())
+    }
+}
+
 impl ServiceRequest for StartRedriveRequest {
     const NAME: &'static str = "StartRedriveRequest";
 
-    /// Without a target each message goes back to the queue that it came from.
+    /// Without a target each message goes back to the queue that it came from, if the caller may
+    /// send there.
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::manage(&self.queue, Some([self.target.as_str()]))
     }
@@ -171,6 +189,7 @@ pub(in crate::service) fn dead_letter_queue(attributes: &QueueAttributes) -> [&s
 mod tests {
     use tercet_proto::queue::v1::subscription::Endpoint;
     use tercet_queue_core::Grant;
+    use tercet_queue_core::Permission::Receive;
 
     use super::*;
     use crate::service::access::key_ring::pair;
@@ -225,7 +244,7 @@ mod tests {
             (vec![grant("a", Manage), grant("b", Send)], true),
         ] {
             let key = pair("AKIDx", "s", grants.clone());
-            assert_eq!(both.is_granted_to(&key), expected, "{grants:?}");
+            assert_eq!(both.check(&key).is_ok(), expected, "{grants:?}");
         }
     }
 
@@ -265,8 +284,14 @@ mod tests {
     fn any_permission_on_a_name_is_enough_to_locate_it() {
         for permissions in [Send as u8, Receive as u8, Manage as u8] {
             let key = pair("AKIDx", "s", vec![Grant { pattern: "a".to_owned(), permissions }]);
-            assert!(RequiredPermission::AnyOn("a").is_granted_to(&key), "{permissions}");
-            assert!(!RequiredPermission::AnyOn("b").is_granted_to(&key), "{permissions}");
+            assert!(
+                RequiredPermission::one(Permission::Read, "a").check(&key).is_ok(),
+                "{permissions}"
+            );
+            assert!(
+                RequiredPermission::one(Permission::Read, "b").check(&key).is_err(),
+                "{permissions}"
+            );
         }
     }
 }

@@ -349,16 +349,6 @@ pub(in crate::service) fn request_id(
     }
 }
 
-/// Proposes a command to a shard that this node leads. A refusal of the state machine becomes an
-/// error.
-pub(in crate::service) async fn propose(
-    shard: &RaftGroup<QueueMachine>,
-    request: RequestId,
-    command: &Command,
-) -> ServiceResult<Applied<Reply>> {
-    check_refusal(shard.propose(request, command).await?)
-}
-
 /// Turns a refusal by the state machine into an error.
 pub(in crate::service) fn check_refusal(applied: Applied<Reply>) -> ServiceResult<Applied<Reply>> {
     match applied.reply {
@@ -367,19 +357,32 @@ pub(in crate::service) fn check_refusal(applied: Applied<Reply>) -> ServiceResul
     }
 }
 
-/// As [`propose`], for commands with an empty reply.
-pub(in crate::service) async fn propose_change(
-    shard: &RaftGroup<QueueMachine>,
-    request: RequestId,
-    command: &Command,
-) -> ServiceResult<()> {
-    match propose(shard, request, command).await?.reply {
-        Reply::Done => Ok(()),
-        other => Err(other.into()),
-    }
-}
-
 impl QueueService {
+    /// Proposes a command to a shard that this node leads. A refusal of the state machine becomes an
+    /// error.
+    pub(in crate::service) async fn propose(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        request: RequestId,
+        command: &Command,
+    ) -> ServiceResult<Applied<Reply>> {
+        let proposed = self.node().quotas.propose(shard, request, command).await?;
+        check_refusal(shard.wait_for_reply(proposed.reply).await?)
+    }
+
+    /// As [`Self::propose`], for commands with an empty reply.
+    pub(in crate::service) async fn propose_change(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        request: RequestId,
+        command: &Command,
+    ) -> ServiceResult<()> {
+        match self.propose(shard, request, command).await?.reply {
+            Reply::Done => Ok(()),
+            other => Err(other.into()),
+        }
+    }
+
     /// Looks up a queue's id in a shard that this node leads, and converts the call's request id to
     /// the state machine's form.
     ///
@@ -488,6 +491,8 @@ struct ForwardedReply {
     has_migrated: bool,
     #[prost(uint32, optional, tag = "5")]
     migrated_to: Option<u32>,
+    #[prost(bool, tag = "6")]
+    is_rate_limited: bool,
 }
 
 impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
@@ -501,6 +506,7 @@ impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
             is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
             has_migrated: matches!(error, ServiceError::Migrated { .. }),
             migrated_to,
+            is_rate_limited: matches!(error, ServiceError::RateLimited { .. }),
             failure: Some(failure_of(&error.into())),
             ..Self::default()
         }
@@ -518,6 +524,10 @@ impl ForwardedReply {
             Outcome::NotApplied(_) if self.has_migrated => {
                 ServiceError::Migrated { shard: self.migrated_to }
             }
+            Outcome::NotApplied(hint) if self.is_rate_limited => ServiceError::RateLimited {
+                text,
+                retry_after: hint.retry_after.unwrap_or_default(),
+            },
             Outcome::Refused { number } => ServiceError::Refused { number, text },
             Outcome::NotApplied(hint) => ServiceError::NotApplied { text, hint },
             Outcome::Unknown(hint) => ServiceError::Unknown { text, hint },

@@ -6,26 +6,28 @@ macro_rules! implement_calls {
         $($service:ident {$(
             $rpc:ident($request:ident $(<$streamed:ident>)?) -> $reply:ident $(in $stream:ident)?
             $(by $entry:ident)? {
-                $(needs($($needs:tt)*))? $(run($run:ident))? $(leader($($leader:tt)*))?
+                $(needs($($needs:tt)*))? $(run($($run:tt)*))? $(leader($($leader:tt)*))?
             }
         )*})*
         ; $($internal:tt)*
     ) => {
         requests! { $($($($request: $($needs)*;)?)*)* }
-        operations! { $($($($request -> $reply: $run;)?)*)* }
+        operations! { $($($($request -> $reply: $($run)*;)?)*)* }
         leader_calls! { $($($($request -> $reply: $($leader)*;)?)*)* $($internal)* }
     };
 }
 
 /// Implements [`ServiceOperation`]. A line reads `Request -> Reply: method of the service`. The
-/// method `at_leader` passes the request unchanged to the leader of its shard.
+/// method `at_leader` passes the request unchanged to the leader of its shard. After
+/// `for caller` the method gets the caller too.
 macro_rules! operations {
-    ($($request:ident -> $reply:ty: $method:ident;)*) => {$(
+    ($($request:ident -> $reply:ty: $method:ident $(for $caller:ident)?;)*) => {$(
         impl ServiceOperation for $request {
             type Reply = $reply;
 
-            async fn run(self, service: &QueueService) -> ServiceResult<$reply> {
-                service.$method(self).await
+            async fn run(self, service: &QueueService, _caller: &Caller) -> ServiceResult<$reply> {
+                $(let $caller = _caller;)?
+                service.$method(self $(, $caller)?).await
             }
         }
     )*};
@@ -38,15 +40,17 @@ macro_rules! operations {
 /// - `and Send to function of field` also requires the send permission on the queues that the
 ///   function extracts from that field.
 /// - `audit`, optionally with a format string and its fields, records the request in the audit log.
+/// - `as Read` marks an audited request that changes nothing.
 /// - `id all`, `id all_but_wait` or `id messages` selects what the digest covers.
 macro_rules! requests {
     ($(
         $request:ident: $permission:ident on $($name:ident)?
         $(and Send to $targets:ident of $field:ident)?
-        $(, audit $($text:literal $($part:ident)*)?)? $(, id $digest:ident)?;
+        $(, audit $($text:literal $($part:ident)*)?)? $(, as $kind:ident)? $(, id $digest:ident)?;
     )*) => {$(
         impl ServiceRequest for $request {
             const NAME: &'static str = stringify!($request);
+            $(const AUDIT_KIND: AuditKind = AuditKind::$kind;)?
 
             fn permission(&self) -> RequiredPermission<'_> {
                 permission!(self $permission $($name)? $(, $targets $field)?)
@@ -64,6 +68,10 @@ macro_rules! requests {
 }
 
 macro_rules! permission {
+    ($request:ident AnyKey) => {{
+        let _ = $request;
+        RequiredPermission::AnyKey
+    }};
     ($request:ident $permission:ident) => {{
         let _ = $request;
         RequiredPermission::one($permission, ALL)

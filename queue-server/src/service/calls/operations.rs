@@ -9,7 +9,7 @@ use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, Permission};
 
-use crate::service::access::permissions::{RequiredPermission, ServiceRequest};
+use crate::service::access::permissions::ServiceRequest;
 use crate::service::calls::forwarding::NamedCall;
 use crate::service::error::ServiceResult;
 use crate::service::{Caller, QueueService};
@@ -18,26 +18,23 @@ use crate::service::{Caller, QueueService};
 pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
     type Reply: Send;
 
-    fn run(self, service: &QueueService)
-    -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
+    fn run(
+        self,
+        service: &QueueService,
+        caller: &Caller,
+    ) -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
 
     /// The subject of the audit entry, for calls where only the reply names it.
     fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
         let _ = reply;
         None
     }
-
-    /// Removes the parts of a reply that need more permissions than the request.
-    fn redact(reply: Self::Reply, caller: &Caller) -> Self::Reply {
-        let _ = caller;
-        reply
-    }
 }
 
 impl ServiceOperation for BackupRequest {
     type Reply = BoxStream<'static, ServiceResult<BackupPart>>;
 
-    async fn run(self, service: &QueueService) -> ServiceResult<Self::Reply> {
+    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<Self::Reply> {
         service.backup(self).await
     }
 }
@@ -46,7 +43,7 @@ impl ServiceOperation for BackupRequest {
 impl ServiceOperation for CreateKeyRequest {
     type Reply = CreateKeyReply;
 
-    async fn run(self, service: &QueueService) -> ServiceResult<CreateKeyReply> {
+    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<CreateKeyReply> {
         service.create_key(self).await
     }
 
@@ -59,15 +56,12 @@ impl ServiceOperation for CreateKeyRequest {
 impl ServiceOperation for StatusRequest {
     type Reply = StatusReply;
 
-    async fn run(self, service: &QueueService) -> ServiceResult<StatusReply> {
-        service.status()
-    }
-
-    fn redact(mut reply: StatusReply, caller: &Caller) -> StatusReply {
-        if caller.authorize(&RequiredPermission::one(Permission::Manage, "")).is_err() {
+    async fn run(self, service: &QueueService, caller: &Caller) -> ServiceResult<StatusReply> {
+        let mut reply = service.status()?;
+        if !caller.may(Permission::Read, "") {
             reply.blocked.clear();
         }
-        reply
+        Ok(reply)
     }
 }
 
@@ -87,7 +81,7 @@ impl QueueService {
         let admitted = Self::admit(caller, &mut operation);
         let result = match admitted.and_then(|()| self.locally_led_shard(&operation)) {
             Ok(Some(shard)) => operation.run_at_leader(self, &shard).boxed().await,
-            Ok(None) => operation.run(self).boxed().await,
+            Ok(None) => operation.run(self, caller).boxed().await,
             Err(error) => Err(error),
         };
         self.request_durations().record(caller, <O as ServiceRequest>::NAME, started, &result);

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use tercet_machine::{RequestId, ShardId};
 use tercet_queue_core::{
-    AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind,
-    QueueLocation, QueueMachine, SetPartitions, partition_name,
+    AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryRefusal,
+    DirectoryReply, NameKind, QueueLocation, QueueMachine, Quota, SetPartitions, partition_name,
 };
-use tercet_replica::RaftGroup;
+use tercet_replica::{RaftGroup, View};
 
 use crate::node::Node;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
@@ -160,9 +160,30 @@ impl Router {
     }
 
     async fn assign(&self, command: AssignLocation) -> ServiceResult<Assignment> {
+        let name = command.name.clone();
         match self.propose(DirectoryCommand::AssignLocation(command)).await? {
+            DirectoryReply::Location(Err(DirectoryRefusal::QuotaExceeded)) => {
+                Err(self.queue_quota_error(&name).await)
+            }
             DirectoryReply::Location(assignment) => Ok(assignment?),
             other => Err(unexpected_reply(&other)),
+        }
+    }
+
+    /// Names the quota that allows no queue `name`.
+    async fn queue_quota_error(&self, name: &str) -> ServiceError {
+        let find = |view: &View<'_, DirectoryMachine>| {
+            view.machine.exhausted_quota(name, view.now).cloned()
+        };
+        let quota =
+            async { self.0.directory()?.read_via_leader(DIRECTORY_TIMEOUT, find).await.ok()? };
+        match quota.await {
+            Some(Quota { pattern, max_queues: Some(max), .. }) => {
+                ServiceRefusal::QueueQuotaExceeded.because(format!(
+                    "the quota {pattern} allows {max} queues; delete one, or have it raised"
+                ))
+            }
+            _ => ServiceRefusal::QueueQuotaExceeded.into(),
         }
     }
 
@@ -192,6 +213,7 @@ impl Router {
         &self,
         command: DirectoryCommand,
     ) -> ServiceResult<DirectoryReply> {
+        command.check_size()?;
         let directory = self.directory()?;
         Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?.reply)
     }

@@ -17,9 +17,10 @@ use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_proto::traces::TRACEPARENT;
-use tercet_queue_core::Permission::{Manage, Receive, Send};
+use tercet_queue_core::Permission::{Manage, Read, Receive, Send};
 use tercet_queue_core::{NameKind, QueueMachine};
 use tercet_replica::RaftGroup;
+use tercet_telemetry::AuditKind;
 
 use super::forwarding::{
     ForwardedCall, LEADER_TIMEOUT, LeaderCall, MEMBER_CHANGE_TIMEOUT, NODE_STATUS, NamedCall,
@@ -35,8 +36,9 @@ use crate::service::convert::target_queues;
 use crate::service::messages::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::queues::partitions::IsRepeatRequest;
+use crate::service::quotas::monitor::{QuotaUsageReply, QuotaUsageRequest};
 use crate::service::topics::FencedCreateTopic;
-use crate::service::{QueueService, ServiceError, ServiceResult};
+use crate::service::{Caller, QueueService, ServiceError, ServiceResult};
 
 /// Passes the table to the macro `$consumer`.
 #[rustfmt::skip]
@@ -50,12 +52,12 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             run(create_queue)
         }
         list_queues(ListQueuesRequest) -> ListQueuesReply {
-            needs(Manage on)
-            run(list_queues)
+            needs(AnyKey on)
+            run(list_queues for caller)
             leader(list_queues_in, idempotent |_| true)
         }
         get_queue(GetQueueRequest) -> GetQueueReply {
-            needs(Manage on queue)
+            needs(Read on queue)
             run(get_queue)
             leader(get_queue_in on Queue queue, idempotent |_| true)
         }
@@ -75,7 +77,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             leader(purge_queue_in on Queue queue, id request)
         }
         peek(PeekRequest) -> PeekReply {
-            needs(Manage on queue)
+            needs(Manage on queue, audit, as Read)
             run(peek)
         }
         confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply {
@@ -133,8 +135,8 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
                 true
             })
         }
-        consume(Streaming<ConsumeRequest>) -> ConsumeReply in ConsumeStream by consume_stream {}
-        exchange(Streaming<ExchangeRequest>) -> ExchangeReply in ExchangeStream by exchange_stream {}
+        consume(Streaming<ConsumeRequest>) -> ConsumeReply in ConsumeStream by not_by_tonic {}
+        exchange(Streaming<ExchangeRequest>) -> ExchangeReply in ExchangeStream by not_by_tonic {}
     }
 
     Topics {
@@ -143,12 +145,12 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             run(create_topic)
         }
         list_topics(ListTopicsRequest) -> ListTopicsReply {
-            needs(Manage on)
-            run(list_topics)
+            needs(AnyKey on)
+            run(list_topics for caller)
             leader(list_topics_in, idempotent |_| true)
         }
         get_topic(GetTopicRequest) -> GetTopicReply {
-            needs(Manage on topic)
+            needs(Read on topic)
             run(at_leader)
             leader(get_topic_in on Topic topic, idempotent |_| true)
         }
@@ -169,13 +171,13 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             leader(subscribe_in on Topic topic, id request)
         }
         list_subscriptions(ListSubscriptionsRequest) -> ListSubscriptionsReply {
-            needs(Manage on topic)
-            run(at_leader)
+            needs(Read on topic)
+            run(list_subscriptions for caller)
             leader(list_subscriptions_in on Topic topic, idempotent |_| true)
         }
         get_subscription(GetSubscriptionRequest) -> GetSubscriptionReply {
-            needs(Manage on topic)
-            run(at_leader)
+            needs(Read on topic)
+            run(get_subscription for caller)
             leader(get_subscription_in on Topic topic, idempotent |_| true)
         }
         set_subscription(SetSubscriptionRequest) -> SetSubscriptionReply {
@@ -198,17 +200,17 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
 
     History {
         search(SearchRequest) -> SearchReply {
-            needs(Manage on queue)
+            needs(Manage on queue, audit, as Read)
             run(search)
             leader(search_in on Queue queue, idempotent |_| true)
         }
         explain(ExplainRequest) -> ExplainReply {
-            needs(Manage on queue)
+            needs(Manage on queue, audit, as Read)
             run(explain)
             leader(explain_in on Queue queue, idempotent |_| true)
         }
         list_events(ListEventsRequest) -> ListEventsReply {
-            needs(Manage on queue)
+            needs(Read on queue)
             run(list_events)
             leader(list_events_in on Queue queue, idempotent |_| true)
         }
@@ -218,12 +220,12 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             leader(rewind_in on Queue queue, id request, wait |_| REWIND_TIMEOUT)
         }
         list_dead_letter_sources(ListDeadLetterSourcesRequest) -> ListDeadLetterSourcesReply {
-            needs(Manage on queue)
-            run(list_dead_letter_sources)
+            needs(Read on queue)
+            run(list_dead_letter_sources for caller)
             leader(list_sources_in, idempotent |_| true)
         }
         start_redrive(StartRedriveRequest) -> StartRedriveReply {
-            run(start_redrive)
+            run(start_redrive for caller)
             leader(start_redrive_in on Queue queue, id request)
         }
         stop_redrive(StopRedriveRequest) -> StopRedriveReply {
@@ -232,7 +234,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             leader(stop_redrive_in on Queue queue, id request)
         }
         get_redrive(GetRedriveRequest) -> GetRedriveReply {
-            needs(Manage on queue)
+            needs(Read on queue)
             run(get_redrive)
             leader(get_redrive_in on Queue queue, idempotent |_| true)
         }
@@ -240,17 +242,17 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
 
     Migrations {
         migrate_queue(MigrateQueueRequest) -> MigrateQueueReply {
-            needs(Manage on queue, audit "{} to shard {}" queue shard, id all)
+            needs(Manage on, audit "{} to shard {}" queue shard, id all)
             run(migrate_queue)
             leader(migrate_queue_in on Queue queue, id request)
         }
         cancel_migration(CancelMigrationRequest) -> CancelMigrationReply {
-            needs(Manage on queue, audit, id all)
+            needs(Manage on, audit "{}" queue, id all)
             run(at_leader)
             leader(cancel_migration_in on Queue queue, id request)
         }
         get_migration(GetMigrationRequest) -> GetMigrationReply {
-            needs(Manage on queue)
+            needs(Read on queue)
             run(get_migration)
             leader(get_migration_in, idempotent |_| true)
         }
@@ -283,12 +285,29 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             needs(Manage on, audit "key {}" id)
             run(grant_key)
         }
+        update_key(UpdateKeyRequest) -> UpdateKeyReply {
+            needs(Manage on, audit "key {}" id)
+            run(update_key)
+        }
         revoke_key(RevokeKeyRequest) -> RevokeKeyReply {
             needs(Manage on, audit "key {}" id)
             run(revoke_key)
         }
     }
 
+    Quotas {
+        set_quota(SetQuotaRequest) -> SetQuotaReply {
+            run(set_quota)
+        }
+        list_quotas(ListQuotasRequest) -> ListQuotasReply {
+            needs(AnyKey on)
+            run(list_quotas for caller)
+        }
+        delete_quota(DeleteQuotaRequest) -> DeleteQuotaReply {
+            needs(Manage on, audit "{}" pattern)
+            run(delete_quota)
+        }
+    }
     Admin {
         status(StatusRequest) -> StatusReply {}
         transfer_leader(TransferLeaderRequest) -> TransferLeaderReply {
@@ -300,12 +319,12 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             run(state_hash)
         }
         outbox_status(OutboxStatusRequest) -> OutboxStatusReply {
-            needs(Manage on)
+            needs(Read on)
             run(outbox_status)
             leader(outbox_status_in)
         }
         queues(QueuesRequest) -> QueuesReply {
-            needs(Manage on)
+            needs(Read on)
             run(queue_overview)
             leader(queue_overview_in)
         }
@@ -352,6 +371,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
     IsRepeatRequest -> bool: is_repeat_in on Queue queue, id request;
     FindReceiveRequest -> bool: find_receive_in on Queue queue, idempotent |_| true;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
+    QuotaUsageRequest -> QuotaUsageReply: quota_usage_in;
     FencedCreateTopic -> CreateTopicReply: create_topic_in;
 }}}
 

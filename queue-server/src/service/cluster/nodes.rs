@@ -49,6 +49,7 @@ impl QueueService {
             node_replacement: node.replacement_status(),
             blocked: overview::blocked(node),
             directory_full: is_full == Some(Ok(true)),
+            undecryptable_secrets: node.undecryptable_secrets(),
             ..tercet_telemetry::node_status(node.replica(), identity, |node| node.to_string(), kind)
         })
     }

@@ -70,6 +70,7 @@ pub(crate) fn redrive_options(
         is_dry_run: call.dry_run,
         id: call.id.clone(),
         fail_if_target_missing: call.fail_if_target_missing,
+        allowed_origins: call.scope.clone().map(|scope| scope.patterns),
     })
 }
 

@@ -6,9 +6,9 @@ use tercet_proto::queue::v1::{
     self as wire, ContentFormat, FilterKind as WireFilter, RetryStrategy as WireStrategy,
 };
 use tercet_queue_core::{
-    FilterKind, Header, NotifyFormat, Publication, QueueAddress, Refusal, RetryStrategy, Secret,
-    SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, SubscriptionStatus,
-    TopicChanges, TopicStatus,
+    EncryptedSecret, FilterKind, Header, NotifyFormat, Publication, QueueAddress, Refusal,
+    RetryStrategy, SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint,
+    SubscriptionStatus, TopicChanges, TopicStatus,
 };
 
 use super::queue::{blocked_text, counters, stored_body};
@@ -88,7 +88,7 @@ pub(crate) fn target_queues(wire: &wire::Subscription) -> [&str; 2] {
 pub(crate) fn subscription_attributes(
     wire: wire::Subscription,
     queues: [Option<QueueAddress>; 2],
-    secret: Secret,
+    secret: EncryptedSecret,
 ) -> Result<SubscriptionAttributes, Refusal> {
     let replaced = ReplacedFields { filters: true, dead_letter: true, secret: None };
     let is_queue = matches!(wire.endpoint, Some(WireEndpoint::Queue(_)));
@@ -110,7 +110,7 @@ pub(crate) struct ReplacedFields {
     pub(crate) filters: bool,
     pub(crate) dead_letter: bool,
     /// A new secret.
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Option<EncryptedSecret>,
 }
 
 /// The changes to a subscription. Absent fields stay unchanged. The array has the addresses of the

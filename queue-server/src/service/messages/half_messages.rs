@@ -14,7 +14,6 @@ use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::propose;
 use crate::service::convert::peeked_message;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
@@ -41,7 +40,7 @@ impl QueueService {
         let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let ids = call.ids.iter().copied().map(MessageId).collect();
         let command = Command::Confirm { queue, ids, is_commit: call.commit };
-        let results = match propose(shard, request, &command).await?.reply {
+        let results = match self.propose(shard, request, &command).await?.reply {
             Reply::Settled { results } => results,
             other => return Err(other.into()),
         };
@@ -117,7 +116,7 @@ impl QueueService {
                 return read_half_messages(shard, queue, &checks);
             }
             if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
-                match propose(shard, request, &command).await?.reply {
+                match self.propose(shard, request, &command).await?.reply {
                     Reply::TransactionChecks { checks } => {
                         return read_half_messages(shard, queue, &checks);
                     }

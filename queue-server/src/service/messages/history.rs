@@ -12,15 +12,16 @@ use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampM
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use tercet_queue_core::{
-    Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
+    Command, MessageId, Permission, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates,
+    TopicCommand,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, timeout_at};
 
-use crate::service::calls::forwarding::{REWIND_TIMEOUT, propose, propose_change};
+use crate::service::calls::forwarding::REWIND_TIMEOUT;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::queues::partitions::{QueueCall as _, merge_redrive};
-use crate::service::{QueueService, convert};
+use crate::service::{Caller, QueueService, RequiredPermission, convert};
 
 const DEFAULT_MESSAGES_PER_PAGE: u32 = 20;
 const MAX_MESSAGES_PER_PAGE: u32 = 128;
@@ -217,7 +218,11 @@ impl QueueService {
                     false => RequestId::NONE,
                 };
                 let command = Command::Rewind { queue, to, positions };
-                match propose(shard, round_request, &command).await.map(|applied| applied.reply) {
+                match self
+                    .propose(shard, round_request, &command)
+                    .await
+                    .map(|applied| applied.reply)
+                {
                     Ok(Reply::Rewound { messages: count }) => {
                         messages = messages.saturating_add(count);
                     }
@@ -246,7 +251,18 @@ impl QueueService {
     pub(in crate::service) async fn start_redrive(
         &self,
         mut call: StartRedriveRequest,
+        caller: &Caller,
     ) -> ServiceResult<StartRedriveReply> {
+        caller.set_scope(&mut call.scope, Permission::Send)?;
+        if call.target.is_empty() && call.scope.is_some() {
+            let origin = call.filter.as_ref().map_or("", |filter| &filter.origin_queue);
+            let sources = match origin {
+                "" => self.dead_letter_sources(&call.queue).await?,
+                origin => vec![origin.to_owned()],
+            };
+            let needed = sources.iter().map(|source| (Permission::Send, source.as_str()));
+            caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
+        }
         call.rate = call.rate.div_ceil(self.partition_count(&call.queue)?);
         self.call_each_partition(&call).await?;
         Ok(StartRedriveReply {})
@@ -261,7 +277,7 @@ impl QueueService {
         let target = self.address_of(&call.target).await?;
         let options = convert::redrive_options(&call, target)?;
         let command = Command::Topic(TopicCommand::Redrive { queue, options });
-        propose_change(shard, request, &command).await?;
+        self.propose_change(shard, request, &command).await?;
         Ok(StartRedriveReply {})
     }
 
@@ -291,7 +307,7 @@ impl QueueService {
     ) -> ServiceResult<StopRedriveReply> {
         let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
         let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
-        propose_change(shard, request, &command).await?;
+        self.propose_change(shard, request, &command).await?;
         Ok(StopRedriveReply {})
     }
 

@@ -26,7 +26,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::{propose, request_id};
+use crate::service::calls::forwarding::{check_refusal, request_id};
 use crate::service::convert::delivered_message;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::messages::spans::record_receives;
@@ -433,7 +433,7 @@ impl QueueService {
             (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
         let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
         let until = Instant::now() + wait;
-        // An invalid count is proposed unchanged, so that the state machine refuses it.
+        // An invalid count stays, so that the command is refused.
         let count = if is_valid {
             messages_to_lease(shard, queue, &attributes, call.max_messages)?
         } else {
@@ -469,7 +469,7 @@ impl QueueService {
                 WaitResult::Piggybacked(receives, reservation) => (receives, Some(reservation)),
                 WaitResult::Propose(reservation) => {
                     let began = std::time::Instant::now();
-                    let reply = shard.start_proposal(request, &command)?;
+                    let reply = self.node().quotas.propose(shard, request, &command).await?.reply;
                     (vec![ProposedReceive { reply, began }], reservation)
                 }
             };
@@ -551,7 +551,7 @@ async fn return_messages(
     receipts: impl Iterator<Item = DeliveryNumber>,
 ) -> ServiceResult<()> {
     let command = Command::settle_each(queue, receipts, SettleAction::Return);
-    propose(shard, RequestId::NONE, &command).await.map(drop)
+    check_refusal(shard.propose(RequestId::NONE, &command).await?).map(drop)
 }
 
 /// How many messages fit into a reply if all have the queue's maximum message size.
@@ -633,6 +633,7 @@ fn read_rows(
 
 #[cfg(test)]
 mod tests {
+    use crate::service::Origin;
     use tercet_proto::outcome::{Hint, Outcome};
     use tercet_replica::Leader;
 
@@ -658,7 +659,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_size_of_a_batch_depends_on_the_messages_and_not_on_the_limit_of_their_queue() {
         const MIB: usize = 1024 * 1024;
-        let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+        let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
         // Each send is a number of messages and their size.
         for (queue, sends, expected) in [
             ("small", &[(128, 10)][..], 128),

@@ -12,7 +12,7 @@ use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, p
 use tercet_replica::{Commit, RaftGroup};
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::{NamedCall, check_refusal, propose};
+use crate::service::calls::forwarding::{NamedCall, check_refusal};
 use crate::service::convert::{new_message, receipt_result, settlement};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::messages::spans::SendSpans;
@@ -129,9 +129,11 @@ impl QueueService {
             key => Command::SendWithKey { queue, key, messages },
         };
         let applied = async {
-            let pending = shard.start_proposal(request, &command)?;
-            self.waiters().piggyback_receive(shard, queue, message_count);
-            check_refusal(shard.wait_for_reply(pending).await?)
+            let proposed = self.node().quotas.propose(shard, request, &command).await?;
+            if proposed.may_receive {
+                self.waiters().piggyback_receive(shard, queue, message_count);
+            }
+            check_refusal(shard.wait_for_reply(proposed.reply).await?)
         };
         let applied = applied.await;
         spans.end(
@@ -217,7 +219,9 @@ impl QueueService {
             delivery_numbers(&call.receipts),
             tercet_queue_core::SettleAction::Ack,
         );
-        Ok(AckReply { results: propose_settle(shard, request, command, &call.receipts).await? })
+        Ok(AckReply {
+            results: self.propose_settle(shard, request, command, &call.receipts).await?,
+        })
     }
 
     pub(in crate::service) async fn extend_in(
@@ -240,7 +244,9 @@ impl QueueService {
             delivery_numbers(&call.receipts),
             tercet_queue_core::SettleAction::Extend(lease_ms),
         );
-        Ok(ExtendReply { results: propose_settle(shard, request, command, &call.receipts).await? })
+        Ok(ExtendReply {
+            results: self.propose_settle(shard, request, command, &call.receipts).await?,
+        })
     }
 
     pub(in crate::service) async fn release_in(
@@ -255,7 +261,9 @@ impl QueueService {
             delivery_numbers(&call.receipts),
             tercet_queue_core::SettleAction::Release { delay_ms, failed },
         );
-        Ok(ReleaseReply { results: propose_settle(shard, request, command, &call.receipts).await? })
+        Ok(ReleaseReply {
+            results: self.propose_settle(shard, request, command, &call.receipts).await?,
+        })
     }
 
     /// Refuses: `ValueMissing` if a settlement has no action.
@@ -272,31 +280,32 @@ impl QueueService {
         }
         let command = Command::Settle { queue, settlements };
         Ok(SettleReply {
-            results: propose_settle(shard, request, command, &call.receipts()).await?,
+            results: self.propose_settle(shard, request, command, &call.receipts()).await?,
         })
+    }
+
+    /// Proposes a command that settles messages, and returns a result for each receipt.
+    async fn propose_settle(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        request: RequestId,
+        command: Command,
+        receipts: &[u64],
+    ) -> ServiceResult<Vec<ReceiptResult>> {
+        let (results, deadline_ms) = match self.propose(shard, request, &command).await?.reply {
+            Reply::Settled { results } => (results, 0),
+            Reply::Extended { deadline, results } => (results, deadline.0),
+            other => return Err(other.into()),
+        };
+        let result = |(receipt, refusal): (&u64, Option<Refusal>)| {
+            receipt_result(*receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })
+        };
+        Ok(receipts.iter().zip(results).map(result).collect())
     }
 }
 
 fn delivery_numbers(receipts: &[u64]) -> impl Iterator<Item = DeliveryNumber> {
     receipts.iter().copied().map(DeliveryNumber)
-}
-
-/// Proposes a command that settles messages, and returns a result for each receipt.
-async fn propose_settle(
-    shard: &RaftGroup<QueueMachine>,
-    request: RequestId,
-    command: Command,
-    receipts: &[u64],
-) -> ServiceResult<Vec<ReceiptResult>> {
-    let (results, deadline_ms) = match propose(shard, request, &command).await?.reply {
-        Reply::Settled { results } => (results, 0),
-        Reply::Extended { deadline, results } => (results, deadline.0),
-        other => return Err(other.into()),
-    };
-    let result = |(receipt, refusal): (&u64, Option<Refusal>)| {
-        receipt_result(*receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })
-    };
-    Ok(receipts.iter().zip(results).map(result).collect())
 }
 
 /// The proof that a command is on the disks of a majority.

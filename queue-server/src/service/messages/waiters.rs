@@ -195,7 +195,7 @@ impl Waiters {
         }
         let command = Command::Receive { queue, count, lease_ms: Some(standing.lease_ms) };
         // If this fails, the waiter proposes its own receive after the send is applied.
-        let Ok(reply) = shard.start_proposal(RequestId::NONE, &command) else { return };
+        let Ok(reply) = shard.start_proposal(RequestId::NONE, &command, None) else { return };
         standing.proposals.push(ProposedReceive { reply, began: std::time::Instant::now() });
         standing.remaining -= count;
         if standing.remaining == 0 {

@@ -38,7 +38,7 @@ impl RequestDurations {
         result: &ServiceResult<T>,
     ) {
         let labels = [
-            ("protocol", caller.protocol()),
+            ("protocol", caller.origin.protocol),
             ("operation", request.strip_suffix("Request").unwrap_or(request)),
             ("outcome", result.as_ref().err().map_or("ok", |error| error.outcome().name())),
         ];

@@ -7,12 +7,12 @@ use tercet_machine::{RequestId, ShardId};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
-    Refusal, Reply, is_fifo, is_queue_name, split_partition_name, stored_name,
+    Refusal, Reply, is_fifo, is_queue_name, partition_name, split_partition_name, stored_name,
 };
 use tercet_replica::RaftGroup;
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::{propose, propose_change, request_id};
+use crate::service::calls::forwarding::request_id;
 use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::queues::partitions::{check_partitions, merge_queue};
@@ -76,7 +76,11 @@ impl QueueService {
             self.router().place(NameKind::Queue, &queue, colocate_with).await?;
         // Fails early if the request id belongs to another shard.
         request_id(call.request, location.shard)?;
-        let created = self.in_shard(location.shard, &FencedCreateQueue { call, token }).await?;
+        let created = self.in_shard(location.shard, &FencedCreateQueue { call, token }).await;
+        if location.revision == token && matches!(created, Err(ServiceError::Refused { .. })) {
+            self.report_unused(&queue, token).await;
+        }
+        let created = created?;
         if partitions > 1 {
             self.grow_partitions(&queue, partitions).await.map_err(ServiceError::after_change)?;
         } else {
@@ -100,7 +104,7 @@ impl QueueService {
         let changes = self.attribute_changes(call.attributes.as_ref()).await?;
         let attributes = default_attributes(&call.queue).changed(changes);
         let command = Command::CreateQueue { name: call.queue, attributes, token };
-        match propose(shard, request, &command).await?.reply {
+        match self.propose(shard, request, &command).await?.reply {
             Reply::Created { queue } => {
                 Ok(CreateQueueReply { queue_id: queue.0, shard: shard.id().0 })
             }
@@ -224,7 +228,7 @@ impl QueueService {
             changes.expected_metadata = call.expected_metadata;
         }
         let name = stored_name(&call.queue).to_owned();
-        propose_change(shard, request, &Command::SetQueueAttributes { name, changes }).await?;
+        self.propose_change(shard, request, &Command::SetQueueAttributes { name, changes }).await?;
         let status = shard.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
         let status = status.map_err(|error| ServiceError::from(error).after_change())?;
         // The change is applied, even if the queue has been deleted or has migrated since.
@@ -246,7 +250,7 @@ impl QueueService {
         call: PurgeQueueRequest,
     ) -> ServiceResult<PurgeQueueReply> {
         let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        match propose(shard, request, &Command::Purge { queue }).await?.reply {
+        match self.propose(shard, request, &Command::Purge { queue }).await?.reply {
             Reply::Purged { messages } => Ok(PurgeQueueReply { purged: messages }),
             other => Err(other.into()),
         }
@@ -264,6 +268,23 @@ impl QueueService {
         let queue = call.queue.clone();
         let route = self.router().resolve_fresh(NameKind::Queue, &queue).await?;
         let partitions = route.partitions.max(self.router().assigned_partitions(&queue)?);
+        let tokens: Vec<_> = self.router().directory()?.with_machine(|directory| {
+            let names = (0..partitions).map(|partition| partition_name(&queue, partition));
+            names.filter_map(|name| Some((directory.token(&name)?, name))).collect()
+        })?;
+        let deleted = self.delete_all_partitions(call, partitions).await?;
+        for (token, name) in tokens {
+            self.report_unused(&name, token).await;
+        }
+        Ok(deleted)
+    }
+
+    async fn delete_all_partitions(
+        &self,
+        call: DeleteQueueRequest,
+        partitions: u32,
+    ) -> ServiceResult<DeleteQueueReply> {
+        let queue = call.queue.clone();
         if partitions == 1 {
             return self.at_leader(call).await;
         }
@@ -288,7 +309,7 @@ impl QueueService {
         call: DeleteQueueRequest,
     ) -> ServiceResult<DeleteQueueReply> {
         let request = request_id(call.request, shard.id())?;
-        propose_change(shard, request, &Command::DeleteQueue { name: call.queue }).await?;
+        self.propose_change(shard, request, &Command::DeleteQueue { name: call.queue }).await?;
         Ok(DeleteQueueReply {})
     }
 }

@@ -7,13 +7,16 @@
 use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{NameKind, QueueId, QueueMachine, matches_search, split_partition_name};
+use tercet_queue_core::{
+    NameKind, Permission, QueueId, QueueMachine, matches_search, split_partition_name,
+};
 use tercet_replica::RaftGroup;
 
-use crate::service::QueueService;
+use crate::service::access::permissions::is_in_scope;
 use crate::service::calls::forwarding::LeaderCall;
 use crate::service::convert::topic_summary;
 use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::{Caller, QueueService};
 
 const DEFAULT_PAGE_SIZE: usize = 20;
 const MAX_PAGE_SIZE: u32 = 1_000;
@@ -69,8 +72,10 @@ impl QueueService {
 
     pub(in crate::service) async fn list_queues(
         &self,
-        call: ListQueuesRequest,
+        mut call: ListQueuesRequest,
+        caller: &Caller,
     ) -> ServiceResult<ListQueuesReply> {
+        caller.set_scope(&mut call.scope, Permission::Read)?;
         let limit = page_limit(call.limit)?;
         let pages = self.in_all_shards(&call).await?;
         let total = pages.iter().map(|page| page.total).sum();
@@ -90,7 +95,9 @@ impl QueueService {
         let limit = page_limit(call.limit)?;
         let matching = shard.read(|view| {
             let queues = view.machine.queue_names().filter(|(_, name)| {
-                name.starts_with(&call.prefix) && matches_search(name, &call.search)
+                name.starts_with(&call.prefix)
+                    && matches_search(name, &call.search)
+                    && is_in_scope(call.scope.as_ref(), name)
             });
             queues.map(|(queue, name)| (queue, name.to_owned())).collect()
         });
@@ -102,13 +109,24 @@ impl QueueService {
 
     pub(in crate::service) async fn list_dead_letter_sources(
         &self,
-        call: ListDeadLetterSourcesRequest,
+        mut call: ListDeadLetterSourcesRequest,
+        caller: &Caller,
     ) -> ServiceResult<ListDeadLetterSourcesReply> {
+        caller.set_scope(&mut call.scope, Permission::Read)?;
         let limit = page_limit(call.limit)?;
         let pages = self.in_all_shards(&call).await?.into_iter();
         let pages = pages.map(|page| (page.queues, page.next)).collect();
         let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
         Ok(ListDeadLetterSourcesReply { queues, next })
+    }
+
+    /// Up to 1,000 queues of each shard that have `queue` as their dead-letter queue. Checks no
+    /// permission.
+    pub(crate) async fn dead_letter_sources(&self, queue: &str) -> ServiceResult<Vec<String>> {
+        let (queue, limit) = (queue.to_owned(), MAX_PAGE_SIZE);
+        let call = ListDeadLetterSourcesRequest { queue, limit, ..Default::default() };
+        let pages = self.in_all_shards(&call).await?;
+        Ok(pages.into_iter().flat_map(|page| page.queues).map(|name| name.queue).collect())
     }
 
     pub(in crate::service) async fn list_sources_in(
@@ -123,15 +141,18 @@ impl QueueService {
             let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
             sources.into_iter().filter_map(with_name).collect()
         });
-        let names = queue_names(shard.id(), read_sources.await?);
+        let mut names = queue_names(shard.id(), read_sources.await?);
+        names.retain(|name| is_in_scope(call.scope.as_ref(), &name.queue));
         let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
         Ok(ListDeadLetterSourcesReply { queues, next })
     }
 
     pub(in crate::service) async fn list_topics(
         &self,
-        call: ListTopicsRequest,
+        mut call: ListTopicsRequest,
+        caller: &Caller,
     ) -> ServiceResult<ListTopicsReply> {
+        caller.set_scope(&mut call.scope, Permission::Read)?;
         let limit = page_limit(call.limit)?;
         let pages = self.in_all_shards(&call).await?;
         let total = pages.iter().map(|page| page.total).sum();
@@ -148,7 +169,9 @@ impl QueueService {
         let limit = page_limit(call.limit)?;
         let statuses = shard.read(|view| {
             let topics = view.machine.topic_names();
-            let matching = topics.filter(|(_, name)| matches_search(name, &call.search));
+            let matching = topics.filter(|(_, name)| {
+                matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
+            });
             matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
         });
         let topics: Vec<TopicName> =

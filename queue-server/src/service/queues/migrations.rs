@@ -8,7 +8,7 @@ use tercet_queue_core::{Command, OutgoingMigration, QueueMachine, stored_name};
 use tercet_replica::RaftGroup;
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::{propose_change, request_id};
+use crate::service::calls::forwarding::request_id;
 use crate::service::error::ServiceResult;
 
 impl QueueService {
@@ -28,7 +28,7 @@ impl QueueService {
     ) -> ServiceResult<MigrateQueueReply> {
         let request = request_id(call.request, shard.id())?;
         let (name, to) = (stored_name(&call.queue).to_owned(), ShardId(call.shard));
-        propose_change(shard, request, &Command::MigrateQueue { name, to }).await?;
+        self.propose_change(shard, request, &Command::MigrateQueue { name, to }).await?;
         Ok(MigrateQueueReply {})
     }
 
@@ -39,7 +39,7 @@ impl QueueService {
     ) -> ServiceResult<CancelMigrationReply> {
         let request = request_id(call.request, shard.id())?;
         let command = Command::CancelMigration { name: stored_name(&call.queue).to_owned() };
-        propose_change(shard, request, &command).await?;
+        self.propose_change(shard, request, &command).await?;
         Ok(CancelMigrationReply {})
     }
 

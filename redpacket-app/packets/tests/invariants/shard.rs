@@ -214,6 +214,7 @@ pub(crate) fn login(username: &str, revision: u64) -> Login {
         recovery_hash: [0; 32],
         passkeys: vec![passkey],
         sessions: vec![session],
+        recovered: TimestampMs(0),
     }
 }
 

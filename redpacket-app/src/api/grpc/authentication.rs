@@ -7,7 +7,7 @@
 //! | calls of phones | a session token or a program credential |
 //! | calls of merchants | a merchant's key |
 //! | `Ledger`, registering users and merchants | a program credential |
-//! | all others, also future ones | the certificate of an operator or an app node; without TLS an address of this machine |
+//! | all others, also future ones | the certificate of an operator or of an app node that is a member; without TLS an address of this machine |
 //!
 //! The services then check that a token or key is still in use, and that it belongs to the user or
 //! merchant in the request.
@@ -22,6 +22,8 @@ use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::middleware::Next;
 use axum::response::Response;
+use redpacket_ledger::AccountId;
+use redpacket_packets::UserId;
 use redpacket_proto::ledger::v1::ledger_server;
 use redpacket_proto::packet::v1::red_packet_server;
 use redpacket_proto::pay::v1::{merchants_server, wallet_server};
@@ -30,12 +32,12 @@ use tercet_net::{
 };
 use tercet_proto::credentials::AUTHORIZATION;
 use tercet_proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused};
+use tercet_telemetry::AuditKind;
 use tonic::{Code, Status};
 
 use super::convert::{bearer, packet_status};
 use super::service::ApiService;
-use crate::access::session::UserSession;
-use crate::failure::Failure;
+use crate::api::audit_log::{AuditedCall, user_name};
 use crate::limits::{
     GRPC_BODY_TIMEOUT, GRPC_RETRY_AFTER, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
     MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES, MAX_PROTECTED_CONNECTIONS_PER_USER,
@@ -43,6 +45,9 @@ use crate::limits::{
 
 // One caller can send two of the largest requests at a time.
 const _: () = assert!(MAX_GRPC_CALLER_HELD_BYTES > 2 * tercet_proto::limits::MAX_WIRE_BYTES);
+// A caller leaves as much of a total free as it uses, so it could not use a larger share.
+const _: () = assert!(2 * MAX_GRPC_CALLER_HELD_BYTES <= MAX_GRPC_HELD_BYTES);
+const _: () = assert!(2 * MAX_GRPC_OPEN_ADDRESS_HELD_BYTES <= MAX_GRPC_OPEN_HELD_BYTES);
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +81,34 @@ impl Access {
     }
 }
 
+/// An authenticated caller.
+#[derive(Clone, Copy)]
+enum Caller<'a> {
+    User(UserId),
+    Merchant(AccountId),
+    /// The name is empty for a caller without a credential, which open registration permits.
+    Program(&'a str),
+    Operator,
+}
+
+impl Caller<'_> {
+    /// Protects the caller's connection from eviction.
+    fn protect(self, peer: &PeerInfo) {
+        let protection = &peer.protection;
+        if protection.owner().is_some() {
+            return;
+        }
+        match self {
+            Self::User(user) => {
+                protection.within_limit(&user_name(user), MAX_PROTECTED_CONNECTIONS_PER_USER);
+            }
+            Self::Merchant(id) => protection.for_client(&format!("merchant {:032x}", id.0)),
+            Self::Program(name) => protection.for_client(&format!("program {name}")),
+            Self::Operator => protection.for_client(&peer.caller_name()),
+        }
+    }
+}
+
 /// Authenticates calls, and limits the size of their bodies.
 pub(in crate::api) struct Authentication {
     api: ApiService,
@@ -87,8 +120,6 @@ pub(in crate::api) struct Authentication {
     customer_bodies: SharedBudget,
     /// Memory for incomplete bodies of callers without credentials.
     open_bodies: SharedBudget,
-    /// Counts the protected connections of each user.
-    user_connections: SharedBudget,
 }
 
 impl Authentication {
@@ -101,51 +132,61 @@ impl Authentication {
             trusted_bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
             customer_bodies: small_budget(),
             open_bodies: small_budget(),
-            user_connections: SharedBudget::new(usize::MAX, MAX_PROTECTED_CONNECTIONS_PER_USER),
         }
     }
 
-    /// Checks the credentials, and protects the connection from eviction if they are valid.
-    /// Refuses:
-    /// `BadToken`, `PERMISSION_DENIED`. Errors: "not applied" while the node is starting.
+    /// Checks the credentials for a call of `path`. Valid ones protect the connection from
+    /// eviction, and a refusal is logged.
+    ///
+    /// Refuses: `BadToken`, `PERMISSION_DENIED`. Errors: "not applied" while the node is starting.
     pub(in crate::api) fn check(
         &self,
         access: Access,
+        path: &str,
         headers: &HeaderMap,
         peer: &PeerInfo,
     ) -> Result<(), Status> {
         let token = headers.get(AUTHORIZATION).and_then(|value| bearer(value.to_str().ok()?));
-        let checked: Result<(), Failure> = match access {
+        let caller = match access {
             Access::Open => return Ok(()),
             Access::User => {
                 let app = self.api.app()?;
                 let now = app.recent_time().map_err(packet_status)?;
-                let session = app.sessions.authenticate(token, now);
-                if let Ok(Some(UserSession { user, .. })) = session {
-                    peer.protection.within_share(|| self.user_connections.of(&user.0.to_string()));
-                    return Ok(());
-                }
-                session.map(|_| ()).map_err(Failure::from)
+                let caller =
+                    app.sessions.authenticate(token, now).and_then(|session| match session {
+                        Some(session) => Ok(Caller::User(session.user)),
+                        None => app.sessions.check_program(token).map(Caller::Program),
+                    });
+                caller.map_err(packet_status)
             }
             Access::Merchant => {
-                self.api.app()?.merchant_keys.authenticate(token).map(|_| ()).map_err(Failure::from)
+                let key = self.api.app()?.merchant_keys.authenticate(token);
+                key.map(|(merchant, _)| Caller::Merchant(merchant)).map_err(packet_status)
             }
             Access::Program => {
-                self.api.app()?.sessions.check_program(token).map(|_| ()).map_err(Failure::from)
+                let name = self.api.app()?.sessions.check_program(token);
+                name.map(Caller::Program).map_err(packet_status)
             }
-            Access::Operator if may_operate(peer, self.is_plain) => Ok(()),
             Access::Operator => {
-                return Err(refused(
-                    Code::PermissionDenied,
-                    PERMISSION_DENIED,
-                    "this call requires an operator's client certificate; issue one with: tercet \
-                     cert issue DIR --ca CA --client operator",
-                ));
+                let is_member = |node| Ok(self.api.app()?.replica.is_member(node));
+                if may_operate(peer, self.is_plain, is_member)? {
+                    Ok(Caller::Operator)
+                } else {
+                    Err(refused(
+                        Code::PermissionDenied,
+                        PERMISSION_DENIED,
+                        "this call requires an operator's client certificate; issue one with: \
+                         tercet cert issue DIR --ca CA --client operator",
+                    ))
+                }
             }
         };
-        checked.map_err(packet_status)?;
-        peer.protection.for_client();
-        Ok(())
+        caller.map(|caller| caller.protect(peer)).inspect_err(|status| {
+            let caller = if peer.names.is_empty() { String::new() } else { peer.caller_name() };
+            let address = peer.client_address(headers);
+            AuditedCall { caller: &caller, address, operation: path, subject: "" }
+                .log(AuditKind::Unauthenticated, Some(status));
+        })
     }
 
     /// The caller's memory budget, keyed by its certificate, or by its address if it has none.
@@ -170,15 +211,24 @@ impl Authentication {
     }
 }
 
-/// Whether the client may make an operator's call.
-fn may_operate(peer: &PeerInfo, is_plain: bool) -> bool {
-    let is_local = peer.address.is_some_and(|address| is_loopback(address.ip()));
-    let is_allowed = |name: &CertName| match name {
-        // An app node has full access through replication anyway.
-        CertName::Node { service, .. } => service == "app",
-        CertName::Client(_) => name.is_operator(),
-    };
-    peer.names.iter().any(is_allowed) || (is_plain && is_local)
+/// Whether the client may make an operator's call. Errors: as `is_member`.
+fn may_operate(
+    peer: &PeerInfo,
+    is_plain: bool,
+    is_member: impl Fn(u64) -> Result<bool, Status>,
+) -> Result<bool, Status> {
+    for name in &*peer.names {
+        let is_allowed = match name {
+            // A member has full access through replication anyway. The certificate of a removed
+            // node stays valid until it expires.
+            CertName::Node { service, number } => service == "app" && is_member(*number)?,
+            CertName::Client(_) => name.is_operator(),
+        };
+        if is_allowed {
+            return Ok(true);
+        }
+    }
+    Ok(is_plain && peer.address.is_some_and(|address| is_loopback(address.ip())))
 }
 
 /// Middleware that checks a call's credentials, and limits the memory and the time for receiving
@@ -189,8 +239,9 @@ pub(super) async fn authenticate(
     next: Next,
 ) -> Response {
     let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-    let access = Access::of(request.uri().path());
-    if let Err(status) = authentication.check(access, request.headers(), &peer) {
+    let path = request.uri().path();
+    let access = Access::of(path);
+    if let Err(status) = authentication.check(access, path, request.headers(), &peer) {
         return status.into_http();
     }
     if access == Access::Open {
@@ -245,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn only_operators_and_app_nodes_may_operate() {
+    fn only_operators_and_members_may_operate() {
         let client = |name: &str| CertName::Client(name.to_owned());
         for (name, expected) in [
             (client("operator"), true),
@@ -253,11 +304,12 @@ mod tests {
             (client("operators"), false),
             (client("shop-operator"), false),
             (CertName::node("app", 1), true),
+            (CertName::node("app", 2), false),
             (CertName::node("queue", 1), false),
         ] {
             let peer = PeerInfo { names: [name].into(), ..PeerInfo::default() };
-            let allowed = may_operate(&peer, false);
-            assert_eq!(allowed, expected, "{:?}", peer.names);
+            let allowed = may_operate(&peer, false, |node| Ok(node == 1));
+            assert_eq!(allowed.ok(), Some(expected), "{:?}", peer.names);
         }
     }
 
@@ -270,7 +322,8 @@ mod tests {
             ("unknown", true, false),
         ] {
             let peer = PeerInfo { address: address.parse().ok(), ..PeerInfo::default() };
-            assert_eq!(may_operate(&peer, is_plain), expected, "{address}");
+            let allowed = may_operate(&peer, is_plain, |_| Ok(true));
+            assert_eq!(allowed.ok(), Some(expected), "{address}");
         }
     }
 }

@@ -58,13 +58,6 @@ pub(super) fn ledger_status(failure: impl Into<Failure>) -> Status {
 
 pub(super) type Reply<T> = Result<Response<T>, Status>;
 
-/// Logs an administrative call under the log target `audit`. `failure` is its status if it failed.
-pub(super) fn log_audit(caller: &str, operation: &str, subject: &str, failure: Option<&Status>) {
-    let outcome = failure.map_or("done", |status| tercet_proto::outcome::outcome_of(status).name());
-    let error = failure.map(Status::message);
-    tracing::info!(target: "audit", caller, operation, subject, outcome, error);
-}
-
 /// The reply of a service for phones and merchants.
 pub(super) fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
     result.map(Response::new).map_err(packet_status)
@@ -162,12 +155,11 @@ pub(in crate::api) fn bearer(value: &str) -> Option<&str> {
 pub(in crate::api) struct CheckedAddress(pub(in crate::api) IpAddr);
 
 /// The client's address, or `None` if it is unknown, as for a closed connection.
-pub(super) fn address<T>(app: &App, request: &Request<T>) -> Option<IpAddr> {
+pub(super) fn address<T>(request: &Request<T>) -> Option<IpAddr> {
     if let Some(CheckedAddress(address)) = request.extensions().get() {
         return Some(*address);
     }
-    let peer = request.extensions().get::<tercet_net::PeerInfo>()?.address?.ip();
-    Some(app.admission.client_address(peer, request.metadata().as_ref()))
+    request.extensions().get::<tercet_net::PeerInfo>()?.client_address(request.metadata().as_ref())
 }
 
 /// Checks the rate limit of the client's address. Errors: `Busy`.
@@ -175,7 +167,7 @@ pub(super) fn check_address<T>(app: &App, request: &Request<T>) -> Result<(), Fa
     if request.extensions().get::<CheckedAddress>().is_some() {
         return Ok(());
     }
-    address(app, request).map_or(Ok(()), |address| app.admission.check_address(address))
+    address(request).map_or(Ok(()), |address| app.admission.check_address(address))
 }
 
 /// Admits a phone's request: checks its address and session, then waits for admission control.

@@ -9,9 +9,10 @@ use tercet_net::PeerInfo;
 use tercet_proto::outcome::{API_REFUSALS, Hint, refused, unknown};
 use tonic::{Code, Request, Response, Status};
 
-use super::convert::{Reply, log_audit};
+use super::convert::{self, Reply};
 use super::service::ApiService;
 use crate::access::degradation::DegradationError;
+use crate::api::audit_log::AuditedCall;
 use crate::failure::RequestError;
 
 #[tonic::async_trait]
@@ -19,13 +20,15 @@ impl Degradation for ApiService {
     async fn degrade(&self, request: Request<DegradeRequest>) -> Reply<DegradeReply> {
         let degradation = Arc::clone(&self.app()?.degradation);
         let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-        let caller = peer.caller_name();
+        let (caller, address) = (peer.caller_name(), convert::address(&request));
         let settings = request.into_inner().settings;
         // The task also writes the audit log, because it continues if the caller disconnects.
         let task = tokio::task::spawn_blocking(move || -> Reply<DegradeReply> {
             if !settings.is_empty() {
                 let changed = degradation.change(&settings).map_err(|error| to_status(&error));
-                log_audit(&caller, "Degrade", &settings.join(" "), changed.as_ref().err());
+                let subject = &settings.join(" ");
+                AuditedCall { caller: &caller, address, operation: "Degrade", subject }
+                    .log_change(changed.as_ref().err());
                 changed?;
             }
             Ok(Response::new(DegradeReply { settings: degradation.settings() }))

@@ -18,26 +18,18 @@ use redpacket_proto::ledger::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::convert::{self, Reply, ledger_status, log_audit};
+use super::convert::{self, Reply, ledger_status};
 use super::service::ApiService;
 use super::{
     ledger_accounts as accounts, ledger_batch as batch, ledger_holds as holds,
     ledger_limits as limits, ledger_queries as queries, ledger_transfers as transfers,
 };
+use crate::api::audit_log::AuditedCall;
 use crate::app::App;
 use crate::failure::Failure;
 
 fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
     result.map(Response::new).map_err(ledger_status)
-}
-
-/// Logs an administrative call with the calling program's name, under the log target `audit`.
-/// Returns `reply` unchanged.
-fn log_call<T>(caller: &str, operation: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
-    let subject: String =
-        id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
-    log_audit(caller, operation, &subject, reply.as_ref().err());
-    reply
 }
 
 #[tonic::async_trait]
@@ -56,7 +48,7 @@ impl Ledger for ApiService {
         let reply = self::reply(
             accounts::restrict(self.app_for_program(&request)?, request.get_ref()).await,
         );
-        log_call(self.program_name(&request), "RestrictAccount", &request.get_ref().account, reply)
+        self.log_call(&request, "RestrictAccount", &request.get_ref().account, reply)
     }
 
     async fn limit_payments(
@@ -65,7 +57,7 @@ impl Ledger for ApiService {
     ) -> Reply<LimitPaymentsReply> {
         let reply =
             self::reply(limits::set(self.app_for_program(&request)?, request.get_ref()).await);
-        log_call(self.program_name(&request), "LimitPayments", &request.get_ref().account, reply)
+        self.log_call(&request, "LimitPayments", &request.get_ref().account, reply)
     }
 
     async fn get_payment_limits(
@@ -81,7 +73,7 @@ impl Ledger for ApiService {
     ) -> Reply<CloseAccountReply> {
         let reply =
             self::reply(accounts::close(self.app_for_program(&request)?, request.get_ref()).await);
-        log_call(self.program_name(&request), "CloseAccount", &request.get_ref().account, reply)
+        self.log_call(&request, "CloseAccount", &request.get_ref().account, reply)
     }
 
     async fn fund(&self, request: Request<FundRequest>) -> Reply<TransferReply> {
@@ -183,11 +175,27 @@ impl Ledger for ApiService {
             transfers::retry_suspense_item(self.app_for_program(&request)?, request.get_ref())
                 .await,
         );
-        log_call(self.program_name(&request), "RetrySuspenseItem", &request.get_ref().id, reply)
+        self.log_call(&request, "RetrySuspenseItem", &request.get_ref().id, reply)
     }
 }
 
 impl ApiService {
+    /// Logs an administrative call with the calling program's name. Returns `reply` unchanged.
+    fn log_call<R, T>(
+        &self,
+        request: &Request<R>,
+        operation: &str,
+        id: &[u8],
+        reply: Reply<T>,
+    ) -> Reply<T> {
+        let subject: String =
+            id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
+        let (caller, address) = (self.program_name(request), convert::address(request));
+        AuditedCall { caller, address, operation, subject: &subject }
+            .log_change(reply.as_ref().err());
+        reply
+    }
+
     /// The name of the calling program. It is empty for a caller without a credential, which open
     /// registration permits.
     fn program_name<T>(&self, request: &Request<T>) -> &str {

@@ -11,10 +11,11 @@ use redpacket_proto::pay::v1::{
 };
 use tonic::Request;
 
-use super::convert::{self, Reply, reply};
+use super::convert::{self, Reply, address, reply};
 use super::service::ApiService;
 use super::{decode, encode_pay as encode};
 use crate::access::load_shedding::RequestClass;
+use crate::api::audit_log::log_credential_change;
 use crate::app::App;
 use crate::failure::{Failure, unexpected};
 use crate::ids::{derive_id, wallet_of};
@@ -30,12 +31,10 @@ impl Wallet for ApiService {
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
         let SetPayPasswordRequest { current_password, password, .. } = request.get_ref();
-        reply(
-            app.passwords
-                .set(user, current_password, password)
-                .await
-                .map(|()| SetPayPasswordReply {}),
-        )
+        let set = app.passwords.set(user, current_password, password).await;
+        let reply = reply(set.map(|()| SetPayPasswordReply {}));
+        log_credential_change(user, address(&request), "SetPayPassword", reply.as_ref().err());
+        reply
     }
 
     async fn show_order(&self, request: Request<ShowOrderRequest>) -> Reply<ShowOrderReply> {

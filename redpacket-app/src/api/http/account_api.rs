@@ -2,18 +2,23 @@
 
 use axum::Json;
 use axum::extract::State;
+use redpacket_packets::UserId;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tercet_telemetry::AuditKind;
+use tonic::Status;
 
 use super::json::{id, id_to_hex, to_hex};
 use super::phone_api::{JsonReply, PhoneQuery};
-use super::request::{Get, Post};
+use super::request::{Get, HttpCall, Post};
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::sign_in::{self, SignInForm};
+use crate::api::audit_log::{AuditedCall, log_credential_change, may_have_happened, user_name};
+use crate::api::grpc::convert::packet_status;
 use crate::api::grpc::{ApiService, decode};
 use crate::app::App;
-use crate::failure::after_commit;
+use crate::failure::{Failure, after_commit};
 
 /// The body of a `POST`. Each call uses some of the fields.
 #[derive(Default, Deserialize)]
@@ -44,6 +49,38 @@ async fn session_reply(app: &App, session: UserSession) -> JsonReply {
     Ok(Json(json!({ "user": user, "name": name, "token": token })))
 }
 
+/// Logs a call that begins a session. `kind` applies if it may have succeeded, and `named_user` is
+/// the subject if it has failed.
+fn log_sign_in(
+    call: &HttpCall,
+    (operation, kind): (&str, AuditKind),
+    named_user: impl FnOnce() -> Option<UserId>,
+    session: Result<UserSession, Failure>,
+) -> Result<UserSession, Status> {
+    let session = session.map_err(packet_status);
+    let (user, failure) =
+        (session.as_ref().ok().map(|session| session.user), session.as_ref().err());
+    let [caller, subject] =
+        [user, user.or_else(named_user)].map(|user| user.map(user_name).unwrap_or_default());
+    let kind = if may_have_happened(failure) { kind } else { AuditKind::Unauthenticated };
+    AuditedCall { caller: &caller, address: call.address, operation, subject: &subject }
+        .log(kind, failure);
+    session
+}
+
+/// Logs a change of a user's credentials, and replies to it.
+fn change_reply(
+    call: &HttpCall,
+    user: UserId,
+    operation: &str,
+    changed: Result<(), Failure>,
+) -> JsonReply {
+    let changed = changed.map_err(packet_status);
+    log_credential_change(user, call.address, operation, changed.as_ref().err());
+    changed?;
+    empty_reply()
+}
+
 /// The settings that the page needs before a sign-in.
 pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
     let app = api.app()?;
@@ -53,17 +90,26 @@ pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
 
 pub(super) async fn sign_up(Post(call, form): Post<SignInForm>) -> JsonReply {
     let app = call.api.app()?;
-    session_reply(app, sign_in::sign_up(app, &form, call.address).await?).await
+    let session = sign_in::sign_up(app, &form, call.address).await;
+    let session =
+        log_sign_in(&call, ("SignUp", AuditKind::Read), || form.named_user(app), session)?;
+    session_reply(app, session).await
 }
 
 pub(super) async fn sign_in(Post(call, form): Post<SignInForm>) -> JsonReply {
     let app = call.api.app()?;
-    session_reply(app, sign_in::sign_in(app, &form, call.address).await?).await
+    let session = sign_in::sign_in(app, &form, call.address).await;
+    let session =
+        log_sign_in(&call, ("SignIn", AuditKind::Read), || form.named_user(app), session)?;
+    session_reply(app, session).await
 }
 
 pub(super) async fn recover(Post(call, form): Post<SignInForm>) -> JsonReply {
     let app = call.api.app()?;
-    session_reply(app, sign_in::recover(app, &form, call.address).await?).await
+    let session = sign_in::recover(app, &form, call.address).await;
+    let session =
+        log_sign_in(&call, ("Recover", AuditKind::Change), || form.named_user(app), session)?;
+    session_reply(app, session).await
 }
 
 pub(super) async fn begin_passkey_sign_in(State(api): State<ApiService>) -> JsonReply {
@@ -74,8 +120,9 @@ pub(super) async fn sign_in_with_passkey(Post(call, command): Post<AccountComman
     let app = call.api.app()?;
     app.admission.check_sign_in(call.address)?;
     let response = (command.ceremony.as_str(), &command.credential);
-    session_reply(app, app.passkeys.finish_sign_in(&app.logins, response, &command.device).await?)
-        .await
+    let session = app.passkeys.finish_sign_in(&app.logins, response, &command.device).await;
+    let session = log_sign_in(&call, ("SignInWithPasskey", AuditKind::Read), || None, session)?;
+    session_reply(app, session).await
 }
 
 pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
@@ -100,6 +147,7 @@ pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     });
     Ok(Json(json!({
         "username": login.username, "has_pay_password": has_pay_password,
+        "recovered_ms": login.recovered.0,
         "sessions": sessions.collect::<Vec<_>>(), "passkeys": passkeys.collect::<Vec<_>>(),
     })))
 }
@@ -130,24 +178,28 @@ pub(super) async fn change_password(Post(call, command): Post<AccountCommand>) -
     let app = call.api.app()?;
     let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
     let caller = (user, call.session(user)?.map(|session| session.id));
-    sign_in::change_password(app, caller, &command.password, &command.new_password).await?;
-    empty_reply()
+    let changed =
+        sign_in::change_password(app, caller, &command.password, &command.new_password).await;
+    change_reply(&call, user, "ChangePassword", changed)
 }
 
 pub(super) async fn replace_recovery_code(Post(call, command): Post<AccountCommand>) -> JsonReply {
     let app = call.api.app()?;
     let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
     let passwords = (command.password.as_str(), command.pay_password.as_str());
-    sign_in::replace_recovery_code(app, user, passwords, &command.new_recovery_code).await?;
-    empty_reply()
+    let changed =
+        sign_in::replace_recovery_code(app, user, passwords, &command.new_recovery_code).await;
+    change_reply(&call, user, "ReplaceRecoveryCode", changed)
 }
 
 pub(super) async fn reset_pay_password(Post(call, command): Post<AccountCommand>) -> JsonReply {
     let app = call.api.app()?;
     let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
-    sign_in::check_recovery_code(app, user, &command.recovery_code).await?;
-    app.passwords.reset(user, &command.pay_password).await?;
-    empty_reply()
+    let reset = async {
+        sign_in::check_recovery_code(app, user, &command.recovery_code).await?;
+        app.passwords.reset(user, &command.pay_password).await
+    };
+    change_reply(&call, user, "ResetPayPassword", reset.await)
 }
 
 pub(super) async fn begin_adding_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
@@ -161,18 +213,21 @@ pub(super) async fn add_passkey(Post(call, command): Post<AccountCommand>) -> Js
     let app = call.api.app()?;
     let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
     let response = (command.ceremony.as_str(), &command.credential);
-    app.passkeys.finish_registration(&app.logins, user, response, &command.device).await?;
-    empty_reply()
+    let changed =
+        app.passkeys.finish_registration(&app.logins, user, response, &command.device).await;
+    change_reply(&call, user, "AddPasskey", changed)
 }
 
 pub(super) async fn remove_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
     let app = call.api.app()?;
     let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
-    sign_in::confirm(app, user, &command.password).await?;
-    let update = app.logins.update(user, |login, _| {
-        login.passkeys.retain(|passkey| to_hex(&passkey.id) != command.passkey);
-        Ok(())
-    });
-    update.await?;
-    empty_reply()
+    let remove = async {
+        sign_in::confirm(app, user, &command.password).await?;
+        let update = app.logins.update(user, |login, _| {
+            login.passkeys.retain(|passkey| to_hex(&passkey.id) != command.passkey);
+            Ok(())
+        });
+        update.await
+    };
+    change_reply(&call, user, "RemovePasskey", remove.await)
 }

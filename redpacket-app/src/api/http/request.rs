@@ -55,7 +55,7 @@ pub(super) async fn authenticate(
     let (parts, body) = request.into_parts();
     let access = access_of(parts.uri.path());
     let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
-    authentication.check(access, &parts.headers, &peer)?;
+    authentication.check(access, parts.uri.path(), &parts.headers, &peer)?;
     // The memory budget is keyed by the client's address and not by its certificate, because on
     // this port a certificate usually belongs to a proxy.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
@@ -103,12 +103,15 @@ impl HttpCall {
         convert::bearer(self.headers.get(header::AUTHORIZATION)?.to_str().ok()?)
     }
 
-    /// Wraps `body` in a gRPC request that carries the authorization header of the HTTP request.
+    /// Wraps `body` in a gRPC request that carries the authorization header and the client's address.
     pub(super) fn grpc_request<T>(&self, body: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(body);
         let token = self.headers.get("authorization").and_then(|token| token.to_str().ok());
         if let Some(token) = token.and_then(|token| MetadataValue::try_from(token).ok()) {
             request.metadata_mut().insert("authorization", token);
+        }
+        if let Some(address) = self.address {
+            request.extensions_mut().insert(CheckedAddress(address));
         }
         request
     }
@@ -174,8 +177,7 @@ pub(super) async fn check_address(
 ) -> Result<Response, ErrorResponse> {
     if let Some(app) = cell.get() {
         // A connection that is already closed has no address, and sends no request.
-        let peer = peer.address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
-        let client = app.admission.client_address(peer, request.headers());
+        let client = peer.client_address(request.headers()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         app.admission.check_address(client).map_err(packet_status)?;
         request.extensions_mut().insert(CheckedAddress(client));
     }

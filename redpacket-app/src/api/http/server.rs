@@ -59,7 +59,8 @@ mod tests {
 
     #[tokio::test]
     async fn idle_unauthenticated_connection_is_evicted_for_a_new_one() {
-        let sign_in = async |Extension(peer): Extension<PeerInfo>| peer.protection.for_client();
+        let sign_in =
+            async |Extension(peer): Extension<PeerInfo>| peer.protection.for_client("ann");
         let router = Router::new().route("/", get(async || ())).route("/sign-in", get(sign_in));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
         let address = listener.local_addr().expect("the listener is bound");

@@ -9,7 +9,6 @@ mod params;
 mod signature;
 
 use bytes::Bytes;
-use tercet_queue_core::Secret;
 
 use params::Params;
 use signature::Signed;
@@ -19,11 +18,10 @@ pub(crate) fn fuzz(bytes: Bytes) {
     let separator = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     let (query, body) = bytes.split_at(separator);
     let Ok(pairs) = form::parse(query, body) else { return };
-    let secret = Secret::new("a secret".to_owned());
     for method in ["GET", "POST"] {
         let signed = Signed { method, host: "127.0.0.1:80", path: "/", pairs: &pairs };
         assert!(
-            signed.verify([&secret].into_iter()).is_none(),
+            signed.verify("a secret").is_none(),
             "a signature that was made without the secret is invalid"
         );
     }

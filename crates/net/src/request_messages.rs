@@ -1,0 +1,257 @@
+//! Reads the messages of a gRPC request, and charges each to a budget until its call ends.
+//!
+//! tonic's own reader keeps a buffer of the size of the largest message for as long as its stream
+//! lasts, and nothing tells how much memory a message takes once it is decoded.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use http_body::Body as _;
+use tokio::time::{Sleep, sleep};
+
+use crate::budget::{Budget, BudgetPermit};
+use crate::limits::{CALL_BYTES, MAX_DECODING_BYTES};
+use crate::schema::MessageType;
+
+/// A gRPC message starts with a flag byte and a u32 length.
+const HEADER_BYTES: usize = 5;
+
+/// Why a request was not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MessageError {
+    /// The caller has too much in progress. It may try again.
+    #[error("too many request bytes are in progress; retry later")]
+    BudgetExhausted,
+    /// The message was too slow, or was cut off.
+    #[error("the request did not arrive in time")]
+    Incomplete,
+    /// The message has too many bytes or fields.
+    #[error("the request is too large, or holds too many messages, headers or attributes")]
+    TooLarge,
+    /// The message is compressed.
+    #[error("compressed requests are not supported")]
+    Compressed,
+}
+
+/// Limits of the messages of one request.
+#[derive(Clone, Debug)]
+pub struct MessageLimits {
+    /// Each message is charged to it, with what it takes when decoded.
+    pub budget: Budget,
+    /// The type of the messages. Without one, only their bytes are charged.
+    pub message_type: Option<MessageType>,
+    /// Bytes of one message.
+    pub max_bytes: usize,
+    /// Time for one message, from its first byte.
+    pub timeout: Duration,
+}
+
+/// A message that has arrived.
+#[derive(Debug)]
+pub struct ChargedMessage {
+    /// The message with its gRPC header.
+    pub frame: Bytes,
+    /// Keep it until the call has ended.
+    pub permit: BudgetPermit,
+}
+
+impl ChargedMessage {
+    /// Decodes the message.
+    pub fn decode<T: prost::Message + Default>(
+        self,
+    ) -> Result<(T, BudgetPermit), prost::DecodeError> {
+        Ok((T::decode(self.frame.slice(HEADER_BYTES..))?, self.permit))
+    }
+}
+
+/// The messages of one request.
+#[derive(Debug)]
+pub struct RequestMessages {
+    /// `None` after its end, or after an error.
+    body: Option<Body>,
+    limits: MessageLimits,
+    arrived: VecDeque<Result<ChargedMessage, MessageError>>,
+    /// The part of the next message that has arrived.
+    partial: Vec<u8>,
+    /// Its size with the header, and its permit, once its header has arrived.
+    expected: Option<(usize, BudgetPermit)>,
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl RequestMessages {
+    /// Reads from `body`.
+    #[must_use]
+    pub fn new(body: Body, limits: MessageLimits) -> Self {
+        let (arrived, partial) = (VecDeque::new(), Vec::new());
+        Self { body: Some(body), limits, arrived, partial, expected: None, deadline: None }
+    }
+
+    /// Reads the only message of a call that is not a stream. The timeout starts at once.
+    pub async fn read_one(
+        body: Body,
+        limits: MessageLimits,
+    ) -> Result<ChargedMessage, MessageError> {
+        let timeout = limits.timeout;
+        let mut messages = Self::new(body, limits);
+        let first = tokio::time::timeout(timeout, async {
+            let first = messages.next().await?;
+            // Dropping the body before its end would reset the stream.
+            if first.is_ok() && messages.next().await.is_some() {
+                return Some(Err(MessageError::TooLarge));
+            }
+            Some(first)
+        });
+        first.await.ok().flatten().unwrap_or(Err(MessageError::Incomplete))
+    }
+
+    /// The next message, or `None` after the last one and after an error. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Result<ChargedMessage, MessageError>> {
+        poll_fn(|context| {
+            if self.arrived.is_empty() {
+                self.arrived.shrink_to(64);
+                self.read_available(context);
+            }
+            match self.arrived.pop_front() {
+                None if self.body.is_some() => Poll::Pending,
+                message => Poll::Ready(message),
+            }
+        })
+        .await
+    }
+
+    /// Runs `work`, and reads messages meanwhile. Unread ones would wait in the buffers of HTTP/2,
+    /// which no budget counts.
+    pub async fn read_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        poll_fn(|context| {
+            let polled = work.as_mut().poll(context);
+            if polled.is_pending() {
+                self.read_available(context);
+            }
+            polled
+        })
+        .await
+    }
+
+    fn read_available(&mut self, context: &mut Context<'_>) {
+        while let Some(body) = &mut self.body {
+            let added = match Pin::new(body).poll_frame(context) {
+                Poll::Ready(Some(Ok(frame))) => self.add(frame.data_ref().map_or(&[], |data| data)),
+                Poll::Ready(None) if self.partial.is_empty() => return self.body = None,
+                Poll::Pending if !self.is_timed_out(context) => return,
+                Poll::Ready(_) | Poll::Pending => Err(MessageError::Incomplete),
+            };
+            if let Err(error) = added {
+                self.arrived.push_back(Err(error));
+                (self.body, self.partial, self.expected) = (None, Vec::new(), None);
+            }
+        }
+    }
+
+    fn is_timed_out(&mut self, context: &mut Context<'_>) -> bool {
+        let timeout = self.limits.timeout;
+        !self.partial.is_empty() && {
+            let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
+            deadline.as_mut().poll(context).is_ready()
+        }
+    }
+
+    fn add(&mut self, mut data: &[u8]) -> Result<(), MessageError> {
+        loop {
+            let length = self.expected.as_ref().map_or(HEADER_BYTES, |(length, _)| *length);
+            let (part, rest) = data.split_at(data.len().min(length - self.partial.len()));
+            self.partial.extend_from_slice(part);
+            data = rest;
+            if self.partial.len() < length {
+                return Ok(());
+            }
+            match self.expected.take() {
+                None => self.begin_message()?,
+                Some((_, permit)) => self.end_message(permit)?,
+            }
+        }
+    }
+
+    fn begin_message(&mut self) -> Result<(), MessageError> {
+        let Ok([0, length @ ..]) = <[u8; HEADER_BYTES]>::try_from(&self.partial[..]) else {
+            return Err(MessageError::Compressed);
+        };
+        let length = u32::from_be_bytes(length) as usize;
+        if length > self.limits.max_bytes {
+            return Err(MessageError::TooLarge);
+        }
+        let permit = self.limits.budget.hold(length + CALL_BYTES);
+        self.expected = Some((HEADER_BYTES + length, permit.ok_or(MessageError::BudgetExhausted)?));
+        self.partial.reserve_exact(length);
+        Ok(())
+    }
+
+    fn end_message(&mut self, mut permit: BudgetPermit) -> Result<(), MessageError> {
+        let frame = Bytes::from(std::mem::take(&mut self.partial));
+        if let Some(message_type) = self.limits.message_type {
+            let bytes = message_type.decoding_bytes(&frame[HEADER_BYTES..], MAX_DECODING_BYTES);
+            if !permit.grow(bytes.ok_or(MessageError::TooLarge)?) {
+                return Err(MessageError::BudgetExhausted);
+            }
+        }
+        self.deadline = None;
+        self.arrived.push_back(Ok(ChargedMessage { frame, permit }));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+
+    use super::*;
+
+    fn frame(length: u32) -> Vec<u8> {
+        [&[0], &length.to_be_bytes()[..], &vec![7; length as usize]].concat()
+    }
+
+    /// A stream that stays open after `bytes`, which arrive in parts of three.
+    fn messages(bytes: &[u8], budget: &Budget) -> RequestMessages {
+        let parts: Vec<_> =
+            bytes.chunks(3).map(|part| Ok::<_, MessageError>(part.to_vec())).collect();
+        let body =
+            Body::from_stream(futures::stream::iter(parts).chain(futures::stream::pending()));
+        let (budget, timeout) = (budget.clone(), Duration::from_secs(30));
+        RequestMessages::new(
+            body,
+            MessageLimits { budget, message_type: None, max_bytes: 100, timeout },
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_is_charged_until_it_is_dropped_even_while_nobody_asks_for_it() {
+        let budget = Budget::new(usize::MAX);
+        let mut messages = messages(&[frame(0), frame(100)].concat(), &budget);
+        messages.read_during(sleep(Duration::from_secs(3_600))).await;
+        assert_eq!(budget.used_bytes(), 2 * CALL_BYTES + 100);
+        for length in [0, 100] {
+            let message = messages.next().await.expect("a message").expect("no error");
+            assert_eq!(message.frame, frame(length));
+        }
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_error_ends_the_stream_and_frees_its_memory() {
+        for (bytes, max_bytes, error) in [
+            (frame(101), usize::MAX, MessageError::TooLarge),
+            (frame(100), CALL_BYTES + 99, MessageError::BudgetExhausted),
+            (frame(100)[..50].to_vec(), usize::MAX, MessageError::Incomplete),
+            (vec![1, 0, 0, 0, 0], usize::MAX, MessageError::Compressed),
+        ] {
+            let budget = Budget::new(max_bytes);
+            let mut messages = messages(&bytes, &budget);
+            assert_eq!(messages.next().await.and_then(Result::err), Some(error));
+            assert!(messages.next().await.is_none() && budget.used_bytes() == 0);
+        }
+    }
+}

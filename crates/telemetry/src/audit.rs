@@ -1,0 +1,171 @@
+//! The audit log of both servers: who did what, from where, and with which outcome.
+//!
+//! Every change is a line. Reads and failures can come at any rate, so they are counted within a
+//! window of a minute: the first of a kind is a line at once, and its repeats are one more line at
+//! the end of the window. Failures of many kinds are logged with the outcome `suppressed`.
+//!
+//! Invariant: a line holds no secret, no URL that may contain one, and nothing of a message.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// The target of the events in `tracing`.
+pub(crate) const TARGET: &str = "audit";
+/// Logged fields are truncated to this length. No valid name is longer.
+const MAX_TEXT_BYTES: usize = 256;
+const WINDOW: Duration = Duration::from_secs(60);
+/// Kinds of failures in one window: of one caller or address, and of all authenticated callers or
+/// all others.
+const MAX_FAILURES_PER_SOURCE: usize = 100;
+const MAX_FAILURES: usize = 2_000;
+/// Kinds of reads that a window remembers. Further ones are logged each time.
+const MAX_READS: usize = 10_000;
+
+static CURRENT: Mutex<Option<Window>> = Mutex::new(None);
+
+/// One line of the audit log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AuditEvent {
+    /// The id of a key pair, a user, or the name in a certificate. Empty if it is not known.
+    pub caller: String,
+    /// The client's address.
+    pub address: Option<IpAddr>,
+    /// The call.
+    pub operation: String,
+    /// What the call is about, such as the name of a queue.
+    pub subject: String,
+    /// `done`, `refused`, `not-applied` or `unknown`.
+    pub outcome: &'static str,
+    /// The text of the failure.
+    pub error: Option<String>,
+}
+
+/// How the rate of an event is bounded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AuditKind {
+    /// A change that may have been made. It is always logged.
+    Change,
+    /// A successful read or sign-in. Repeats are counted.
+    Read,
+    /// A failed call of an authenticated caller.
+    Failure,
+    /// A failed authentication. Anybody can cause these, so they have limits of their own.
+    Unauthenticated,
+}
+
+#[derive(Default)]
+struct Window {
+    /// The events that were logged, and how often each has come again.
+    repeats: BTreeMap<AuditEvent, u64>,
+    by_kind: BTreeMap<AuditKind, usize>,
+    by_source: BTreeMap<(String, Option<IpAddr>), usize>,
+}
+
+impl AuditEvent {
+    /// Logs the event, or counts it. Call it within a tokio runtime.
+    pub fn log(mut self, kind: AuditKind) {
+        let texts = [&mut self.caller, &mut self.operation, &mut self.subject];
+        for text in texts.into_iter().chain(&mut self.error) {
+            text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+        }
+        let new = match (kind, tokio::runtime::Handle::try_current()) {
+            (AuditKind::Change, _) | (_, Err(_)) => Some(self),
+            (_, Ok(runtime)) => {
+                let start_window = || {
+                    runtime.spawn(end_window());
+                    Window::default()
+                };
+                CURRENT.lock().get_or_insert_with(start_window).add(self, kind)
+            }
+        };
+        if let Some(event) = new {
+            event.write(None);
+        }
+    }
+
+    fn write(&self, repeats: Option<u64>) {
+        let Self { caller, address, operation, subject, outcome, error } = self;
+        // Written as quoted strings: a caller may choose a name with line breaks.
+        let (caller, subject, error) = (caller.as_str(), subject.as_str(), error.as_deref());
+        let (operation, address) = (operation.as_str(), address.map(tracing::field::display));
+        tracing::info!(target: TARGET, caller, address, operation, subject, outcome, error, repeats);
+    }
+}
+
+async fn end_window() {
+    tokio::time::sleep(WINDOW).await;
+    let window = CURRENT.lock().take().unwrap_or_default();
+    for (event, repeats) in window.repeats.into_iter().filter(|(_, repeats)| *repeats > 0) {
+        event.write(Some(repeats));
+    }
+}
+
+impl Window {
+    /// Returns the event that is to be logged now, if any.
+    fn add(&mut self, mut event: AuditEvent, kind: AuditKind) -> Option<AuditEvent> {
+        if !self.repeats.contains_key(&event) {
+            let count = self.by_kind.entry(kind).or_default();
+            let suppressed = AuditEvent { outcome: "suppressed", ..AuditEvent::default() };
+            if kind == AuditKind::Read {
+                if *count >= MAX_READS {
+                    return Some(event);
+                }
+                *count += 1;
+            } else if *count >= MAX_FAILURES {
+                event = suppressed;
+            } else {
+                let (caller, address) = match kind {
+                    AuditKind::Unauthenticated => (String::new(), event.address),
+                    _ => (event.caller.clone(), None),
+                };
+                let source_count = self.by_source.entry((caller.clone(), address)).or_default();
+                if *source_count >= MAX_FAILURES_PER_SOURCE {
+                    event = AuditEvent { caller, address, ..suppressed };
+                } else {
+                    (*source_count, *count) = (*source_count + 1, *count + 1);
+                }
+            }
+        }
+        if let Some(repeats) = self.repeats.get_mut(&event) {
+            *repeats += 1;
+            return None;
+        }
+        // A clone has no spare capacity, which a truncated text does.
+        self.repeats.insert(event.clone(), 0);
+        Some(event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(caller: &str, host: u32, subject: u32) -> AuditEvent {
+        let (caller, subject) = (caller.to_owned(), subject.to_string());
+        let address = Some(host.to_be_bytes().into());
+        AuditEvent { caller, address, subject, ..AuditEvent::default() }
+    }
+
+    #[test]
+    fn a_flood_of_failures_is_bounded_and_hides_no_other_caller() {
+        let mut window = Window::default();
+        let mut lines = |kind, events: &mut dyn Iterator<Item = AuditEvent>| {
+            events.filter_map(|event| window.add(event, kind)).count()
+        };
+        let flood = || 0..50_000;
+        let same = lines(AuditKind::Read, &mut flood().map(|_| event("reader", 1, 1)));
+        let noisy = lines(AuditKind::Failure, &mut flood().map(|n| event("noisy", n, n)));
+        let strangers = lines(AuditKind::Unauthenticated, &mut flood().map(|n| event("", n, 0)));
+        assert_eq!((same, noisy, strangers), (1, MAX_FAILURES_PER_SOURCE + 1, MAX_FAILURES + 1));
+        for (kind, event) in
+            [(AuditKind::Failure, event("quiet", 1, 1)), (AuditKind::Read, event("noisy", 1, 2))]
+        {
+            assert_eq!(window.add(event.clone(), kind), Some(event));
+        }
+        let counted: u64 = window.repeats.values().map(|repeats| repeats + 1).sum();
+        assert_eq!(counted, 150_002, "every event is logged or counted");
+    }
+}

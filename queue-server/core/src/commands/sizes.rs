@@ -1,0 +1,115 @@
+//! The checks of a command that need no state: its sizes and counts.
+//!
+//! The server makes them before it proposes a command, and `apply` before any other work. So the
+//! cost of a command is bounded by the limits, and not by the size of a request.
+
+use bytes::Bytes;
+
+use crate::commands::command::{Command, NewMessage};
+use crate::commands::topic_command::{Publication, TopicCommand};
+use crate::limits::{
+    MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_MESSAGE_GROUP_BYTES,
+    MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_KEYS, MAX_PRIORITY, MAX_REWIND_POSITIONS,
+    MAX_SEND_BYTES, MAX_SMALL_COMMAND_BYTES, MAX_TENANT_BYTES, MAX_TICK_ITEMS,
+};
+use crate::model::filter::{check_tags, is_routing_key};
+use crate::model::message::{Header, headers_fit, size};
+use crate::model::message_attributes::check_body;
+use crate::model::refusal::Refusal;
+
+/// A change of metadata may remove all keys, set as many new ones, and name the old values.
+const MAX_CHANGED_KEYS: usize = 3 * MAX_METADATA_KEYS;
+const MAX_CHANGE_BYTES: usize = 3 * MAX_METADATA_BYTES_PER_QUEUE + MAX_SMALL_COMMAND_BYTES;
+/// The encoding of a message's attributes adds less than this to their size.
+const ATTRIBUTE_FRAMING_BYTES: usize = 1_024;
+
+impl Command {
+    /// Refuses a command that exceeds a limit whatever the state. These refusals precede all others.
+    pub fn check_sizes(&self) -> Result<(), Refusal> {
+        let fits = |limit| bilrost::Message::encoded_len(self) <= limit;
+        match self {
+            Self::Send { messages, .. } => check_send(messages),
+            Self::SendWithKey { key, messages, .. } => check_send(messages).and(check_id(key)),
+            Self::Topic(TopicCommand::Publish { messages, .. }) => check_publish(messages),
+            Self::Topic(TopicCommand::PublishWithKey { key, messages, .. }) => {
+                check_id(key).and(check_publish(messages))
+            }
+            Self::Receive { count, .. } | Self::TakeTransactionChecks { count, .. } => {
+                check_count(*count)
+            }
+            Self::ReceiveWithKey { key, count, .. } | Self::Redeliver { key, count, .. } => {
+                check_count(*count).and(check_id(key))
+            }
+            Self::Settle { settlements, .. } => check_count(settlements.len()),
+            Self::Confirm { ids, .. } => check_count(ids.len()),
+            Self::Rewind { positions, .. } => {
+                Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)
+            }
+            Self::Tick { items } => Refusal::CountOutOfRange.unless(items.len() <= MAX_TICK_ITEMS),
+            Self::CreateQueue { attributes, .. } => {
+                Refusal::MetadataOutOfRange.unless(attributes.metadata.is_valid())?;
+                let bytes = attributes.metadata.bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
+                Refusal::CommandTooLarge.unless(fits(bytes))
+            }
+            Self::SetQueueAttributes { changes, .. } => {
+                let keys = changes.metadata.len().saturating_add(changes.expected_metadata.len());
+                Refusal::MetadataOutOfRange.unless(keys <= MAX_CHANGED_KEYS)?;
+                Refusal::CommandTooLarge.unless(fits(MAX_CHANGE_BYTES))
+            }
+            Self::DeleteQueue { .. }
+            | Self::Purge { .. }
+            | Self::MigrateQueue { .. }
+            | Self::CancelMigration { .. }
+            | Self::Topic(_) => Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES)),
+        }
+    }
+}
+
+fn check_count(count: impl TryInto<usize>) -> Result<(), Refusal> {
+    let count = count.try_into().unwrap_or(usize::MAX);
+    Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&count))
+}
+
+fn check_id(id: &str) -> Result<(), Refusal> {
+    Refusal::DedupIdOutOfRange.unless(id.len() <= MAX_DEDUP_ID_BYTES)
+}
+
+/// Checks the size of a batch, then each message, then the bytes of all.
+fn check_batch<M>(
+    messages: &[M],
+    check: impl Fn(&M) -> Result<(), Refusal>,
+    bytes: impl Fn(&M) -> usize,
+) -> Result<(), Refusal> {
+    check_count(messages.len())?;
+    messages.iter().filter_map(|message| check(message).err()).min().map_or(Ok(()), Err)?;
+    let bytes = messages.iter().map(bytes).fold(0, usize::saturating_add);
+    Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)
+}
+
+fn check_content(body: &Bytes, attribute_bytes: u32, headers: &[Header]) -> Result<(), Refusal> {
+    let max_bytes = MAX_MESSAGE_BYTES_UPPER_BOUND;
+    Refusal::BodyTooLarge
+        .unless(body.len() <= ATTRIBUTE_FRAMING_BYTES.saturating_add(max_bytes as usize))?;
+    check_body(body, attribute_bytes, max_bytes)?;
+    Refusal::HeadersOutOfRange.unless(headers_fit(headers))
+}
+
+fn check_send(messages: &[NewMessage]) -> Result<(), Refusal> {
+    let check = |message: &NewMessage| {
+        check_content(&message.body, message.attribute_bytes, &message.headers)?;
+        Refusal::PriorityOutOfRange.unless(message.priority <= MAX_PRIORITY)?;
+        Refusal::TenantOutOfRange.unless(message.tenant.len() <= MAX_TENANT_BYTES)?;
+        Refusal::MessageGroupOutOfRange.unless(message.group.len() <= MAX_MESSAGE_GROUP_BYTES)?;
+        check_id(&message.dedup_id)
+    };
+    check_batch(messages, check, |message| size(&message.body, &message.headers))
+}
+
+fn check_publish(messages: &[Publication]) -> Result<(), Refusal> {
+    let check = |message: &Publication| {
+        check_content(&message.body, message.attribute_bytes, &message.headers)?;
+        check_tags(&message.tags)?;
+        Refusal::RoutingKeyOutOfRange.unless(is_routing_key(&message.routing_key))
+    };
+    check_batch(messages, check, Publication::size)
+}

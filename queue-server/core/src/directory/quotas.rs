@@ -1,0 +1,72 @@
+//! Quotas: limits for all queues and topics with names that match a pattern.
+//!
+//! The directory enforces the number of queues. The other limits span shards, so the leaders of the
+//! shards enforce them before they propose a command.
+
+use std::collections::BTreeMap;
+
+use tercet_machine::{Layout as _, LoadError, RowSource, Rows, Tagged};
+
+use crate::directory::command::DirectoryRefusal;
+use crate::limits::MAX_QUOTAS;
+use crate::model::pattern::is_pattern;
+use crate::storage::keys;
+use crate::storage::load::scan;
+
+/// The first byte of the row key of a quota.
+const ROW: u8 = 0x25;
+
+/// The limits for a pattern. `None` is no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Quota {
+    /// A name, or a prefix followed by `*`.
+    pub pattern: String,
+    /// Queues. Each partition counts as one.
+    pub max_queues: Option<u64>,
+    /// Bytes of the stored messages, each with [`crate::limits::MESSAGE_OVERHEAD_BYTES`].
+    pub max_stored_bytes: Option<u64>,
+    /// Messages that are sent or published in a second.
+    pub max_sends_per_s: Option<u64>,
+}
+
+impl Tagged for Quota {}
+
+/// All quotas, by their patterns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Quotas(BTreeMap<String, Quota>);
+
+impl Quotas {
+    pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
+        let mut quotas = BTreeMap::new();
+        scan(rows, ROW, &mut |_, value| {
+            let quota = Quota::from_bytes(value)?;
+            quotas.insert(quota.pattern.clone(), quota);
+            Ok(())
+        })?;
+        Ok(Self(quotas))
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Quota> {
+        self.0.values()
+    }
+
+    pub(crate) fn set(&mut self, quota: Quota, rows: &mut Rows) -> Result<(), DirectoryRefusal> {
+        let has_room = self.0.len() < MAX_QUOTAS || self.0.contains_key(&quota.pattern);
+        if !is_pattern(&quota.pattern) || !has_room {
+            return Err(DirectoryRefusal::QuotaInvalid);
+        }
+        rows.put(keys::with_name(ROW, &quota.pattern), quota.to_bytes());
+        self.0.insert(quota.pattern.clone(), quota);
+        Ok(())
+    }
+
+    pub(crate) fn delete(
+        &mut self,
+        pattern: &str,
+        rows: &mut Rows,
+    ) -> Result<(), DirectoryRefusal> {
+        self.0.remove(pattern).ok_or(DirectoryRefusal::QuotaMissing)?;
+        rows.delete(keys::with_name(ROW, pattern));
+        Ok(())
+    }
+}

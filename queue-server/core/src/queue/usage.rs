@@ -1,0 +1,291 @@
+//! What the queues and topics of a pattern use of a shard. The leader compares it with quotas, and
+//! with the team's share of the shard's limits, before it proposes a command.
+//!
+//! A team leaves as much of each limit free as it uses. So one team gets at most half, and several
+//! together never get all.
+
+use std::collections::BTreeMap;
+
+use tercet_machine::{RowSource, StoreFailure};
+
+use crate::commands::command::Command;
+use crate::commands::topic_command::TopicCommand;
+use crate::history::peek::PeekState;
+use crate::history::search::SearchCursor;
+use crate::limits::{
+    MAX_LIST_ITEMS, MAX_METADATA_BYTES, MAX_QUEUES, MAX_SUBSCRIPTIONS, MAX_TOPICS, MAX_UNSETTLED,
+    MESSAGE_OVERHEAD_BYTES,
+};
+use crate::model::ids::QueueId;
+use crate::model::message::size;
+use crate::model::pattern::{matches_pattern, pattern_prefix};
+use crate::model::refusal::Refusal;
+use crate::model::topic::Topic;
+use crate::queue::state::Queue;
+use crate::queue_machine::QueueMachine;
+
+/// The states of stored messages, in the order in which they are measured.
+const STATES: [PeekState; 5] = [
+    PeekState::Visible,
+    PeekState::Leased,
+    PeekState::Delayed,
+    PeekState::Half,
+    PeekState::Rewindable,
+];
+
+/// A number of messages, and their bytes as a quota counts them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MessageVolume {
+    /// The number.
+    pub count: u64,
+    /// The bytes, with [`MESSAGE_OVERHEAD_BYTES`] for each message.
+    pub bytes: u64,
+}
+
+/// What a queue's counters tell about its stored messages. An ack reads no row, so they do not tell
+/// the bytes; see [`QueueMachine::measure`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoredMessages {
+    /// The messages that are stored now, including those that are retained for a rewind.
+    pub count: u64,
+    /// All messages that have entered the queue. Only the bodies of sent ones are in its bytes.
+    pub added: MessageVolume,
+}
+
+/// A measurement of the stored messages of one queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Measurement {
+    /// The messages that were seen so far.
+    pub seen: MessageVolume,
+    state: usize,
+    after: Option<SearchCursor>,
+}
+
+impl Measurement {
+    /// Whether it has reached the end of the queue.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.state >= STATES.len()
+    }
+}
+
+impl MessageVolume {
+    fn plus_message(self, bytes: usize) -> Self {
+        let bytes = MESSAGE_OVERHEAD_BYTES.saturating_add(bytes as u64);
+        Self { count: self.count.saturating_add(1), bytes: self.bytes.saturating_add(bytes) }
+    }
+}
+
+impl Command {
+    /// The messages that a send or a publish brings. Returns `None` for other commands.
+    #[must_use]
+    pub fn volume(&self) -> Option<MessageVolume> {
+        let none = MessageVolume::default();
+        match self {
+            Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
+                let sizes = messages.iter().map(|message| size(&message.body, &message.headers));
+                Some(sizes.fold(none, MessageVolume::plus_message))
+            }
+            Self::Topic(
+                TopicCommand::Publish { messages, .. }
+                | TopicCommand::PublishWithKey { messages, .. },
+            ) => Some(messages.iter().fold(none, |sum, message| sum.plus_message(message.size()))),
+            _ => None,
+        }
+    }
+
+    /// For a receive, the `Redeliver` with the same arguments.
+    #[must_use]
+    pub fn as_redelivery(&self) -> Option<Self> {
+        match *self {
+            Self::Receive { queue, count, lease_ms } => {
+                Some(Self::Redeliver { queue, key: String::new(), count, lease_ms })
+            }
+            Self::ReceiveWithKey { queue, ref key, count, lease_ms } => {
+                Some(Self::Redeliver { queue, key: key.clone(), count, lease_ms })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl QueueMachine {
+    /// The name of the queue or topic that a command is about. Returns `None` if its id is unknown.
+    #[must_use]
+    pub fn subject_of<'a>(&'a self, command: &'a Command) -> Option<&'a str> {
+        let queue_name = |id| self.queues.get(id).map(|queue| queue.definition.name.as_str());
+        match command {
+            Command::CreateQueue { name, .. }
+            | Command::SetQueueAttributes { name, .. }
+            | Command::DeleteQueue { name }
+            | Command::MigrateQueue { name, .. }
+            | Command::CancelMigration { name }
+            | Command::Topic(
+                TopicCommand::Create { name, .. }
+                | TopicCommand::Set { name, .. }
+                | TopicCommand::Delete { name }
+                | TopicCommand::Subscribe { topic: name, .. }
+                | TopicCommand::SetSubscription { topic: name, .. }
+                | TopicCommand::Unsubscribe { topic: name, .. },
+            ) => Some(name),
+            Command::Send { queue, .. }
+            | Command::SendWithKey { queue, .. }
+            | Command::Receive { queue, .. }
+            | Command::ReceiveWithKey { queue, .. }
+            | Command::Redeliver { queue, .. }
+            | Command::Settle { queue, .. }
+            | Command::Purge { queue }
+            | Command::Rewind { queue, .. }
+            | Command::Confirm { queue, .. }
+            | Command::TakeTransactionChecks { queue, .. }
+            | Command::Topic(
+                TopicCommand::Redrive { queue, .. } | TopicCommand::StopRedrive { queue, .. },
+            ) => queue_name(queue),
+            Command::Topic(
+                TopicCommand::Publish { topic, .. } | TopicCommand::PublishWithKey { topic, .. },
+            ) => self.topics.by_id.get(topic).map(|topic| topic.definition.name.as_str()),
+            Command::Tick { .. } => None,
+        }
+    }
+
+    /// Checks that `team` stays within its share if the command is applied. Refuses: `TooManyQueues`,
+    /// `TooManyTopics`, `TooManySubscriptions`, `TooMuchMetadata`, `TooManyLanes`,
+    /// `TooManyHalfMessages`, `TooManyLeased`.
+    pub fn check_share(&self, team: &str, command: &Command) -> Result<(), Refusal> {
+        let count = |count: usize| count as u64;
+        match command {
+            Command::CreateQueue { name, attributes, .. } if self.queue_id(name).is_none() => {
+                let own = || count(matching(&self.names, team).count());
+                Refusal::TooManyQueues.unless(fits(1, own, self.names.len(), MAX_QUEUES))?;
+                self.check_metadata_share(team, attributes.metadata.bytes())
+            }
+            Command::SetQueueAttributes { name, changes } => {
+                let queue = self.queue_id(name).and_then(|id| self.queues.get(&id));
+                let Some(before) = queue.map(|queue| &queue.definition.attributes.metadata) else {
+                    return Ok(());
+                };
+                let after = before.changed(changes.metadata.clone());
+                self.check_metadata_share(team, after.bytes().saturating_sub(before.bytes()))
+            }
+            Command::Topic(TopicCommand::Create { name, .. }) if self.topic_id(name).is_none() => {
+                let own = || count(self.topics_of(team).count());
+                Refusal::TooManyTopics.unless(fits(1, own, self.topics.by_id.len(), MAX_TOPICS))
+            }
+            Command::Topic(TopicCommand::Subscribe { .. }) => {
+                let own =
+                    || count(self.topics_of(team).map(|topic| topic.subscriptions.len()).sum());
+                let used = self.topics.subscriptions.len();
+                Refusal::TooManySubscriptions.unless(fits(1, own, used, MAX_SUBSCRIPTIONS))
+            }
+            Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
+                let lanes =
+                    count(messages.iter().filter(|message| message.needs_own_lane()).count());
+                let own = || self.queues_of(team).map(|queue| queue.lanes.count()).sum();
+                Refusal::TooManyLanes.unless(fits(
+                    lanes,
+                    own,
+                    self.lanes,
+                    self.row.lane_limit.lanes,
+                ))?;
+                let half = count(messages.iter().filter(|message| message.is_half).count());
+                Refusal::TooManyHalfMessages.unless(self.has_unsettled_share(team, half))
+            }
+            Command::Receive { count, .. } | Command::ReceiveWithKey { count, .. } => {
+                Refusal::TooManyLeased.unless(self.has_unsettled_share(team, (*count).into()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether `team` may have `count` more messages that were received and not acked.
+    #[must_use]
+    pub fn has_unsettled_share(&self, team: &str, count: u64) -> bool {
+        fits(
+            count,
+            || self.queues_of(team).map(Queue::unsettled).sum(),
+            self.unsettled,
+            MAX_UNSETTLED,
+        )
+    }
+
+    fn check_metadata_share(&self, team: &str, added: usize) -> Result<(), Refusal> {
+        let bytes = |queue: &Queue| queue.definition.attributes.metadata.bytes();
+        let own = || self.queues_of(team).map(bytes).sum::<usize>() as u64;
+        let used: usize = if added == 0 { 0 } else { self.queues.values().map(bytes).sum() };
+        Refusal::TooMuchMetadata.unless(fits(added as u64, own, used, MAX_METADATA_BYTES))
+    }
+
+    fn topics_of<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a Topic> {
+        matching(&self.topics.names, pattern).filter_map(|id| self.topics.by_id.get(id))
+    }
+
+    /// The queues that match a pattern, with those of the subscriptions of matching topics.
+    fn queues_of<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a Queue> {
+        let of_topics = self.topics_of(pattern).flat_map(|topic| topic.subscriptions.values());
+        matching(&self.names, pattern).chain(of_topics).filter_map(|id| self.queues.get(id))
+    }
+
+    /// The counters of each queue that a quota with this pattern counts.
+    #[must_use]
+    pub fn stored_messages(&self, pattern: &str) -> Vec<(QueueId, StoredMessages)> {
+        let stored = |queue: &Queue| {
+            let totals = &queue.counters.totals;
+            let count = totals.sent.saturating_add(totals.arrived);
+            let bytes =
+                count.saturating_mul(MESSAGE_OVERHEAD_BYTES).saturating_add(totals.sent_bytes);
+            let added = MessageVolume { count, bytes };
+            (
+                queue.id,
+                StoredMessages { count: queue.count().saturating_add(queue.retained.len()), added },
+            )
+        };
+        self.queues_of(pattern).map(stored).collect()
+    }
+
+    /// Continues a measurement by the rows of about 128 messages. Errors: the store failed, or a row
+    /// is damaged.
+    pub fn measure(
+        &self,
+        rows: &dyn RowSource,
+        queue: QueueId,
+        mut measurement: Measurement,
+    ) -> Result<Measurement, StoreFailure> {
+        let Some(queue) = self.live_queue(queue) else {
+            return Ok(Measurement { state: STATES.len(), ..measurement });
+        };
+        while let Some(state) = STATES.get(measurement.state) {
+            let page = self.read_after(rows, queue, *state, measurement.after, MAX_LIST_ITEMS)?;
+            for row in page.iter().filter_map(|(_, view)| Some(&view.as_ref()?.message)) {
+                let bytes = size(&bytes::Bytes::new(), &row.headers)
+                    .saturating_add(row.body_bytes as usize);
+                measurement.seen = measurement.seen.plus_message(bytes);
+            }
+            if page.len() >= MAX_LIST_ITEMS {
+                measurement.after = page.last().map(|(cursor, _)| *cursor);
+                break;
+            }
+            (measurement.state, measurement.after) = (measurement.state.saturating_add(1), None);
+        }
+        Ok(measurement)
+    }
+}
+
+/// The values of the names that match a pattern.
+fn matching<'a, T>(
+    names: &'a BTreeMap<String, T>,
+    pattern: &'a str,
+) -> impl Iterator<Item = &'a T> {
+    let prefix = pattern_prefix(pattern);
+    let from_prefix = names.range(prefix.to_owned()..);
+    let with_prefix = from_prefix.take_while(move |(name, _)| name.starts_with(prefix));
+    with_prefix.filter(move |(name, _)| matches_pattern(pattern, name)).map(|(_, value)| value)
+}
+
+/// Whether a team that uses `own` of a `limit` may add to it. All teams together have `used`. Its
+/// own use is counted only if more than half of the limit is in use.
+fn fits<N: TryInto<u64>>(added: u64, own: impl FnOnce() -> u64, used: N, limit: N) -> bool {
+    let [used, limit] = [used, limit].map(|number| number.try_into().unwrap_or(u64::MAX));
+    let used = used.saturating_add(added);
+    let free = limit.saturating_sub(used);
+    added == 0 || used <= free || own().saturating_add(added) <= free
+}

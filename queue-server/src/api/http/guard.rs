@@ -1,0 +1,116 @@
+//! What precedes and follows every HTTP request, whatever its protocol: the headers of proxies, the
+//! requests of web pages, and the buffer that a connection keeps.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use http::uri::Authority;
+use http::{HeaderValue, Method, StatusCode, header};
+use tercet_net::{PeerInfo, SharedBudget, cross_site, foreign_site, is_own_host};
+
+use super::ResponseSlot;
+use crate::api::limits::{KEY_SHARE_BYTES, REQUEST_BUDGET_BYTES};
+use crate::config::Config;
+
+/// Headers that count only if a trusted proxy has sent them.
+const PROXY_HEADERS: [&str; 2] = ["x-forwarded-host", "x-forwarded-proto"];
+
+struct Guard {
+    config: Config,
+    /// The large buffers of open connections, by their owners.
+    buffers: SharedBudget,
+}
+
+/// Puts the checks in front of all routes.
+pub(crate) fn guard(router: Router, config: &Config) -> Router {
+    let buffers = SharedBudget::new(REQUEST_BUDGET_BYTES, KEY_SHARE_BYTES);
+    router.layer(from_fn_with_state(Arc::new(Guard { config: config.clone(), buffers }), serve))
+}
+
+async fn serve(State(guard): State<Arc<Guard>>, mut request: Request, next: Next) -> Response {
+    let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
+    let slot = request.extensions().get::<ResponseSlot>().cloned().unwrap_or_default();
+    if !peer.is_proxy() {
+        PROXY_HEADERS.iter().for_each(|name| drop(request.headers_mut().remove(*name)));
+    }
+    let is_allowed =
+        |origin: &&HeaderValue| guard.config.cors.iter().any(|one| one == "*" || *origin == one);
+    let mut response = match request.headers().get(header::ORIGIN).filter(is_allowed).cloned() {
+        Some(origin) => Box::pin(serve_cors(origin, request, next)).await,
+        None => match guard.refusal(&request) {
+            Some(reason) => (StatusCode::FORBIDDEN, reason).into_response(),
+            None => next.run(request).await,
+        },
+    };
+    let share = || guard.buffers.of(peer.protection.owner().unwrap_or_default());
+    if !slot.charge_buffer(share) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+async fn serve_cors(origin: HeaderValue, request: Request, next: Next) -> Response {
+    let requested = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+    let mut response = match *request.method() {
+        Method::OPTIONS => StatusCode::NO_CONTENT.into_response(),
+        _ => next.run(request).await,
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.extend(requested.map(|names| (header::ACCESS_CONTROL_ALLOW_HEADERS, names)));
+    for (name, value) in [
+        ("access-control-allow-methods", "GET, POST"),
+        ("access-control-allow-private-network", "true"),
+        ("access-control-expose-headers", "*"),
+        ("vary", "Origin"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+impl Guard {
+    /// Why a request that may come from a web page is refused. A server with keys beyond loopback
+    /// needs no such check, and with `--plain` a proxy may forward any host name.
+    fn refusal(&self, request: &Request) -> Option<String> {
+        if self.config.is_dev {
+            return self.dev_refusal(request).map(|reason| format!("{reason}\n"));
+        }
+        let is_checked = self.config.http.ip().is_loopback() && !self.config.plain;
+        is_checked.then(|| cross_site(request)).flatten().map(|reason| format!("{reason}\n"))
+    }
+
+    /// Programs may call the test server by any name, such as that of a container.
+    fn dev_refusal(&self, request: &Request) -> Option<&'static str> {
+        let text =
+            |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
+        let (path, is_browser) = (request.uri().path(), text("user-agent").starts_with("Mozilla/"));
+        // A browser names the origin of every POST. It marks an image as cross-site only for
+        // `localhost` and for TLS.
+        let is_program = request.method() == Method::POST && text("origin").is_empty();
+        let may_be_image = is_browser
+            && text("sec-fetch-site").is_empty()
+            && request.method() != Method::POST
+            && request.uri().query().is_some()
+            && !path.starts_with("/console");
+        if foreign_site(request) || may_be_image {
+            return Some("a web page may call this server only if --cors names its origin");
+        }
+        let name_of =
+            |address: &str| Some(address.parse::<Authority>().ok()?.host().to_ascii_lowercase());
+        let host = name_of(text("host")).unwrap_or_default();
+        let is_known = is_own_host(text("host"))
+            || host.ends_with(".localhost")
+            || host.parse::<IpAddr>().is_ok()
+            || self.config.members.iter().any(|(_, own)| name_of(own).as_ref() == Some(&host));
+        // No web site has a name without a dot.
+        let is_public = !self.config.http.ip().is_loopback() && !is_browser;
+        let is_safe = is_known || is_program || is_public || !host.contains('.');
+        (!is_safe && !matches!(path, "/healthz" | "/readyz"))
+            .then_some("this host name may belong to a web page; if it is the server's, start it with --advertise NAME")
+    }
+}

@@ -1,0 +1,58 @@
+// The page that asks for a key pair, and the header's part that shows it.
+
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { signIn, signOut } from "./api.js";
+import { Card, ErrorNote, PageHeader } from "./components.js";
+import { Field, formValues } from "./forms.js";
+
+/** `reason` is the refusal that has ended the previous session, if there was one. */
+export function SignInPage({ reason, onSignedIn }) {
+  /** @typedef {{isBusy?: boolean, error?: string}} SignInState */
+  const [{ isBusy, error }, setState] = useState(/** @type {SignInState} */ ({ error: reason }));
+  useEffect(() => {
+    document.title = "Sign in · Tercet console";
+    document.querySelector("input")?.focus();
+  }, []);
+  async function submit(event) {
+    event.preventDefault();
+    if (isBusy) return;
+    const { id = "", secret = "" } = formValues(event.currentTarget);
+    setState({ isBusy: true });
+    try {
+      await signIn(id, secret);
+      onSignedIn();
+    } catch (error) {
+      setState({ error: error.message });
+    }
+  }
+  return html`<main class="sign-in">
+    <${PageHeader} title="Sign in to Tercet" />
+    <${Card}>
+      <form class="stack" onSubmit=${submit}>
+        <${Field} label="Key id" name="id" autocomplete="username" required />
+        <${Field}
+          label="Secret"
+          name="secret"
+          type="password"
+          autocomplete="current-password"
+          required
+        />
+        <${ErrorNote} error=${error} />
+        <button type="submit" class="primary" aria-disabled=${Boolean(isBusy)}>Sign in</button>
+      </form>
+    <//>
+    <p class="muted">
+      This tab keeps the key pair until you sign out. An operator creates one with:${" "}
+      <code>tercet key create</code>
+    </p>
+  </main>`;
+}
+
+/** The key pair in use. A server without keys has none. */
+export function SignedInKey({ caller }) {
+  if (!caller?.id) return null;
+  return html`<div class="signed-in">
+    <span class="muted" title=${caller.id}>${caller.name || caller.id}</span>
+    <button type="button" onClick=${signOut}>Sign out</button>
+  </div>`;
+}
