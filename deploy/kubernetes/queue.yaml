@@ -10,6 +10,7 @@
 #      tercet cert issue q1 --ca ca --node 1 --host tercet-queue-1-0.tercet-queue-nodes --host tercet-queue
 #      kubectl create secret generic tercet-queue-1-tls --from-file=q1
 #      kubectl create secret generic tercet-operator --from-file=key=operator.key
+#      kubectl create secret generic tercet-cluster-key --from-file=key=cluster.key
 #      openssl rand -hex 32 > metrics.token
 #      kubectl create secret generic tercet-metrics --from-file=token=metrics.token
 # 2. When the pods are ready, create a key pair for the operators, and one for each pod.
@@ -17,7 +18,8 @@
 #      admin key create --grant '*=manage,send,receive' > admin.key
 #      admin key create > q1.key
 #      kubectl create secret generic tercet-queue-1-key --from-file=key=q1.key
-# 3. Delete the operator's secret, and then the pods, one at a time.
+# 3. Delete the operator's secret, and then the pods, one at a time. The cluster key stays. Keep a
+#    copy of cluster.key: a restored cluster needs it.
 #      kubectl delete secret tercet-operator
 #
 # SQS clients use the endpoint https://tercet-queue:7201, gRPC clients tercet-queue:7101. Any other
@@ -124,11 +126,12 @@ spec:
               if (umask 077 && cat /etc/tercet/operator/key > /run/tercet/operator.key) 2>/dev/null; then
                 operator="--operator-key /run/tercet/operator.key"
               fi
+              (umask 077 && cat /etc/tercet/cluster-key/key > /run/tercet/cluster.key)
               # The secret tercet-queue-1-tls has cert-manager's format, and the names
               # 1.queue.node.tercet, tercet-queue-1-0.tercet-queue-nodes and tercet-queue.
               # Probes and SQS clients have no certificate, so HTTP requires none.
               exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 1 --data /var/lib/tercet --shards 2 \
-                --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" \
+                --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" --cluster-key /run/tercet/cluster.key \
                 --member "1=$(name 1)" --member "2=$(name 2)" --member "3=$(name 3)"
           env:
             - name: POD
@@ -177,11 +180,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/tercet}
             - {name: run, mountPath: /run/tercet}
+            - {name: cluster-key, mountPath: /etc/tercet/cluster-key, readOnly: true}
             - {name: operator, mountPath: /etc/tercet/operator, readOnly: true}
             - {name: key, mountPath: /etc/tercet/key, readOnly: true}
             - {name: tls, mountPath: /etc/tercet/tls, readOnly: true}
       volumes:
         - {name: run, emptyDir: {medium: Memory}}
+        - {name: cluster-key, secret: {secretName: tercet-cluster-key, defaultMode: 0440}}
         # Deleted after the setup.
         - name: operator
           secret: {secretName: tercet-operator, optional: true}
@@ -241,11 +246,12 @@ spec:
               if (umask 077 && cat /etc/tercet/operator/key > /run/tercet/operator.key) 2>/dev/null; then
                 operator="--operator-key /run/tercet/operator.key"
               fi
+              (umask 077 && cat /etc/tercet/cluster-key/key > /run/tercet/cluster.key)
               # The secret tercet-queue-2-tls has cert-manager's format, and the names
               # 2.queue.node.tercet, tercet-queue-2-0.tercet-queue-nodes and tercet-queue.
               # Probes and SQS clients have no certificate, so HTTP requires none.
               exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 2 --data /var/lib/tercet --shards 2 \
-                --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" \
+                --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" --cluster-key /run/tercet/cluster.key \
                 --member "1=$(name 1)" --member "2=$(name 2)" --member "3=$(name 3)"
           env:
             - name: POD
@@ -294,11 +300,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/tercet}
             - {name: run, mountPath: /run/tercet}
+            - {name: cluster-key, mountPath: /etc/tercet/cluster-key, readOnly: true}
             - {name: operator, mountPath: /etc/tercet/operator, readOnly: true}
             - {name: key, mountPath: /etc/tercet/key, readOnly: true}
             - {name: tls, mountPath: /etc/tercet/tls, readOnly: true}
       volumes:
         - {name: run, emptyDir: {medium: Memory}}
+        - {name: cluster-key, secret: {secretName: tercet-cluster-key, defaultMode: 0440}}
         # Deleted after the setup.
         - name: operator
           secret: {secretName: tercet-operator, optional: true}
@@ -358,11 +366,12 @@ spec:
               if (umask 077 && cat /etc/tercet/operator/key > /run/tercet/operator.key) 2>/dev/null; then
                 operator="--operator-key /run/tercet/operator.key"
               fi
+              (umask 077 && cat /etc/tercet/cluster-key/key > /run/tercet/cluster.key)
               # The secret tercet-queue-3-tls has cert-manager's format, and the names
               # 3.queue.node.tercet, tercet-queue-3-0.tercet-queue-nodes and tercet-queue.
               # Probes and SQS clients have no certificate, so HTTP requires none.
               exec tercet server --tls /etc/tercet/tls --tls-open http $operator --node 3 --data /var/lib/tercet --shards 2 \
-                --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" \
+                --grpc "$IP:7101" --http "$IP:7201" --tcp "$IP:7301" --cluster-key /run/tercet/cluster.key \
                 --member "1=$(name 1)" --member "2=$(name 2)" --member "3=$(name 3)"
           env:
             - name: POD
@@ -411,11 +420,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/tercet}
             - {name: run, mountPath: /run/tercet}
+            - {name: cluster-key, mountPath: /etc/tercet/cluster-key, readOnly: true}
             - {name: operator, mountPath: /etc/tercet/operator, readOnly: true}
             - {name: key, mountPath: /etc/tercet/key, readOnly: true}
             - {name: tls, mountPath: /etc/tercet/tls, readOnly: true}
       volumes:
         - {name: run, emptyDir: {medium: Memory}}
+        - {name: cluster-key, secret: {secretName: tercet-cluster-key, defaultMode: 0440}}
         # Deleted after the setup.
         - name: operator
           secret: {secretName: tercet-operator, optional: true}

@@ -64,12 +64,14 @@ fn systemd_units_use_existing_flags_and_have_the_required_keys() {
         let known_flags: BTreeSet<String> =
             flags_of(&binary(name)).into_iter().map(|(flag, _)| flag).collect();
         let flags = read(environment);
-        for word in flags.split_whitespace() {
+        let commands = flags.lines().filter(|line| !line.starts_with("#   tercet "));
+        for word in commands.flat_map(str::split_whitespace) {
             assert!(
                 !word.starts_with("--") || known_flags.contains(word),
                 "{environment}: {name} has no {word}"
             );
         }
+        assert!(flags.contains("--tls /") && !flags.contains("--keyless"), "{environment}");
         let text = read(unit);
         let keys = systemd_keys(&text);
         for key in [
@@ -79,10 +81,13 @@ fn systemd_units_use_existing_flags_and_have_the_required_keys() {
             "Restart",
             "RestartPreventExitStatus",
             "ProtectSystem",
+            "SystemCallFilter",
         ] {
             assert!(keys.contains(key), "{unit} lacks {key}");
         }
     }
+    assert!(read("deploy/systemd/tercet-queue.service").contains("\nUser=tercet\n"));
+    assert!(read("deploy/systemd/tercet-app.service").contains("\nUser=tercet-app\n"));
     assert!(read("deploy/systemd/tercet-queue.service").contains("tercet node check-stop"));
     // The app's unit needs the session key from the package, so the package test checks it.
     let variables = variables(&read("deploy/systemd/queue.env"));

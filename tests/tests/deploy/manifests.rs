@@ -21,15 +21,16 @@ struct Manifest {
     program: &'static str,
     /// The secrets that a pod uses, in order. `N` is a placeholder for the node's number, and a
     /// question mark at the end marks an optional secret.
-    secrets: [&'static str; 4],
+    secrets: &'static [&'static str],
 }
 
 const MANIFESTS: [Manifest; 2] = [
     Manifest {
         name: "queue",
         program: "tercet",
-        secrets: [
+        secrets: &[
             "tercet-metrics?",
+            "tercet-cluster-key",
             "tercet-operator?",
             "tercet-queue-N-key?",
             "tercet-queue-N-tls",
@@ -39,7 +40,7 @@ const MANIFESTS: [Manifest; 2] = [
     Manifest {
         name: "app",
         program: "redpacket-app",
-        secrets: ["tercet-metrics?", "tercet-app-session", "tercet-app-N-key", "tercet-app-N-tls"],
+        secrets: &["tercet-metrics?", "tercet-app-session", "tercet-app-N-key", "tercet-app-N-tls"],
     },
 ];
 
@@ -124,8 +125,9 @@ fn each_pod_gets_only_its_own_secrets() {
                     name.to_owned()
                 })
             });
-            let expected = manifest.secrets.map(|name| name.replace("-N-", &format!("-{node}-")));
-            assert_eq!(secrets.collect::<Vec<_>>(), expected);
+            let expected = manifest.secrets.iter();
+            let expected = expected.map(|name| name.replace("-N-", &format!("-{node}-")));
+            assert_eq!(secrets.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
             assert!(!set.contains("> /var/lib/tercet"), "a secret is copied to the data volume");
         }
     }
@@ -142,8 +144,10 @@ fn servers_accept_the_command_lines_of_the_pods() {
             let script = script.expect("the start script");
             let folder = tempfile::tempdir().expect("create a temporary directory");
             let dir = folder.path().to_str().expect("UTF-8");
-            fs::create_dir(folder.path().join("operator")).expect("create the directory");
-            fs::write(folder.path().join("operator/key"), "AKIDx y").expect("write the key file");
+            for secret in ["operator", "cluster-key"].map(|name| folder.path().join(name)) {
+                fs::create_dir(&secret).expect("create the directory");
+                fs::write(secret.join("key"), "AKIDx y").expect("write the key file");
+            }
             let script = ["/var/lib/tercet", "/run/tercet", "/etc/tercet"]
                 .into_iter()
                 .fold(script.to_owned(), |script, path| script.replace(path, dir));
