@@ -166,3 +166,24 @@ impl Connected for PeerStream {
         self.peer.clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn client_cannot_hide_its_address_with_non_ascii_bytes() {
+        let mut headers = HeaderMap::new();
+        for value in [&b"127.0.0.1"[..], b"\xff, 192.0.2.1"] {
+            headers.append("x-forwarded-for", HeaderValue::from_bytes(value).expect("a header"));
+        }
+        let proxy = PeerInfo {
+            address: Some(([10, 0, 0, 1], 4711).into()),
+            proxies: TrustedProxies(["10.0.0.0/8".parse().expect("a network")].into()),
+            ..PeerInfo::default()
+        };
+        assert_eq!(proxy.client_address(&headers), Some([192, 0, 2, 1].into()));
+    }
+}
