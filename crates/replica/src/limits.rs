@@ -210,11 +210,9 @@ pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// Table files that one shard keeps open, because the process may have a low limit of open files.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
-/// Concurrent calls on one connection to a peer. Further ones use another connection, because a
-/// server limits the calls of a connection, and long polls would make all others wait.
-pub const MAX_CALLS_PER_CONNECTION: usize = 512;
-/// Connections to one peer for one kind of traffic. Beyond this, calls share the least busy one.
-pub const MAX_CONNECTIONS_PER_CLASS: usize = 64;
+/// Forwarded calls of one stream that run at the same time. It is more than the long polls of all
+/// of a node's connections. Further ones wait in the stream.
+pub const MAX_FORWARDED_CALLS: usize = 262_144;
 
 /// File descriptors that the connections of clients must leave to a process with this many shards.
 #[must_use]

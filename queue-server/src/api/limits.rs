@@ -73,8 +73,6 @@ pub(crate) const MAX_GRPC_PENDING_RESETS: usize = MAX_GRPC_STREAMS as usize;
 
 const _: () = assert!(MAX_GRPC_LONG_CALLS + 256 <= MAX_GRPC_STREAMS);
 const _: () =
-    assert!(tercet_replica::limits::MAX_CALLS_PER_CONNECTION <= MAX_GRPC_STREAMS as usize);
-const _: () =
     assert!(GRPC_CALL_TIMEOUT.as_millis() > tercet_proto::limits::MAX_WAIT_MS as u128 + 3_000);
 const _: () = assert!(KEY_SHARE_BYTES > 4 * tercet_proto::limits::MAX_WIRE_BYTES);
 const _: () = assert!(2 * KEY_SHARE_BYTES <= RESPONSE_BUDGET_BYTES);

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity};
 use tokio::net::TcpStream;
@@ -21,15 +21,16 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Response, Status, Streaming};
 
 use super::append_stream::append;
+use super::multiplexer::{self, Calls, Multiplexer};
 use super::peer_identity::PeerIdentity;
 use super::router::{Sender, ShardRouter};
 use super::transport::{ConnectionClass, ResponseStream, Transport, TransportError};
 use super::vectored::VectoredMessage;
 use super::wire::replication_client::ReplicationClient;
 use super::wire::replication_server::Replication;
-use super::wire::{self, Frame};
+use super::wire::{self, CallFrame, Frame};
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
-use crate::limits::{MAX_CALLS_PER_CONNECTION, MAX_CONNECTIONS_PER_CLASS, MAX_MESSAGE_BYTES};
+use crate::limits::MAX_MESSAGE_BYTES;
 use crate::store_id::{StoreIdentity, StoreIds};
 
 /// Short, because peers are close and a dead one must not delay an election.
@@ -74,11 +75,9 @@ pub struct GrpcTransport {
     store_ids: Arc<StoreIds>,
     /// The node id at each address.
     nodes: Mutex<BTreeMap<String, u64>>,
-    channels: Mutex<BTreeMap<(ConnectionClass, String), ChannelPool>>,
+    channels: Mutex<BTreeMap<(ConnectionClass, String), Channel>>,
+    multiplexers: Mutex<BTreeMap<(ConnectionClass, String), Multiplexer>>,
 }
-
-/// A call holds a reference to its channel, so the reference count shows how busy that is.
-type ChannelPool = Vec<Arc<Channel>>;
 
 impl GrpcTransport {
     /// With `tls`, each peer must show the certificate of its node id.
@@ -93,7 +92,8 @@ impl GrpcTransport {
         epoch_guard: Arc<EpochGuard>,
         store_ids: Arc<StoreIds>,
     ) -> Self {
-        Self { tls, epoch_guard, store_ids, nodes: Mutex::default(), channels: Mutex::default() }
+        let (nodes, channels, multiplexers) = Default::default();
+        Self { tls, epoch_guard, store_ids, nodes, channels, multiplexers }
     }
 
     /// A connector that expects the certificate of the node at `address`.
@@ -108,22 +108,11 @@ impl GrpcTransport {
             .with_server_name(CertName::node(tls.service, node)))
     }
 
-    /// The first channel with room for another call. If there is none, one is added.
-    fn channel(
-        &self,
-        class: ConnectionClass,
-        address: &str,
-    ) -> Result<Arc<Channel>, TransportError> {
-        let mut channels = self.channels.lock();
-        let channels = channels.entry((class, address.to_owned())).or_default();
-        let is_full = channels.len() >= MAX_CONNECTIONS_PER_CLASS;
-        let least_busy = || channels.iter().min_by_key(|channel| Arc::strong_count(channel));
-        let has_room =
-            |channel: &&Arc<Channel>| Arc::strong_count(channel) <= MAX_CALLS_PER_CONNECTION;
-        if let Some(channel) =
-            channels.iter().find(has_room).or_else(|| least_busy().filter(|_| is_full))
-        {
-            return Ok(Arc::clone(channel));
+    /// The channel of one class to a peer. It connects at its first call.
+    fn channel(&self, class: ConnectionClass, address: &str) -> Result<Channel, TransportError> {
+        let (mut channels, key) = (self.channels.lock(), (class, address.to_owned()));
+        if let Some(channel) = channels.get(&key) {
+            return Ok(channel.clone());
         }
         let unreachable = |error: tonic::transport::Error| TransportError::Unreachable {
             address: address.to_owned(),
@@ -138,14 +127,27 @@ impl GrpcTransport {
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES);
-        let channel = Arc::new(connector.channel(&endpoint));
-        channels.push(Arc::clone(&channel));
-        Ok(channel)
+        Ok(channels.entry(key).or_insert(connector.channel(&endpoint)).clone())
+    }
+
+    /// The stream for forwarded calls of one class to a peer. One that has ended is replaced.
+    fn forwarded_calls(
+        &self,
+        class: ConnectionClass,
+        address: &str,
+    ) -> Result<Arc<Calls>, TransportError> {
+        let (mut multiplexers, key) = (self.multiplexers.lock(), (class, address.to_owned()));
+        if let Some(multiplexer) = multiplexers.get(&key).filter(|open| !open.has_ended()) {
+            return Ok(multiplexer.calls());
+        }
+        let channel = self.channel(class, address)?;
+        let open = |requests| open_forward_stream(channel, requests);
+        Ok(multiplexers.entry(key).insert_entry(Multiplexer::new(address, open)).get().calls())
     }
 }
 
-fn client(channel: &Channel) -> ReplicationClient<Channel> {
-    ReplicationClient::new(channel.clone())
+fn client(channel: Channel) -> ReplicationClient<Channel> {
+    ReplicationClient::new(channel)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
@@ -157,20 +159,19 @@ impl Transport for GrpcTransport {
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let cluster_epoch = self.epoch_guard.own().number();
+        if matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall) {
+            let calls = self.forwarded_calls(class, address);
+            return Box::pin(async move { calls?.call(request, cluster_epoch).await });
+        }
         let (channel, store_ids, epoch_guard) = (
             self.channel(class, address),
             Arc::clone(&self.store_ids),
             Arc::clone(&self.epoch_guard),
         );
-        // A forwarded request is made for a client, so it carries no store ids. It is valid even if
-        // the data directory of the forwarding node was replaced.
-        let is_forwarded =
-            matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall);
-        let node = self.nodes.lock().get(address).copied().filter(|_| !is_forwarded);
-        let (address, cluster_epoch) = (address.to_owned(), self.epoch_guard.own().number());
+        let (node, address) = (self.nodes.lock().get(address).copied(), address.to_owned());
         Box::pin(async move {
-            let channel = channel?;
-            let response = client(&channel)
+            let response = client(channel?)
                 .call(with_store_ids(
                     &store_ids,
                     node,
@@ -213,12 +214,12 @@ impl Transport for GrpcTransport {
         // The open channels expect the certificate of the previous node.
         if self.tls.is_some() && previous_node.is_some_and(|previous| previous != node) {
             self.channels.lock().retain(|(_, channel_address), _| channel_address != address);
+            self.multiplexers.lock().retain(|(_, stream_address), _| stream_address != address);
         }
     }
 
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
-        let client =
-            self.channel(ConnectionClass::Control, address).map(|channel| client(&channel));
+        let client = self.channel(ConnectionClass::Control, address).map(client);
         let address = address.to_owned();
         Box::pin(async move {
             // An invalid address does not prove that the process is gone.
@@ -242,13 +243,21 @@ async fn is_refused(address: &str) -> bool {
     }
 }
 
+/// Not an `async fn`, of which the compiler cannot prove that it is `Send`.
+fn open_forward_stream(
+    channel: Channel,
+    requests: impl Stream<Item = CallFrame> + Send + 'static,
+) -> BoxFuture<'static, Result<Streaming<CallFrame>, Status>> {
+    Box::pin(async move { Ok(client(channel).forward(requests).await?.into_inner()) })
+}
+
 async fn open_stream(
-    channel: Result<Arc<Channel>, TransportError>,
+    channel: Result<Channel, TransportError>,
     address: String,
     requests: BoxStream<'static, VectoredMessage>,
     sender: Frame,
 ) -> Result<ResponseStream, TransportError> {
-    let opened = append(Arc::unwrap_or_clone(channel?), requests, sender).await;
+    let opened = append(channel?, requests, sender).await;
     let responses = opened.map_err(|status| transport_error(address.clone(), &status))?;
     let read = move |frame: Result<Frame, Status>| {
         frame.map(|frame| frame.data).map_err(|status| transport_error(address.clone(), &status))
@@ -351,6 +360,23 @@ impl Replication for GrpcHandler {
             node,
             Frame { data, cluster_epoch, ..Frame::default() },
         )))
+    }
+
+    type ForwardStream = BoxStream<'static, Result<CallFrame, Status>>;
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<CallFrame>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let (peer, router) = (authenticated_peer(&request)?, Arc::clone(&self.router));
+        let run = move |CallFrame { data, cluster_epoch, .. }| {
+            let cluster_epoch = ClusterEpoch::from_number(cluster_epoch);
+            // A call for a client is valid even if its node's data directory was replaced.
+            let sender = Sender { peer, cluster_epoch, stores_match: true };
+            let router = Arc::clone(&router);
+            async move { router.call_from(sender, data).await }
+        };
+        Ok(Response::new(multiplexer::serve(request.into_inner(), run).map(Ok).boxed()))
     }
 
     async fn wait_closed(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {

@@ -14,6 +14,7 @@ mod heartbeat_acks;
 mod heartbeat_sender;
 mod membership_info;
 mod message;
+mod multiplexer;
 mod peer;
 mod peer_identity;
 mod router;

@@ -26,8 +26,9 @@ use crate::limits::{
     MAX_MESSAGE_BYTES, MAX_PEER_BUFFER_BYTES, MAX_TOTAL_PEER_BUFFER_BYTES, MESSAGE_TIMEOUT,
 };
 
-/// The path of the only call that streams its requests.
-const APPEND_PATH: &str = "/tercet.replica.v1.Replication/Append";
+/// The paths of the calls that stream their requests.
+const STREAM_PATHS: [&str; 2] =
+    ["/tercet.replica.v1.Replication/Append", "/tercet.replica.v1.Replication/Forward"];
 
 /// The service that peers call. Add it to the server that listens on the node's address.
 #[derive(Clone)]
@@ -98,7 +99,7 @@ where
         let limits = BodyLimits {
             budget: self.buffer_budget.of(&peer.number().to_string()),
             timeout: MESSAGE_TIMEOUT,
-            is_stream: request.uri().path() == APPEND_PATH,
+            is_stream: STREAM_PATHS.contains(&request.uri().path()),
             to_status: body_error,
         };
         self.handler.call(request.map(|body| LimitedBody::new(body, limits)))

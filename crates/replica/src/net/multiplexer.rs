@@ -1,0 +1,322 @@
+//! Forwarded calls: one gRPC stream to a peer carries all of them, many in each write.
+//!
+//! ```text
+//!  call ─> unsent ──burst──> stream ─> a task for each call ─┐
+//!    ^       └─> sent <────────────────────── burst <────────┘   responses, in any order
+//!    └─ dropped: an unsent call is forgotten, and a sent one is cancelled
+//! ```
+//!
+//! Invariant: a call fails as `Unreachable` only while it is unsent.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::{AbortHandle, JoinSet, yield_now};
+use tonic::Status;
+
+use super::transport::TransportError;
+use super::wire::CallFrame;
+use crate::limits::MAX_FORWARDED_CALLS;
+
+type Responder = oneshot::Sender<Result<Bytes, TransportError>>;
+
+/// The caller's end of a stream. Dropping it ends the stream.
+pub(super) struct Multiplexer {
+    calls: Arc<Calls>,
+    task: AbortHandle,
+}
+
+/// The calls of one stream that have no response yet.
+pub(super) struct Calls {
+    address: String,
+    state: Mutex<CallsState>,
+}
+
+#[derive(Default)]
+struct CallsState {
+    last_id: u64,
+    unsent: BTreeMap<u64, (CallFrame, Responder)>,
+    sent: BTreeMap<u64, Responder>,
+    /// Sent calls whose callers are gone, and of which the peer has not been told.
+    cancelled: Vec<u64>,
+    /// The task that writes the stream, if it waits.
+    writer: Option<Waker>,
+    /// Why the stream has ended.
+    end: Option<String>,
+}
+
+/// Forgets or cancels a call when it is dropped.
+struct PendingCall<'a> {
+    calls: &'a Calls,
+    id: u64,
+}
+
+impl Multiplexer {
+    /// Opens a stream with `open`, which takes the requests and returns the responses. It must not
+    /// poll the requests before it is connected.
+    pub(super) fn new<R, F>(
+        address: &str,
+        open: impl FnOnce(stream::BoxStream<'static, CallFrame>) -> F,
+    ) -> Self
+    where
+        R: Stream<Item = Result<CallFrame, Status>> + Send + Unpin,
+        F: Future<Output = Result<R, Status>> + Send + 'static,
+    {
+        let calls = Arc::new(Calls { address: address.to_owned(), state: Mutex::default() });
+        let (writer, reader) = (Arc::clone(&calls), Arc::clone(&calls));
+        let opened = open(in_bursts(stream::poll_fn(move |cx| writer.poll_request(cx))).boxed());
+        let task = tokio::spawn(async move {
+            let read = async {
+                let mut responses = opened.await?;
+                while let Some(response) = responses.next().await {
+                    reader.respond(response?);
+                }
+                Ok::<(), Status>(())
+            };
+            let failure = read.await.err();
+            reader.end(failure.as_ref().map_or("the peer has closed it", Status::message));
+        });
+        Self { calls, task: task.abort_handle() }
+    }
+
+    pub(super) fn calls(&self) -> Arc<Calls> {
+        Arc::clone(&self.calls)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.calls.state.lock().end.is_some()
+    }
+}
+
+impl Drop for Multiplexer {
+    fn drop(&mut self) {
+        self.task.abort();
+        self.calls.end("this node has closed it");
+    }
+}
+
+impl Calls {
+    /// Sends a request and waits for its response.
+    pub(super) async fn call(
+        &self,
+        data: Bytes,
+        cluster_epoch: u64,
+    ) -> Result<Bytes, TransportError> {
+        let (responder, response) = oneshot::channel();
+        let pending = {
+            let mut state = self.state.lock();
+            if let Some(reason) = &state.end {
+                return Err(self.unreachable(reason));
+            }
+            state.last_id += 1;
+            let id = state.last_id;
+            let frame = CallFrame { id, data, cluster_epoch, is_cancelled: false };
+            state.unsent.insert(id, (frame, responder));
+            state.wake_writer();
+            PendingCall { calls: self, id }
+        };
+        let response = response.await;
+        // The call is in neither map any more.
+        std::mem::forget(pending);
+        response.unwrap_or_else(|_| Err(self.broken("the call was lost")))
+    }
+
+    fn poll_request(&self, context: &Context<'_>) -> Poll<Option<CallFrame>> {
+        let mut state = self.state.lock();
+        if state.end.is_some() {
+            return Poll::Ready(None);
+        }
+        if let Some(id) = state.cancelled.pop() {
+            return Poll::Ready(Some(CallFrame { id, is_cancelled: true, ..CallFrame::default() }));
+        }
+        let Some((id, (frame, responder))) = state.unsent.pop_first() else {
+            state.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        };
+        state.sent.insert(id, responder);
+        Poll::Ready(Some(frame))
+    }
+
+    fn respond(&self, CallFrame { id, data, .. }: CallFrame) {
+        let responder = self.state.lock().sent.remove(&id);
+        if let Some(responder) = responder {
+            // The caller may be going away.
+            let _ = responder.send(Ok(data));
+        }
+    }
+
+    /// Fails all calls.
+    fn end(&self, reason: &str) {
+        let mut state = self.state.lock();
+        state.end.get_or_insert_with(|| reason.to_owned());
+        for (_, responder) in std::mem::take(&mut state.unsent).into_values() {
+            let _ = responder.send(Err(self.unreachable(reason)));
+        }
+        for responder in std::mem::take(&mut state.sent).into_values() {
+            let _ = responder.send(Err(self.broken(reason)));
+        }
+        state.wake_writer();
+    }
+
+    fn unreachable(&self, reason: &str) -> TransportError {
+        TransportError::Unreachable { address: self.address.clone(), reason: reason.to_owned() }
+    }
+
+    fn broken(&self, reason: &str) -> TransportError {
+        TransportError::Broken { address: self.address.clone(), reason: reason.to_owned() }
+    }
+}
+
+impl CallsState {
+    fn wake_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
+    }
+}
+
+impl Drop for PendingCall<'_> {
+    fn drop(&mut self) {
+        let mut state = self.calls.state.lock();
+        if state.unsent.remove(&self.id).is_none() && state.sent.remove(&self.id).is_some() {
+            state.cancelled.push(self.id);
+            state.wake_writer();
+        }
+    }
+}
+
+/// The other end of a stream: runs each request with `run`, in a task of its own, and returns the
+/// responses. When the requests end, or the responses are dropped, all calls are cancelled. No
+/// request is read while the peer reads no responses.
+pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
+    mut requests: impl Stream<Item = Result<CallFrame, Status>> + Send + Unpin,
+    run: impl Fn(CallFrame) -> F + Send,
+) -> impl Stream<Item = CallFrame> + Send {
+    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<u64, AbortHandle>::new());
+    in_bursts(stream::poll_fn(move |context| {
+        loop {
+            match tasks.poll_join_next(context) {
+                Poll::Ready(Some(Ok((id, data)))) => {
+                    running.remove(&id);
+                    return Poll::Ready(Some(CallFrame { id, data, ..CallFrame::default() }));
+                }
+                // It was cancelled, or has panicked and is cancelled at its caller's timeout.
+                Poll::Ready(Some(Err(_))) => continue,
+                Poll::Pending if tasks.len() >= MAX_FORWARDED_CALLS => return Poll::Pending,
+                Poll::Ready(None) | Poll::Pending => {}
+            }
+            let Some(Ok(request)) = std::task::ready!(requests.poll_next_unpin(context)) else {
+                return Poll::Ready(None);
+            };
+            let id = request.id;
+            if !request.is_cancelled {
+                running.insert(id, tasks.spawn(run(request).map(move |data| (id, data))));
+            } else if let Some(task) = running.remove(&id) {
+                task.abort();
+            }
+        }
+    }))
+}
+
+/// Lets the other tasks run once after the first item of a burst, so that their items share its
+/// write. tokio runs the most recently woken task first, which would write each item by itself.
+fn in_bursts<T: Send>(items: impl Stream<Item = T> + Send + Unpin) -> impl Stream<Item = T> + Send {
+    let bursts = stream::unfold(items.fuse(), async |mut items| {
+        let mut burst = vec![items.next().await?];
+        yield_now().await;
+        burst.extend(std::iter::from_fn(|| items.next().now_or_never().flatten()));
+        Some((stream::iter(burst), items))
+    });
+    bursts.flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::future::{join_all, pending};
+    use tokio::sync::mpsc;
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    /// A stream to a peer that answers `n` after `n` milliseconds, and reports each call that ends.
+    fn connect() -> (Multiplexer, mpsc::UnboundedReceiver<Bytes>) {
+        struct Report(mpsc::UnboundedSender<Bytes>, Bytes);
+        impl Drop for Report {
+            fn drop(&mut self) {
+                let _ = self.0.send(self.1.clone());
+            }
+        }
+        let (report, ended) = mpsc::unbounded_channel();
+        let run = move |CallFrame { data, .. }| {
+            let report = Report(report.clone(), data);
+            async move {
+                sleep(Duration::from_millis(report.1[0].into())).await;
+                report.1.clone()
+            }
+        };
+        let open = |requests: stream::BoxStream<'static, _>| async move {
+            Ok(serve(requests.map(Ok), run).map(Ok).boxed())
+        };
+        (Multiplexer::new("peer", open), ended)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_call_gets_its_own_response_and_a_slow_one_delays_none() {
+        let (multiplexer, mut ended) = connect();
+        let calls = multiplexer.calls();
+        let requests: Vec<Bytes> = (0..=u8::MAX).rev().map(|ms| vec![ms].into()).collect();
+        let responses = join_all(requests.iter().map(|data| calls.call(data.clone(), 0))).await;
+        assert_eq!(responses.into_iter().flatten().collect::<Vec<_>>(), requests);
+        assert_eq!(ended.recv().await, Some(vec![0].into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dropped_call_is_cancelled_or_never_sent() {
+        let (multiplexer, mut ended) = connect();
+        let calls = multiplexer.calls();
+        assert!(calls.call(vec![1].into(), 0).now_or_never().is_none());
+        assert!(timeout(Duration::from_millis(5), calls.call(vec![200].into(), 0)).await.is_err());
+        sleep(Duration::from_millis(5)).await;
+        assert_eq!(ended.try_recv(), Ok(vec![200].into()));
+        let state = calls.state.lock();
+        assert!(state.unsent.is_empty() && state.sent.is_empty() && state.cancelled.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_call_that_was_not_sent_is_unreachable() {
+        for is_connected in [false, true] {
+            let open = move |mut requests: stream::BoxStream<'static, _>| async move {
+                let read =
+                    async { if is_connected { requests.next().await } else { pending().await } };
+                let _ = timeout(Duration::from_secs(1), read).await;
+                Err::<stream::Empty<_>, _>(Status::unavailable("gone"))
+            };
+            let multiplexer = Multiplexer::new("peer", open);
+            let calls = multiplexer.calls();
+            let first = calls.call(Bytes::new(), 0).await;
+            assert_eq!(matches!(first, Err(TransportError::Broken { .. })), is_connected);
+            let later = calls.call(Bytes::new(), 0).await;
+            assert!(matches!(later, Err(TransportError::Unreachable { .. })));
+            assert!(multiplexer.has_ended());
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_that_are_ready_together_are_written_together() {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let items = in_bursts(stream::poll_fn(move |context| receiver.poll_recv(context)));
+        let writer = tokio::spawn(async { items.ready_chunks(100).boxed().next().await });
+        for item in 0..20 {
+            let sender = sender.clone();
+            tokio::spawn(async move { sender.send(item) });
+        }
+        assert_eq!(writer.await.ok().flatten().map(|write| write.len()), Some(20));
+    }
+}
