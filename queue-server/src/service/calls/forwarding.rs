@@ -16,6 +16,7 @@
 //! Invariant: after a lost answer only a repeatable call is sent again, only to the same shard, and
 //! any failure of it has an unknown outcome.
 
+use std::pin::pin;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use tercet_replica::{
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
+use super::router::Route;
 use crate::service::calls::table::run_forwarded;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::{QueueService, ServiceState};
@@ -90,33 +92,60 @@ pub(crate) trait NamedCall: LeaderCall {
 
 impl QueueService {
     /// Runs a call at the leader of the shard that its queue or topic is in.
-    pub(in crate::service) async fn at_leader<C: NamedCall>(
+    pub(in crate::service) fn at_leader<C: NamedCall>(
         &self,
+        call: C,
+    ) -> impl Future<Output = ServiceResult<C::Reply>> {
+        self.follow_route(None, call)
+    }
+
+    /// As [`Self::at_leader`], for a caller that has looked up the local route already. All that
+    /// follows a failure is boxed, so that the future of a call stays small.
+    pub(in crate::service) async fn follow_route<C: NamedCall>(
+        &self,
+        route: Option<Route>,
         mut call: C,
     ) -> ServiceResult<C::Reply> {
         let mut retries = Retries::new();
-        let mut shard = self.shard_of(&call).await?;
+        let mut shard = match route.filter(|_| call.request_id().is_none()) {
+            Some(route) => route.shard,
+            None => self.shard_of(&call).await?,
+        };
         loop {
             let began = Instant::now();
-            let mut failure = match self.attempt(&shard, &call).await {
+            let failure = match self.attempt(&shard, &call).await {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
-            if failure.error.is_missing() {
-                failure.error = self.confirm_missing(shard.id(), &call, failure.error).await;
-            }
-            let migrated_to =
-                if let ServiceError::Migrated { shard } = failure.error { shard } else { None };
-            let is_misrouted = is_misrouted(&failure.error, call.request_id());
-            let pause = retries.next_pause(failure, is_misrouted, &mut call, began)?;
-            back_off(&shard, pause).await;
-            if !retries.is_in_doubt {
-                shard = match migrated_to {
-                    Some(shard) => self.router().shard(ShardId(shard))?,
-                    None => self.shard_of(&call).await?,
-                };
-            }
+            Box::pin(self.prepare_retry(failure, began, &mut retries, &mut shard, &mut call))
+                .await?;
         }
+    }
+
+    /// Waits for the next attempt, and sets its shard. Fails if there is none.
+    async fn prepare_retry(
+        &self,
+        mut failure: FailedAttempt,
+        began: Instant,
+        retries: &mut Retries,
+        shard: &mut RaftGroup<QueueMachine>,
+        call: &mut impl NamedCall,
+    ) -> ServiceResult<()> {
+        if failure.error.is_missing() {
+            failure.error = self.confirm_missing(shard.id(), call, failure.error).await;
+        }
+        let migrated_to =
+            if let ServiceError::Migrated { shard } = failure.error { shard } else { None };
+        let is_misrouted = is_misrouted(&failure.error, call.request_id());
+        let pause = retries.next_pause(failure, is_misrouted, call, began)?;
+        back_off(shard, pause).await;
+        if !retries.is_in_doubt {
+            *shard = match migrated_to {
+                Some(shard) => self.router().shard(ShardId(shard))?,
+                None => self.shard_of(call).await?,
+            };
+        }
+        Ok(())
     }
 
     /// Runs a call at the leader of this shard.
@@ -157,16 +186,24 @@ impl QueueService {
             let answer = call.clone().run_at_leader(self, shard).boxed().await;
             return answer.map_err(|error| FailedAttempt::answered(error, !shard.is_leader()));
         }
+        self.attempt_remotely(shard, call).boxed().await
+    }
+
+    async fn attempt_remotely<C: LeaderCall>(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        call: &C,
+    ) -> Result<C::Reply, FailedAttempt> {
         let no_leader = || FailedAttempt::answered(ServiceError::NotLeader { leader: None }, false);
         let leader = shard.leader().ok_or_else(no_leader)?;
         let forwarded = ForwardedCall {
             name: C::NAME.to_owned(),
             shard: shard.id().0,
-            request: call.encode_to_vec().into(),
             traceparent: traces::traceparent().unwrap_or_default(),
         };
-        let answer = self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).boxed();
-        match shard.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).boxed().await {
+        let forwarded = with_header(&{ forwarded }, call);
+        let answer = pin!(self.forward(&leader, forwarded, RESPONSE_TIMEOUT + call.wait()));
+        match shard.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).await {
             Some(Ok(answer)) => answer.map_err(|error| {
                 let is_deposed = shard.leader().is_none_or(|now| now.node != leader.node);
                 FailedAttempt::answered(error, is_deposed)
@@ -221,16 +258,15 @@ impl QueueService {
     async fn forward<R: Message + Default>(
         &self,
         to: &Leader,
-        call: &ForwardedCall,
+        call: Bytes,
         time_limit: Duration,
     ) -> Result<ServiceResult<R>, TransportError> {
-        let call = call.encode_to_vec().into();
-        let decode = |answer: Bytes| {
-            let reply = ForwardedReply::decode(answer).map_err(ServiceError::unknown)?;
-            if let Some(error) = reply.error() {
+        let decode = |mut answer: Bytes| {
+            let header = ForwardedReply::decode_length_delimited(&mut answer);
+            if let Some(error) = header.map_err(ServiceError::unknown)?.error() {
                 return Err(error);
             }
-            R::decode(reply.reply).map_err(ServiceError::unknown)
+            R::decode(answer).map_err(ServiceError::unknown)
         };
         match self.node().replica().forward_call(to, call, time_limit).await {
             Err(TransportError::Unreachable { .. }) => {
@@ -247,7 +283,9 @@ impl QueueService {
         time_limit: Duration,
     ) -> ServiceResult<StatusReply> {
         let call = ForwardedCall { name: NODE_STATUS.to_owned(), ..ForwardedCall::default() };
-        self.forward(node, &call, time_limit).await.map_err(ServiceError::unknown)?
+        self.forward(node, with_header(&call, &()), time_limit)
+            .await
+            .map_err(ServiceError::unknown)?
     }
 }
 
@@ -403,10 +441,13 @@ impl QueueService {
             return Ok((queue, request));
         }
         // A new leader may not have applied the creation of the queue yet.
-        match shard.read(|view| find(view.machine)).await? {
-            Some(queue) => Ok((queue, request)),
-            None => Err(self.missing_queue_error(shard, name, request).await),
-        }
+        let read_again = async {
+            match shard.read(|view| find(view.machine)).await? {
+                Some(queue) => Ok((queue, request)),
+                None => Err(self.missing_queue_error(shard, name, request).await),
+            }
+        };
+        read_again.boxed().await
     }
 
     /// The error for a queue that is not in this shard: it has moved or does not exist.
@@ -463,7 +504,21 @@ fn moved_to(shard: ShardId, has_request_id: bool) -> ServiceError {
 /// The only forwarded call that is for a node and not for a shard.
 pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
 
-/// A request that is forwarded to the leader.
+/// Encodes a message behind its header, which has a length prefix.
+fn with_header(header: &impl Message, message: &impl Message) -> Bytes {
+    const PREFIX_BYTES: usize = 4;
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + header.encoded_len() + message.encoded_len());
+    let encoded = header.encode_length_delimited(&mut bytes).and(message.encode(&mut bytes));
+    encoded.expect("a vector grows");
+    bytes.into()
+}
+
+/// Encodes the reply to a forwarded call.
+pub(in crate::service) fn encode_reply(reply: &impl Message) -> Bytes {
+    with_header(&ForwardedReply::default(), reply)
+}
+
+/// The header of a request that is forwarded to the leader.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(in crate::service) struct ForwardedCall {
     /// Name of the request's type.
@@ -471,18 +526,14 @@ pub(in crate::service) struct ForwardedCall {
     pub(in crate::service) name: String,
     #[prost(uint32, tag = "2")]
     shard: u32,
-    #[prost(bytes = "bytes", tag = "3")]
-    request: Bytes,
     /// The W3C trace context. It is empty if the call is not traced.
     #[prost(string, tag = "4")]
     traceparent: String,
 }
 
-/// The reply to a forwarded request, or its error.
+/// The header of the reply to a forwarded request. After an error no reply follows.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedReply {
-    #[prost(bytes = "bytes", tag = "1")]
-    reply: Bytes,
     #[prost(message, optional, tag = "2")]
     failure: Option<Failure>,
     #[prost(bool, tag = "3")]
@@ -495,12 +546,8 @@ struct ForwardedReply {
     is_rate_limited: bool,
 }
 
-impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
-    fn from(result: ServiceResult<Vec<u8>>) -> Self {
-        let error = match result {
-            Ok(reply) => return Self { reply: reply.into(), ..Self::default() },
-            Err(error) => error,
-        };
+impl From<ServiceError> for ForwardedReply {
+    fn from(error: ServiceError) -> Self {
         let migrated_to = if let ServiceError::Migrated { shard } = error { shard } else { None };
         Self {
             is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
@@ -508,7 +555,6 @@ impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
             migrated_to,
             is_rate_limited: matches!(error, ServiceError::RateLimited { .. }),
             failure: Some(failure_of(&error.into())),
-            ..Self::default()
         }
     }
 }
@@ -535,16 +581,19 @@ impl ForwardedReply {
     }
 }
 
-pub(in crate::service) async fn decode_and_run<C: LeaderCall>(
-    service: &QueueService,
+/// Decodes a forwarded request, and returns the future that runs it. That future does not keep
+/// `request`, which shares its memory with other calls.
+pub(in crate::service) fn decode_and_run<'a, C: LeaderCall + 'a>(
+    service: &'a QueueService,
     call: &ForwardedCall,
-) -> ServiceResult<Vec<u8>> {
-    let request = C::decode(call.request.clone()).map_err(ServiceError::not_applied)?;
+    request: Bytes,
+) -> ServiceResult<BoxFuture<'a, ServiceResult<Bytes>>> {
+    let request = C::decode(request).map_err(ServiceError::not_applied)?;
     let shard = service.router().shard(ShardId(call.shard))?;
     if !shard.is_leader() {
         return Err(shard.leader().into());
     }
-    Ok(request.run_at_leader(service, &shard).boxed().await?.encode_to_vec())
+    Ok(Box::pin(async move { Ok(encode_reply(&request.run_at_leader(service, &shard).await?)) }))
 }
 
 /// Runs the calls that other nodes forward to this one. A call is cancelled when its caller is
@@ -556,22 +605,22 @@ impl ForwardedCalls {
         Self(std::sync::Arc::downgrade(&service.0))
     }
 
-    async fn reply(&self, call: Bytes) -> ServiceResult<Vec<u8>> {
+    async fn reply(&self, mut request: Bytes) -> ServiceResult<Bytes> {
         let stopping = || ServiceError::not_applied("the node is stopping");
         let service = QueueService(self.0.upgrade().ok_or_else(stopping)?);
         let _in_flight = service.node().shutdown().track();
-        let call = ForwardedCall::decode(call).map_err(ServiceError::not_applied)?;
+        let call = ForwardedCall::decode_length_delimited(&mut request)
+            .map_err(ServiceError::not_applied)?;
         let traceparent = Some(call.traceparent.as_str());
         let span = tercet_proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
-        run_forwarded(&service, &call).instrument(span).await
+        run_forwarded(&service, &call, request)?.instrument(span).await
     }
 }
 
 impl ForwardedCallHandler for ForwardedCalls {
     fn run(&self, call: Bytes) -> BoxFuture<'_, Result<Bytes, ShardError>> {
-        Box::pin(
-            async move { Ok(ForwardedReply::from(self.reply(call).await).encode_to_vec().into()) },
-        )
+        let encode_error = |error| with_header(&ForwardedReply::from(error), &());
+        Box::pin(self.reply(call).map(move |reply| Ok(reply.unwrap_or_else(encode_error))))
     }
 }
 
@@ -595,7 +644,7 @@ mod tests {
             ServiceError::NotApplied { text: "busy".to_owned(), hint },
             ServiceError::unknown("no answer"),
         ] {
-            let bytes = ForwardedReply::from(Err(error.clone())).encode_to_vec();
+            let bytes = ForwardedReply::from(error.clone()).encode_to_vec();
             let reply = ForwardedReply::decode(&bytes[..]).expect("the reply decodes");
             assert_eq!(reply.error(), Some(error));
         }

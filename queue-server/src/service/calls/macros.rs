@@ -25,9 +25,13 @@ macro_rules! operations {
         impl ServiceOperation for $request {
             type Reply = $reply;
 
-            async fn run(self, service: &QueueService, _caller: &Caller) -> ServiceResult<$reply> {
+            fn run(
+                self,
+                service: &QueueService,
+                _caller: &Caller,
+            ) -> impl Future<Output = ServiceResult<$reply>> {
                 $(let $caller = _caller;)?
-                service.$method(self $(, $caller)?).await
+                service.$method(self $(, $caller)?)
             }
         }
     )*};
@@ -133,12 +137,12 @@ macro_rules! leader_calls {
                 is_idempotent(self)
             })?
 
-            async fn run_at_leader(
+            fn run_at_leader(
                 self,
                 service: &QueueService,
                 shard: &RaftGroup<QueueMachine>,
-            ) -> ServiceResult<$reply> {
-                service.$method(shard, self).await
+            ) -> impl Future<Output = ServiceResult<$reply>> {
+                service.$method(shard, self)
             }
         }
 
@@ -149,10 +153,14 @@ macro_rules! leader_calls {
         })?)*
 
         /// Runs a call that another node has forwarded to this one.
-        pub(super) async fn run_forwarded(service: &QueueService, call: &ForwardedCall) -> ServiceResult<Vec<u8>> {
+        pub(super) fn run_forwarded<'a>(
+            service: &'a QueueService,
+            call: &ForwardedCall,
+            request: Bytes,
+        ) -> ServiceResult<BoxFuture<'a, ServiceResult<Bytes>>> {
             match call.name.as_str() {
-                NODE_STATUS => Ok(service.status()?.encode_to_vec()),
-                $(stringify!($request) => decode_and_run::<$request>(service, call).await,)*
+                NODE_STATUS => Ok(Box::pin(std::future::ready(Ok(encode_reply(&service.status()?))))),
+                $(stringify!($request) => decode_and_run::<$request>(service, call, request),)*
                 _ => Err(ServiceError::not_applied("this release does not support the call")),
             }
         }

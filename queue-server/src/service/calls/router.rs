@@ -53,7 +53,7 @@ impl Router {
     ) -> ServiceResult<Route> {
         match self.resolve_locally(kind, name)? {
             Some(route) => Ok(route),
-            None => self.resolve_fresh(kind, name).await,
+            None => Box::pin(self.resolve_fresh(kind, name)).await,
         }
     }
 

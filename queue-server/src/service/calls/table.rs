@@ -13,6 +13,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::{self as wire, *};
@@ -24,7 +26,7 @@ use tercet_telemetry::AuditKind;
 
 use super::forwarding::{
     ForwardedCall, LEADER_TIMEOUT, LeaderCall, MEMBER_CHANGE_TIMEOUT, NODE_STATUS, NamedCall,
-    REWIND_TIMEOUT, decode_and_run,
+    REWIND_TIMEOUT, decode_and_run, encode_reply,
 };
 use super::macros::{implement_calls, leader_calls, operations, permission, requests, subject};
 use super::operations::ServiceOperation;

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tercet_machine::{RequestId, ShardId, StoreFailure};
 use tercet_proto::limits::{
     MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
@@ -27,6 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{check_refusal, request_id};
+use crate::service::calls::router::Route;
 use crate::service::convert::delivered_message;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::messages::spans::record_receives;
@@ -182,12 +184,14 @@ impl QueueService {
         &self,
         call: ReceiveRequest,
     ) -> ServiceResult<ReceiveReply> {
-        let (partitions, request) = (self.partition_count(&call.queue)?, call.request);
-        if partitions > 1 {
-            let received = Box::pin(self.receive_from_any(call, partitions));
-            return self.poll_until_closing(request, received).await;
-        }
-        self.poll_until_closing(request, Box::pin(self.at_leader(call))).await
+        let request = call.request;
+        let received = match self.router().resolve_locally(NameKind::Queue, &call.queue)? {
+            Some(Route { partitions: partitions @ 2.., .. }) => {
+                self.receive_from_any(call, partitions).boxed()
+            }
+            route => self.follow_route(route, call).boxed(),
+        };
+        self.poll_until_closing(request, received).await
     }
 
     /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
@@ -439,7 +443,8 @@ impl QueueService {
         } else {
             call.max_messages
         };
-        let mut is_repeat = !key.is_empty() && is_repeated_receive(shard, queue, &key).await?;
+        let mut is_repeat =
+            !key.is_empty() && is_repeated_receive(shard, queue, &key).boxed().await?;
         let source = QueueSource {
             shard,
             queue,
@@ -592,7 +597,8 @@ async fn read_messages(
     let excess = deliveries.get(read_count..).unwrap_or_default();
     if !excess.is_empty() {
         // If this fails they are received again when their leases end.
-        let _ = return_messages(shard, queue, excess.iter().map(|delivery| delivery.receipt)).await;
+        let receipts = excess.iter().map(|delivery| delivery.receipt);
+        let _ = Box::pin(return_messages(shard, queue, receipts)).await;
     }
     Ok(messages)
 }

@@ -8,11 +8,13 @@
 use tercet_machine::RequestId;
 use tercet_proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::NameKind;
 use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
 use tercet_replica::{Commit, RaftGroup};
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{NamedCall, check_refusal};
+use crate::service::calls::router::Route;
 use crate::service::convert::{new_message, receipt_result, settlement};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::messages::spans::SendSpans;
@@ -75,10 +77,19 @@ fn pick<T: Copy>(items: &[T], indexes: &[usize]) -> Vec<T> {
 
 impl QueueService {
     pub(in crate::service) async fn send(&self, call: SendRequest) -> ServiceResult<SendReply> {
-        let partitions = self.partition_count(&call.queue)?;
-        if partitions == 1 {
-            return self.at_leader(call).await;
+        match self.router().resolve_locally(NameKind::Queue, &call.queue)? {
+            Some(Route { partitions: partitions @ 2.., .. }) => {
+                Box::pin(self.send_to_partition(call, partitions)).await
+            }
+            route => self.follow_route(route, call).await,
         }
+    }
+
+    async fn send_to_partition(
+        &self,
+        call: SendRequest,
+        partitions: u32,
+    ) -> ServiceResult<SendReply> {
         let partition = self.partition_for(&call, partitions).await?;
         let queue = partition_address(&call.queue, partition);
         self.at_leader(SendRequest { queue, ..call }).await
@@ -154,40 +165,46 @@ impl QueueService {
     }
 
     pub(in crate::service) async fn ack(&self, call: AckRequest) -> ServiceResult<AckReply> {
-        Ok(AckReply { results: self.settle_by_partition(call).await? })
+        Ok(AckReply { results: self.route_settle(call).await? })
     }
 
     pub(in crate::service) async fn extend(
         &self,
         call: ExtendRequest,
     ) -> ServiceResult<ExtendReply> {
-        Ok(ExtendReply { results: self.settle_by_partition(call).await? })
+        Ok(ExtendReply { results: self.route_settle(call).await? })
     }
 
     pub(in crate::service) async fn release(
         &self,
         call: ReleaseRequest,
     ) -> ServiceResult<ReleaseReply> {
-        Ok(ReleaseReply { results: self.settle_by_partition(call).await? })
+        Ok(ReleaseReply { results: self.route_settle(call).await? })
     }
 
     pub(in crate::service) async fn settle(
         &self,
         call: SettleRequest,
     ) -> ServiceResult<SettleReply> {
-        Ok(SettleReply { results: self.settle_by_partition(call).await? })
+        Ok(SettleReply { results: self.route_settle(call).await? })
+    }
+
+    async fn route_settle<C: SettleCall>(&self, call: C) -> ServiceResult<Vec<ReceiptResult>> {
+        match self.router().resolve_locally(NameKind::Queue, call.target().1)? {
+            Some(Route { partitions: partitions @ 2.., .. }) => {
+                Box::pin(self.settle_by_partition(call, partitions)).await
+            }
+            route => self.follow_route(route, call).await.map(C::results),
+        }
     }
 
     /// Settles each receipt in the partition that issued it.
     async fn settle_by_partition<C: SettleCall>(
         &self,
         call: C,
+        partitions: u32,
     ) -> ServiceResult<Vec<ReceiptResult>> {
         let queue = call.target().1;
-        let partitions = self.partition_count(queue)?;
-        if partitions == 1 {
-            return Ok(C::results(self.at_leader(call).await?));
-        }
         let receipts = call.receipts();
         let mut results = vec![ReceiptResult::default(); receipts.len()];
         let mut is_first_partition = true;
