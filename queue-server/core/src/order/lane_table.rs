@@ -1,5 +1,8 @@
 //! The lanes of a queue by number and by name, packed to a few dozen bytes each.
 //!
+//! The commands of a batch read and change a lane many times. So a changed lane stays unpacked until
+//! [`LaneTable::pack`], at the end of the batch.
+//!
 //! A purge does not visit the lanes. It starts a new *generation*, and a lane of an earlier generation is
 //! purged whenever it is read. That gives the same result at any later time, because a lane moves
 //! to the current generation with its next change.
@@ -15,11 +18,15 @@ use crate::order::lanes::lane_start;
 
 const NAME_COLUMNS: usize = 6;
 const LANE_COLUMNS: usize = 22;
+/// More changed lanes are packed at once, as when a queue is loaded.
+const MAX_UNPACKED_LANES: usize = 1_024;
 
 /// The state of each lane of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneTable {
     lanes: PackedMap<1, LANE_COLUMNS>,
+    /// Newer than `lanes`, and empty between two batches.
+    unpacked: BTreeMap<u32, Box<QueueLane>>,
     /// Lane numbers by name. The lanes of a tenant are neighbours.
     by_name: PackedMap<NAME_COLUMNS, 1>,
     numbers: RangeSet,
@@ -59,7 +66,8 @@ impl LaneTable {
 
     /// A lane as it was last changed, without the effect of later purges.
     pub(crate) fn get_as_stored(&self, lane: u32) -> Option<QueueLane> {
-        self.lanes.get([lane.into()]).map(|columns| from_columns(lane, columns))
+        let unpack = || self.lanes.get([lane.into()]).map(|columns| from_columns(lane, columns));
+        self.unpacked.get(&lane).map(|state| **state).or_else(unpack)
     }
 
     /// The lanes with the priority and the tenant of `name`. The first of them holds the service
@@ -86,17 +94,30 @@ impl LaneTable {
 
     /// Replaces the state of a lane. Invariant: its name stays.
     pub(crate) fn put(&mut self, lane: u32, state: &QueueLane) {
-        self.lanes.insert([lane.into()], to_columns(lane, state));
+        if self.unpacked.len() >= MAX_UNPACKED_LANES {
+            self.pack();
+        }
+        let stored = QueueLane { max_batch: 0, ..*state };
+        let unpacked = self.unpacked.entry(lane);
+        unpacked.and_modify(|old| **old = stored).or_insert_with(|| Box::new(stored));
         match state.max_batch {
             0 => self.max_batches.remove(&lane),
             max_batch => self.max_batches.insert(lane, max_batch),
         };
     }
 
+    /// Packs the changed lanes.
+    pub(crate) fn pack(&mut self) {
+        for (lane, state) in std::mem::take(&mut self.unpacked) {
+            self.lanes.insert([lane.into()], to_columns(lane, &state));
+        }
+    }
+
     pub(crate) fn remove(&mut self, lane: u32, name: &LaneName) {
         self.numbers.update(lane, true, false);
         self.by_name.remove(name_columns(name));
         self.lanes.remove([lane.into()]);
+        self.unpacked.remove(&lane);
         self.max_batches.remove(&lane);
     }
 }

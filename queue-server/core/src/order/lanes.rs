@@ -521,6 +521,7 @@ impl Lanes {
                 None => rows.delete(key),
             }
         }
+        self.table.pack();
     }
 
     /// Loads the default lane, and what all lanes share.
@@ -607,5 +608,6 @@ impl Lanes {
                 self.active.scheduler.load_tenant(self.table.first_of_tenant(lane, &state));
             }
         }
+        self.table.pack();
     }
 }
