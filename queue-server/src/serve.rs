@@ -18,8 +18,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::{
-    CallAuthentication, Cmq, CmqHttp, Console, MAX_CONNECTIONS, Sqs, guard, http_router,
-    serve_grpc, serve_http, serve_tcp,
+    CallAuthentication, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS, Sqs, http_router,
+    serve_grpc, serve_tcp,
 };
 use crate::config::Config;
 use crate::node::Node;
@@ -166,14 +166,14 @@ pub(crate) async fn serve(
     if let Some(tcp) = tcp {
         tokio::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
     }
-    let http_routes = http_router(service.clone(), metrics_access);
-    let http_routes = guard(sqs.in_front_of(http_routes.merge(cmq_http).merge(console)), &config);
-    tokio::spawn(serve_http(
+    let others = http_router(service.clone(), metrics_access).merge(cmq_http).merge(console);
+    let http_api = HttpApi { guard: Guard::new(&config), sqs, others };
+    tokio::spawn(http_api.serve(
         (http, tls_listeners.http.clone()),
         limiter,
-        http_routes,
         node.shutdown().clone(),
     ));
+
     let serve = async {
         node.open_shards(&config).await?;
         (1..=config.shards).map(ShardId).for_each(|shard| {

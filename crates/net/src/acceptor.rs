@@ -56,7 +56,7 @@ impl Acceptor {
     /// Lets the proxies in these networks name their clients.
     #[must_use]
     pub fn behind(self, proxies: &[ProxyNetwork]) -> Self {
-        Self { proxies: TrustedProxies(proxies.into()), ..self }
+        Self { proxies: TrustedProxies::new(proxies), ..self }
     }
 
     /// Whether connections are not encrypted.

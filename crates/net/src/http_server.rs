@@ -1,12 +1,15 @@
 //! Serves one HTTP connection. axum's own server does not limit the time for sending headers.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
 use axum::Router;
-use futures::TryFutureExt as _;
-use http::{Extensions, Request};
-use hyper::body::Incoming as Body;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use futures::FutureExt as _;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioTimer;
@@ -23,20 +26,17 @@ pub struct HttpLimits {
     pub max_header_bytes: usize,
 }
 
-/// Serves a connection until it ends. Each request gets a copy of `extensions`. At the shutdown, a
-/// request in flight is still answered.
-pub async fn serve_http_connection(
+/// Serves a connection until it ends. At the shutdown, a request in flight is still answered.
+pub async fn serve_http_connection<F: Future<Output = Response>>(
     stream: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send,
-    extensions: Extensions,
-    router: Router,
+    respond: impl Fn(Request) -> F,
     limits: HttpLimits,
-    shutdown: Shutdown,
+    shutdown: &Shutdown,
 ) {
-    let (service, closing) = (TowerToHyperService::new(router), shutdown.closing());
-    let service = service_fn(move |mut request: Request<Body>| {
-        request.extensions_mut().extend(extensions.clone());
-        let shutdown = shutdown.clone();
-        service.call(request).map_ok(move |response| shutdown.mark_response(response))
+    let closing = shutdown.closing();
+    let service = service_fn(|request: Request<Incoming>| {
+        let response = respond(request.map(Body::new));
+        response.map(|response| Ok::<_, Infallible>(shutdown.mark_response(response)))
     });
     let mut connection = pin!(
         http1::Builder::new()
@@ -56,4 +56,9 @@ pub async fn serve_http_connection(
     if let Err(error) = served {
         tracing::trace!(%error, "an HTTP connection ended early");
     }
+}
+
+/// Answers a request with the routes of `router`.
+pub fn route(router: &Router, request: Request) -> impl Future<Output = Response> + Send + use<> {
+    TowerToHyperService::new(router.clone()).call(request).map(|Ok(response)| response)
 }

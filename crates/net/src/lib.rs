@@ -31,7 +31,7 @@ pub use body::{BodyError, BodyLimits, LimitedBody};
 pub use budget::{Budget, BudgetPermit, SharedBudget};
 pub use connection_limiter::{ConnectionLimiter, Protection};
 pub use cross_site::{cross_site, foreign_site, is_own_host};
-pub use http_server::{HttpLimits, serve_http_connection};
+pub use http_server::{HttpLimits, route, serve_http_connection};
 pub use identity::TlsIdentity;
 pub use incoming::{Incoming, listen};
 pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};

@@ -181,7 +181,7 @@ mod tests {
         }
         let proxy = PeerInfo {
             address: Some(([10, 0, 0, 1], 4711).into()),
-            proxies: TrustedProxies(["10.0.0.0/8".parse().expect("a network")].into()),
+            proxies: TrustedProxies::new(&["10.0.0.0/8".parse().expect("a network")]),
             ..PeerInfo::default()
         };
         assert_eq!(proxy.client_address(&headers), Some([192, 0, 2, 1].into()));

@@ -47,9 +47,15 @@ impl FromStr for ProxyNetwork {
 
 /// The trusted proxies of a server.
 #[derive(Clone, Debug, Default)]
-pub struct TrustedProxies(pub(crate) Arc<[ProxyNetwork]>);
+pub struct TrustedProxies(Arc<[ProxyNetwork]>);
 
 impl TrustedProxies {
+    /// Trusts the peers in these networks.
+    #[must_use]
+    pub fn new(networks: &[ProxyNetwork]) -> Self {
+        Self(networks.into())
+    }
+
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(address))
     }

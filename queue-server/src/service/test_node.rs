@@ -17,6 +17,7 @@ use crate::tls_listeners::TlsListeners;
 
 pub(crate) struct TestNode {
     pub(crate) service: QueueService,
+    pub(crate) config: Config,
     _data: TempDir,
 }
 
@@ -41,7 +42,7 @@ impl TestNode {
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
         let node =
             Arc::new(Node::new(&config, Arc::new(replica), listeners, LOCAL_CLUSTER_KEY.clone()));
-        (Self { service: QueueService::new(node), _data: data }, config)
+        (Self { service: QueueService::new(node), config: config.clone(), _data: data }, config)
     }
 
     /// Starts a node and waits until it serves. It needs a runtime with several threads.

@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::actions::ACTIONS;
 use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s, response_body};
 use crate::api::cmq::Cmq;
-use crate::api::http::{ResponseBody, ResponseSlot, serve_connection};
+use crate::api::http::{HttpConnection, ResponseBody, ResponseSlot};
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, pair};
 
@@ -697,12 +697,11 @@ enum ClientReads {
 /// Posts a body on a new connection with a small buffer.
 async fn post(router: &axum::Router, body: &str, reads: ClientReads) -> String {
     let (mut client, server) = tokio::io::duplex(64);
-    let served = tokio::spawn(serve_connection(
-        server,
-        tercet_net::PeerInfo::default(),
-        router.clone(),
-        tercet_net::Shutdown::default(),
-    ));
+    let (router, connection) = (router.clone(), HttpConnection::default());
+    let served = tokio::spawn(async move {
+        let respond = |request| connection.route(&router, request);
+        connection.serve(server, respond, &tercet_net::Shutdown::default()).await;
+    });
     let head = format!("POST / HTTP/1.1\r\nhost: {HOST}\r\ncontent-length: {}\r\n\r\n", body.len());
     client.write_all(format!("{head}{body}").as_bytes()).await.expect("the server reads");
     let mut answer = Vec::new();

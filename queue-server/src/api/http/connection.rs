@@ -1,4 +1,4 @@
-//! The HTTP server of a queue node, with limits for connections, headers and unread responses.
+//! A client's HTTP connection, with limits for headers and unread responses.
 //!
 //! axum's own server limits neither connections nor the time for headers, and does not report when
 //! a response was written.
@@ -6,18 +6,17 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use axum::Router;
+use axum::extract::Request;
 use axum::http::Extensions;
 use axum::http::request::Parts;
+use axum::response::Response;
 use hyper_util::rt::TokioIo;
-use tercet_net::{
-    Acceptor, ConnectionLimiter, HttpLimits, Incoming, PeerInfo, Shutdown, serve_http_connection,
-};
+use tercet_net::{HttpLimits, PeerInfo, Shutdown, serve_http_connection};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
 
 use super::ResponseSlot;
 use super::http_stream::HttpStream;
-use crate::api::limits::{CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
+use crate::api::limits::{HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 use crate::service::{Caller, Origin};
 
 /// The address of a request's client.
@@ -44,40 +43,37 @@ pub(crate) fn head_bytes(parts: &Parts) -> usize {
     parts.uri.path_and_query().map_or(0, |uri| uri.as_str().len()) + headers.sum::<usize>()
 }
 
-/// Accepts and serves connections until the shutdown.
-pub(crate) async fn serve_http(
-    (listener, acceptor): (TcpListener, Acceptor),
-    limiter: ConnectionLimiter,
-    router: Router,
-    shutdown: Shutdown,
-) {
-    let incoming = Incoming::new(listener, acceptor, limiter, CONNECTION_TIMEOUTS);
-    let served = incoming.serve_each(&shutdown, |connection| {
-        let peer = connection.peer().clone();
-        serve(connection, peer, router.clone(), shutdown.clone())
-    });
-    served.await;
+/// What the requests of one connection share.
+#[derive(Default)]
+pub(crate) struct HttpConnection {
+    pub(crate) peer: PeerInfo,
+    pub(crate) slot: ResponseSlot,
 }
 
-/// Serves one connection until it ends. At the shutdown, a request in flight is still answered.
-pub(crate) async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-    peer: PeerInfo,
-    router: Router,
-    shutdown: Shutdown,
-) {
-    let slot = ResponseSlot::default();
-    let mut extensions = Extensions::new();
-    extensions.insert(slot.clone());
-    extensions.insert(peer);
-    let limits =
-        HttpLimits { header_timeout: HTTP_HEADER_TIMEOUT, max_header_bytes: MAX_HTTP_HEADER_BYTES };
-    serve_http_connection(
-        TokioIo::new(HttpStream::new(stream, slot)),
-        extensions,
-        router,
-        limits,
-        shutdown,
-    )
-    .await;
+impl HttpConnection {
+    pub(crate) fn new(peer: PeerInfo) -> Self {
+        Self { peer, slot: ResponseSlot::default() }
+    }
+
+    /// Serves the connection until it ends. At the shutdown, a request in flight is still answered.
+    pub(crate) async fn serve<F: Future<Output = Response>>(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+        respond: impl Fn(Request) -> F,
+        shutdown: &Shutdown,
+    ) {
+        let stream = TokioIo::new(HttpStream::new(stream, self.slot.clone()));
+        let limits = HttpLimits {
+            header_timeout: HTTP_HEADER_TIMEOUT,
+            max_header_bytes: MAX_HTTP_HEADER_BYTES,
+        };
+        serve_http_connection(stream, respond, limits, shutdown).await;
+    }
+
+    /// Answers a request with `router`. Its handlers find the peer and the slot in the extensions.
+    pub(crate) async fn route(&self, router: &Router, mut request: Request) -> Response {
+        request.extensions_mut().insert(self.peer.clone());
+        request.extensions_mut().insert(self.slot.clone());
+        tercet_net::route(router, request).await
+    }
 }

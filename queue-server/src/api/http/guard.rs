@@ -2,78 +2,93 @@
 //! requests of web pages, and the buffer that a connection keeps.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use http::uri::Authority;
-use http::{HeaderValue, Method, StatusCode, header};
-use tercet_net::{PeerInfo, SharedBudget, cross_site, foreign_site, is_own_host};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use tercet_net::{SharedBudget, cross_site, foreign_site, is_own_host};
 
-use super::ResponseSlot;
+use super::HttpConnection;
 use crate::api::limits::{KEY_SHARE_BYTES, REQUEST_BUDGET_BYTES};
 use crate::config::Config;
 
 /// Headers that count only if a trusted proxy has sent them.
-const PROXY_HEADERS: [&str; 2] = ["x-forwarded-host", "x-forwarded-proto"];
+static PROXY_HEADERS: [HeaderName; 2] =
+    [HeaderName::from_static("x-forwarded-host"), HeaderName::from_static("x-forwarded-proto")];
 
-struct Guard {
+pub(crate) struct Guard {
     config: Config,
     /// The large buffers of open connections, by their owners.
     buffers: SharedBudget,
 }
 
-/// Puts the checks in front of all routes.
-pub(crate) fn guard(router: Router, config: &Config) -> Router {
-    let buffers = SharedBudget::new(REQUEST_BUDGET_BYTES, KEY_SHARE_BYTES);
-    router.layer(from_fn_with_state(Arc::new(Guard { config: config.clone(), buffers }), serve))
+/// A request of a web page whose origin is allowed.
+pub(crate) struct CorsRequest {
+    origin: HeaderValue,
+    requested_headers: Option<HeaderValue>,
 }
 
-async fn serve(State(guard): State<Arc<Guard>>, mut request: Request, next: Next) -> Response {
-    let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-    let slot = request.extensions().get::<ResponseSlot>().cloned().unwrap_or_default();
-    if !peer.is_proxy() {
-        PROXY_HEADERS.iter().for_each(|name| drop(request.headers_mut().remove(*name)));
+impl CorsRequest {
+    fn allow(self, headers: &mut HeaderMap) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, self.origin);
+        let allowed = |names| (header::ACCESS_CONTROL_ALLOW_HEADERS, names);
+        headers.extend(self.requested_headers.map(allowed));
+        for (name, value) in [
+            ("access-control-allow-methods", "GET, POST"),
+            ("access-control-allow-private-network", "true"),
+            ("access-control-expose-headers", "*"),
+            ("vary", "Origin"),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
     }
-    let is_allowed =
-        |origin: &&HeaderValue| guard.config.cors.iter().any(|one| one == "*" || *origin == one);
-    let mut response = match request.headers().get(header::ORIGIN).filter(is_allowed).cloned() {
-        Some(origin) => Box::pin(serve_cors(origin, request, next)).await,
-        None => match guard.refusal(&request) {
-            Some(reason) => (StatusCode::FORBIDDEN, reason).into_response(),
-            None => next.run(request).await,
-        },
-    };
-    let share = || guard.buffers.of(peer.protection.owner().unwrap_or_default());
-    if !slot.charge_buffer(share) {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    response
-}
-
-async fn serve_cors(origin: HeaderValue, request: Request, next: Next) -> Response {
-    let requested = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-    let mut response = match *request.method() {
-        Method::OPTIONS => StatusCode::NO_CONTENT.into_response(),
-        _ => next.run(request).await,
-    };
-    let headers = response.headers_mut();
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.extend(requested.map(|names| (header::ACCESS_CONTROL_ALLOW_HEADERS, names)));
-    for (name, value) in [
-        ("access-control-allow-methods", "GET, POST"),
-        ("access-control-allow-private-network", "true"),
-        ("access-control-expose-headers", "*"),
-        ("vary", "Origin"),
-    ] {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
-    response
 }
 
 impl Guard {
+    pub(crate) fn new(config: &Config) -> Self {
+        let buffers = SharedBudget::new(REQUEST_BUDGET_BYTES, KEY_SHARE_BYTES);
+        Self { config: config.clone(), buffers }
+    }
+
+    /// Precedes a request. If it returns a response, no protocol may see the request.
+    pub(crate) fn check(
+        &self,
+        connection: &HttpConnection,
+        request: &mut Request,
+    ) -> (Option<CorsRequest>, Option<Response>) {
+        if !connection.peer.is_proxy() {
+            PROXY_HEADERS.iter().for_each(|name| drop(request.headers_mut().remove(name)));
+        }
+        let is_allowed =
+            |origin: &&HeaderValue| self.config.cors.iter().any(|one| one == "*" || *origin == one);
+        let Some(origin) = request.headers().get(header::ORIGIN).filter(is_allowed).cloned() else {
+            let refuse = |reason| (StatusCode::FORBIDDEN, reason).into_response();
+            return (None, self.refusal(request).map(refuse));
+        };
+        let requested_headers =
+            request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+        let is_preflight = request.method() == Method::OPTIONS;
+        let response = is_preflight.then(|| StatusCode::NO_CONTENT.into_response());
+        (Some(CorsRequest { origin, requested_headers }), response)
+    }
+
+    /// Follows a request. `cors` is the result of [`Self::check`].
+    pub(crate) fn finish(
+        &self,
+        HttpConnection { peer, slot }: &HttpConnection,
+        cors: Option<CorsRequest>,
+        mut response: Response,
+    ) -> Response {
+        if let Some(cors) = cors {
+            cors.allow(response.headers_mut());
+        }
+        if !slot.charge_buffer(|| self.buffers.of(peer.protection.owner().unwrap_or_default())) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
     /// Why a request that may come from a web page is refused. A server with keys beyond loopback
     /// needs no such check, and with `--plain` a proxy may forward any host name.
     fn refusal(&self, request: &Request) -> Option<String> {

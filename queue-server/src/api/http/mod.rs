@@ -1,9 +1,9 @@
 //! The HTTP listener of a node, with the routes for health, readiness and metrics. SQS, CMQ and the
 //! console add their own routes.
 
+mod connection;
 mod guard;
 mod http_stream;
-mod listen;
 mod metrics;
 mod request_body;
 mod response_body;
@@ -16,10 +16,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tercet_telemetry::MetricsAccess;
 
-pub(crate) use self::guard::guard;
-#[cfg(test)]
-pub(crate) use self::listen::serve as serve_connection;
-pub(crate) use self::listen::{head_bytes, origin_of, peer_ip, protect_connection, serve_http};
+pub(crate) use self::connection::{
+    HttpConnection, head_bytes, origin_of, peer_ip, protect_connection,
+};
+pub(crate) use self::guard::Guard;
 pub(crate) use self::request_body::{BodyBuffers, BodyReadError, RequestBody};
 pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
 use crate::service::QueueService;

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tercet_net::{BudgetPermit, SharedBudget};
 use tokio::time::timeout;
@@ -69,10 +69,11 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-/// A complete body. It counts against the limit of its client's address until `permit` is dropped.
+/// A complete body. Unless it is known to be small, it counts against the limit of its client's
+/// address until `permit` is dropped.
 pub(crate) struct RequestBody {
     pub(crate) bytes: Bytes,
-    pub(crate) permit: BudgetPermit,
+    pub(crate) permit: Option<BudgetPermit>,
 }
 
 impl BodyBuffers {
@@ -94,7 +95,12 @@ impl BodyBuffers {
         peer: IpAddr,
         body: Body,
     ) -> Result<RequestBody, BodyReadError> {
-        let result = timeout(self.read_timeout, self.collect(peer, body)).await;
+        let max_small_bytes = SMALL_BODY_BYTES.min(self.max_bytes) as u64;
+        let result = if body.size_hint().upper().is_some_and(|bytes| bytes <= max_small_bytes) {
+            timeout(self.read_timeout, collect_small(body)).await
+        } else {
+            timeout(self.read_timeout, self.collect(peer, body).boxed()).await
+        };
         result.unwrap_or(Err(BodyReadError::Incomplete))
     }
 
@@ -118,7 +124,7 @@ impl BodyBuffers {
             let Some(frame) = frames.next().await else {
                 let (bytes, permit) =
                     partial.lock().take().ok_or(BodyReadError::BudgetExhausted)?;
-                return Ok(RequestBody { bytes: bytes.freeze(), permit });
+                return Ok(RequestBody { bytes: bytes.freeze(), permit: Some(permit) });
             };
             let frame = frame.map_err(|error| cause_of(&error))?;
             length += frame.len();
@@ -151,6 +157,16 @@ impl BodyBuffers {
         bytes.extend_from_slice(frame);
         true
     }
+}
+
+/// Reads a small body. One that arrives in one piece is not copied.
+async fn collect_small(body: Body) -> Result<RequestBody, BodyReadError> {
+    let (mut frames, mut bytes) = (body.into_data_stream(), Bytes::new());
+    while let Some(frame) = frames.next().await {
+        let frame = frame.map_err(|error| cause_of(&error))?;
+        bytes = if bytes.is_empty() { frame } else { [bytes, frame].concat().into() };
+    }
+    Ok(RequestBody { bytes, permit: None })
 }
 
 /// Why a body has failed. The SQS API reads some bodies before it passes them to CMQ. If that read

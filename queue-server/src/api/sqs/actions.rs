@@ -1,18 +1,35 @@
 //! Dispatches the 23 actions of SQS, and checks the permission that each needs. The actions are
-//! methods of [`SqsCall`] in the other files of this folder. This file has the helpers that they
-//! share.
+//! methods of [`SqsCall`] in the other files of this folder, beside the types of their parameters
+//! and results. This file has the helpers that they share.
 
 use std::time::Duration;
 
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
 use futures::FutureExt as _;
-use serde_json::Value;
+use futures::future::BoxFuture;
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
 use tercet_proto::queue::v1::QueueAttributes;
 use tercet_queue_core::{Permission, is_queue_name};
 use tokio::time::timeout;
 
+use super::batch::Batch;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{ACCOUNT, arn};
-use super::request::SqsParams;
+use super::params::QueueOnly;
+use super::policy::PermissionParams;
+use super::queue_attributes::{GetAttributesParams, SetAttributesParams};
+use super::queues::ListParams;
+use super::receive::ReceiveParams;
+use super::request::EncodedParams;
+use super::response::{EncodedResponse, SqsProtocol};
+use super::send::SendParams;
+use super::settle::SettleParams;
+use super::signature::{BodyHash, forwarded, header};
+use super::tags::TagParams;
 use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
 };
@@ -25,95 +42,128 @@ pub(super) struct SqsCall<'a> {
     pub(super) service: &'a QueueService,
     pub(super) caller: &'a Caller,
     pub(super) action: &'a str,
-    pub(super) params: SqsParams<'a>,
-    /// Scheme, host and port as the caller sees them.
-    pub(super) endpoint: &'a str,
+    pub(super) protocol: SqsProtocol,
+    pub(super) request_id: &'a str,
+    pub(super) parts: &'a Parts,
+    pub(super) body_hash: &'a BodyHash,
+    /// Whether the HTTP address uses TLS.
+    pub(super) has_tls: bool,
     pub(super) region: &'a str,
-    /// The queue in the path of the request.
-    pub(super) path_queue: Option<&'a str>,
-    /// The value of the header `X-Amzn-Trace-Id`, or empty.
-    pub(super) trace_header: &'a str,
-    /// A key that is the same for all retries of this call. It is empty if the client sent no
-    /// invocation id.
-    pub(super) idempotency_key: &'a str,
 }
 
-/// Defines the dispatch for actions on a queue URL. A line reads `action: permission, method`.
-macro_rules! queue_actions {
-    ($($action:literal: $permission:expr, $method:ident;)*) => {
-        impl SqsCall<'_> {
-            pub(super) fn is_queue_action(action: &str) -> bool {
-                matches!(action, $($action)|*)
-            }
+/// A running action. Each has a box of its own size, so the frequent ones use little memory.
+pub(super) type ActionFuture<'a> = BoxFuture<'a, SqsResult<EncodedResponse>>;
 
-            async fn run_on_queue(&self, action: &str, queue: &str) -> SqsResult<Value> {
-                match action {
-                    $($action => {
-                        self.authorize($permission, queue)?;
-                        self.$method(queue).await
-                    })*
-                    _ => Err(SqsError::invalid_action(action)),
-                }
-            }
-        }
+/// Starts the action `$method` of a call, with the parameters that the method declares. An action
+/// on a queue URL names their type, and the permission that it needs on the queue.
+macro_rules! action {
+    ($call:ident.$method:ident($params:ident)) => {
+        Box::pin(async move { Ok($call.encode(&$call.$method($params.decode()?).await?)) })
+    };
+    ($call:ident.$method:ident($params:ident: $type:ty), $permission:expr) => {
+        Box::pin(async move {
+            let mut params: $type = $params.decode()?;
+            let url = params.queue_url.take();
+            let queue = $call.queue_name(url.as_deref())?;
+            $call.authorize($permission, queue)?;
+            let error = match $call.$method(queue, params).await {
+                Ok(result) => return Ok($call.encode(&result)),
+                Err(error) => error,
+            };
+            Err($call.prefer_missing_queue(queue, error).boxed().await)
+        })
     };
 }
-
-queue_actions! {
-    "SendMessage": Permission::Send, send_message;
-    "SendMessageBatch": Permission::Send, send_message_batch;
-    "ReceiveMessage": Permission::Receive, receive_message;
-    "DeleteMessage": Permission::Receive, delete_message;
-    "DeleteMessageBatch": Permission::Receive, delete_message_batch;
-    "ChangeMessageVisibility": Permission::Receive, change_visibility;
-    "ChangeMessageVisibilityBatch": Permission::Receive, change_visibility_batch;
-    "GetQueueAttributes": Permission::Read, get_queue_attributes;
-    "ListQueueTags": Permission::Read, list_queue_tags;
-    "ListDeadLetterSourceQueues": Permission::Read, list_dead_letter_sources;
-    "SetQueueAttributes": Permission::Manage, set_queue_attributes;
-    "PurgeQueue": Permission::Manage, purge_queue;
-    "DeleteQueue": Permission::Manage, delete_queue;
-    "TagQueue": Permission::Manage, tag_queue;
-    "UntagQueue": Permission::Manage, untag_queue;
-    "AddPermission": Permission::Manage, add_permission;
-    "RemovePermission": Permission::Manage, remove_permission;
-}
+pub(super) use action;
 
 impl SqsCall<'_> {
-    pub(super) async fn run(&self) -> SqsResult<Value> {
-        let action = self.action;
-        match action {
-            "CreateQueue" if self.path_queue.is_none() => self.create_queue().await,
-            "ListQueues" if self.path_queue.is_none() => self.list_queues().await,
-            "GetQueueUrl" => self.get_queue_url().await,
-            "StartMessageMoveTask" => self.start_move_task().await,
-            "ListMessageMoveTasks" => self.list_move_tasks().await,
-            "CancelMessageMoveTask" => self.cancel_move_task().await,
-            _ if Self::is_queue_action(action) => {
-                let queue = self.queue_name()?;
-                let result = self.run_on_queue(action, queue).await;
-                // A missing queue takes precedence over invalid parameters. It is looked up only
-                // after a failure, which saves valid calls a round trip.
-                if result.as_ref().is_err_and(is_parameter_error) {
-                    self.read_attributes(queue).await?;
-                }
-                result
-            }
-            _ => Err(SqsError::invalid_action(action)),
-        }
+    #[rustfmt::skip]
+    pub(super) fn run(&self, params: EncodedParams) -> SqsResult<ActionFuture<'_>> {
+        use Permission::{Manage, Read, Receive, Send};
+        let has_queue_path = || queue_in_path(self.parts.uri.path()).is_some();
+        Ok(match self.action {
+            "SendMessage" => action!(self.send_message(params: SendParams), Send),
+            "SendMessageBatch" => action!(self.send_message_batch(params: Batch<_>), Send),
+            "ReceiveMessage" => action!(self.receive_message(params: ReceiveParams), Receive),
+            "DeleteMessage" => action!(self.delete_message(params: SettleParams), Receive),
+            "DeleteMessageBatch" => action!(self.delete_message_batch(params: Batch<_>), Receive),
+            "ChangeMessageVisibility" => action!(self.change_visibility(params: SettleParams), Receive),
+            "ChangeMessageVisibilityBatch" => action!(self.change_visibility_batch(params: Batch<_>), Receive),
+            "GetQueueAttributes" => action!(self.get_queue_attributes(params: GetAttributesParams), Read),
+            "ListQueueTags" => action!(self.list_queue_tags(params: QueueOnly), Read),
+            "ListDeadLetterSourceQueues" => action!(self.list_dead_letter_sources(params: ListParams), Read),
+            "SetQueueAttributes" => action!(self.set_queue_attributes(params: SetAttributesParams), Manage),
+            "PurgeQueue" => action!(self.purge_queue(params: QueueOnly), Manage),
+            "DeleteQueue" => action!(self.delete_queue(params: QueueOnly), Manage),
+            "TagQueue" => action!(self.tag_queue(params: TagParams), Manage),
+            "UntagQueue" => action!(self.untag_queue(params: TagParams), Manage),
+            "AddPermission" => action!(self.add_permission(params: PermissionParams), Manage),
+            "RemovePermission" => action!(self.remove_permission(params: PermissionParams), Manage),
+            "CreateQueue" if !has_queue_path() => action!(self.create_queue(params)),
+            "ListQueues" if !has_queue_path() => action!(self.list_queues(params)),
+            "GetQueueUrl" => action!(self.get_queue_url(params)),
+            "StartMessageMoveTask" => action!(self.start_move_task(params)),
+            "ListMessageMoveTasks" => action!(self.list_move_tasks(params)),
+            "CancelMessageMoveTask" => action!(self.cancel_move_task(params)),
+            action => return Err(SqsError::invalid_action(action)),
+        })
     }
 
-    /// The name of the queue: the last segment of `QueueUrl` or, without that parameter, of the
-    /// request's path. The host and the account in the URL are ignored.
-    fn queue_name(&self) -> SqsResult<&str> {
-        let url = self.params.non_empty("QueueUrl")?.or(self.path_queue);
+    pub(super) fn encode(&self, result: &impl Serialize) -> EncodedResponse {
+        self.protocol.encode(self.action, result, self.request_id)
+    }
+
+    /// A missing queue takes precedence over invalid parameters. It is looked up only after a
+    /// failure, which saves valid calls a round trip.
+    async fn prefer_missing_queue(&self, queue: &str, error: SqsError) -> SqsError {
+        if !is_parameter_error(&error) {
+            return error;
+        }
+        self.read_attributes(queue).await.err().unwrap_or(error)
+    }
+
+    /// The name of the queue: the last segment of `url` or, without one, of the request's path.
+    /// The host and the account in the URL are ignored.
+    fn queue_name<'a>(&'a self, url: Option<&'a str>) -> SqsResult<&'a str> {
+        let url =
+            url.filter(|url| !url.is_empty()).or_else(|| queue_in_path(self.parts.uri.path()));
         let url = url.ok_or_else(|| SqsError::missing("QueueUrl"))?;
         let name = url.trim_end_matches('/').rsplit(['/', ':']).next();
         name.filter(|name| is_queue_name(name)).ok_or_else(SqsError::no_queue)
     }
 
+    /// Identifies the call across the retries of an AWS SDK, which repeat its invocation id. The key
+    /// is empty if the client sent no invocation id.
+    pub(super) fn idempotency_key(&self) -> String {
+        let invocation = header(self.parts, "amz-sdk-invocation-id");
+        if invocation.is_empty() {
+            return String::new();
+        }
+        // The query protocol may have its parameters in the URI.
+        let uri = self.parts.uri.path_and_query().map_or("", |uri| uri.as_str());
+        let mut digest = Sha256::new_with_prefix(self.body_hash);
+        for part in [self.caller.name(), "\n", invocation, "\n", uri] {
+            digest.update(part);
+        }
+        // Each key is stored for five minutes; 128 bits are enough.
+        BASE64_STANDARD_NO_PAD.encode(&digest.finalize()[..16])
+    }
+
+    /// The URL has the scheme, host and port that the caller sees. Only trusted proxies can send
+    /// `X-Forwarded-*`.
     pub(super) fn queue_url(&self, queue: &str) -> String {
-        format!("{}/{ACCOUNT}/{queue}", self.endpoint)
+        let scheme = match forwarded(self.parts, "x-forwarded-proto") {
+            scheme @ ("http" | "https") => scheme,
+            _ if self.has_tls => "https",
+            _ => "http",
+        };
+        // A host name has at most 253 characters.
+        let is_host = |host: &&str| host.len() < 260 && host.parse::<Authority>().is_ok();
+        let hosts = [forwarded(self.parts, "x-forwarded-host"), header(self.parts, "host")];
+        format!(
+            "{scheme}://{}/{ACCOUNT}/{queue}",
+            hosts.into_iter().find(is_host).unwrap_or("localhost")
+        )
     }
 
     pub(super) fn queue_arn(&self, queue: &str) -> String {
@@ -136,8 +186,11 @@ impl SqsCall<'_> {
     }
 
     /// Calls the service with the caller's permissions.
-    pub(super) async fn call<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
-        with_timeout(CALL_TIMEOUT, self.service.call(self.caller, request)).await
+    pub(super) fn call<O: ServiceOperation>(
+        &self,
+        request: O,
+    ) -> impl Future<Output = ServiceResult<O::Reply>> {
+        with_timeout(CALL_TIMEOUT, self.service.call(self.caller, request))
     }
 
     /// Reads the attributes of a queue. It checks no permission.
@@ -146,13 +199,14 @@ impl SqsCall<'_> {
     }
 }
 
-pub(super) async fn with_timeout<T>(
+/// Not an `async fn`, which would have room for `call` twice.
+pub(super) fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = ServiceResult<T>>,
-) -> ServiceResult<T> {
+) -> impl Future<Output = ServiceResult<T>> {
     let timed_out =
         |_| Err(ServiceError::unknown("the leader of the queue did not respond in time"));
-    timeout(limit, call).await.unwrap_or_else(timed_out)
+    timeout(limit, call).map(move |result| result.unwrap_or_else(timed_out))
 }
 
 fn is_parameter_error(error: &SqsError) -> bool {
@@ -164,4 +218,11 @@ fn is_parameter_error(error: &SqsError) -> bool {
 pub(super) fn is_label(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     (1..=80).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// The name in the path of a queue's URL: `/ACCOUNT/NAME`, or ElasticMQ's `/queue/NAME`.
+pub(super) fn queue_in_path(path: &str) -> Option<&str> {
+    let (account, name) = path.trim_matches('/').split_once('/')?;
+    let is_account = account == "queue" || account.bytes().all(|byte| byte.is_ascii_digit());
+    (is_account && !name.contains('/')).then_some(name)
 }

@@ -1,83 +1,117 @@
 //! What the batch actions of SQS and SNS share. An invalid list of entries fails the whole call.
 //! Otherwise each entry succeeds or fails separately.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::actions::is_label;
 use super::errors::{SqsErrorKind, SqsResult};
-use super::request::SqsParams;
 
 const MAX_ENTRIES: usize = 10;
 
-/// The entries of a batch, with distinct and valid ids.
-pub(super) struct SqsBatch<'a> {
-    ids: Vec<&'a str>,
-    pub(super) entries: Vec<SqsParams<'a>>,
+/// The parameters of a batch action.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Batch<T> {
+    pub(super) queue_url: Option<String>,
+    pub(super) entries: Option<Vec<T>>,
 }
 
-impl<'a> SqsBatch<'a> {
-    pub(super) fn parse(params: SqsParams<'a>, action: &str) -> SqsResult<Self> {
-        let list = params.list("Entries")?;
-        if list.is_empty() {
+/// The ids of a batch's entries. They are distinct and valid.
+pub(super) struct EntryIds(Vec<String>);
+
+/// The result of a batch action.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct BatchResult<T> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) failed: Vec<FailedEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) successful: Vec<SuccessfulEntry<T>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct SuccessfulEntry<T> {
+    id: String,
+    #[serde(flatten)]
+    result: T,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct FailedEntry {
+    id: String,
+    sender_fault: bool,
+    code: &'static str,
+    message: String,
+}
+
+impl EntryIds {
+    /// Checks the entries of `action`, and takes the id out of each with `id_of`.
+    pub(super) fn take<T>(
+        entries: &mut [T],
+        action: &str,
+        id_of: impl Fn(&mut T) -> &mut Option<String>,
+    ) -> SqsResult<Self> {
+        if entries.is_empty() {
             return Err(SqsErrorKind::EmptyBatchRequest.because(format!(
                 "There should be at least one {action}RequestEntry in the request."
             )));
         }
-        if list.len() > MAX_ENTRIES {
+        if entries.len() > MAX_ENTRIES {
             return Err(SqsErrorKind::TooManyEntries.because(format!(
                 "Maximum number of entries per request are {MAX_ENTRIES}. You have sent {}.",
-                list.len()
+                entries.len()
             )));
         }
-        let mut batch = Self { ids: Vec::new(), entries: Vec::new() };
-        for entry in list {
-            let entry = SqsParams::of("Entries", entry)?;
-            let id = entry.text("Id")?.filter(|id| is_label(id)).ok_or_else(|| {
+        let mut ids = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let id = id_of(entry).take().filter(|id| is_label(id)).ok_or_else(|| {
                 SqsErrorKind::InvalidEntryId.because(
                     "A batch entry id can only contain alphanumeric characters, hyphens and \
                      underscores. It can be at most 80 letters long.",
                 )
             })?;
-            if batch.ids.contains(&id) {
+            if ids.contains(&id) {
                 return Err(SqsErrorKind::EntryIdsNotDistinct.because(format!("Id {id} repeated.")));
             }
-            batch.ids.push(id);
-            batch.entries.push(entry);
+            ids.push(id);
         }
-        Ok(batch)
+        Ok(Self(ids))
     }
 
     /// The result of the batch, given one result for each entry, in the order of the entries.
-    pub(super) fn result(&self, results: Vec<SqsResult<Value>>) -> Value {
-        let (mut successful, mut failed) = (Vec::new(), Vec::new());
-        for (id, result) in self.ids.iter().zip(results) {
+    pub(super) fn result<T>(
+        self,
+        results: impl IntoIterator<Item = SqsResult<T>>,
+    ) -> BatchResult<T> {
+        let mut batch =
+            BatchResult { failed: Vec::new(), successful: Vec::with_capacity(self.0.len()) };
+        for (id, result) in self.0.into_iter().zip(results) {
             match result {
-                Ok(mut entry) => {
-                    entry["Id"] = json!(id);
-                    successful.push(entry);
-                }
-                Err(error) => failed.push(json!({
-                    "Id": id,
-                    "SenderFault": error.kind.is_sender_fault(),
-                    "Code": error.kind.query_code(),
-                    "Message": error.message,
-                })),
+                Ok(result) => batch.successful.push(SuccessfulEntry { id, result }),
+                Err(error) => batch.failed.push(FailedEntry {
+                    id,
+                    sender_fault: error.kind.is_sender_fault(),
+                    code: error.kind.query_code(),
+                    message: error.message,
+                }),
             }
         }
-        json!({"Successful": successful, "Failed": failed})
+        batch
     }
 }
 
-/// Returns one result per entry, in order. An invalid entry keeps its error. `results` has the
-/// results of the valid entries only.
-pub(super) fn merge_results<T>(
-    entries: Vec<SqsResult<T>>,
-    results: impl IntoIterator<Item = SqsResult<Value>>,
-) -> Vec<SqsResult<Value>> {
-    let mut results = results.into_iter();
-    let missing = || Err(SqsErrorKind::InternalFailure.because("The entry has no result."));
-    let merge = |entry: SqsResult<T>| entry.and_then(|_| results.next().unwrap_or_else(missing));
-    entries.into_iter().map(merge).collect()
+/// Returns one result per entry, in order. An invalid entry keeps its error. `outcomes` has those
+/// of the valid entries only, and `merge` makes a result of each.
+pub(super) fn merge_results<E, O, T>(
+    entries: impl IntoIterator<Item = SqsResult<E>>,
+    outcomes: impl IntoIterator<Item = O>,
+    merge: impl Fn(E, O) -> SqsResult<T>,
+) -> impl Iterator<Item = SqsResult<T>> {
+    let mut outcomes = outcomes.into_iter();
+    let missing = || SqsErrorKind::InternalFailure.because("The entry has no result.");
+    entries.into_iter().map(move |entry| merge(entry?, outcomes.next().ok_or_else(missing)?))
 }
 
 /// Refuses a batch with a total size above `max_bytes`.

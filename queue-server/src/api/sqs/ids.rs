@@ -18,8 +18,15 @@ pub(super) const ACCOUNT: &str = "000000000000";
 /// (version 4), because some clients check them.
 fn uuid(bits: u128) -> String {
     let bits = bits & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62;
-    let hex = format!("{bits:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    let mut text = String::with_capacity(36);
+    for (index, byte) in bits.to_be_bytes().into_iter().enumerate() {
+        text.extend(matches!(index, 4 | 6 | 8 | 10).then_some('-'));
+        text.extend(
+            [byte >> 4, byte & 0xf]
+                .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])),
+        );
+    }
+    text
 }
 
 pub(super) fn random_uuid() -> String {

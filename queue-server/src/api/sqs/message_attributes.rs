@@ -1,15 +1,18 @@
 //! Validates the attributes of SQS messages, computes their MD5 checksum, and selects the
 //! attributes that a receive returns.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest as _, Md5};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tercet_proto::queue::v1::MessageAttribute;
 
 use super::errors::{SqsError, SqsResult, echo};
-use super::request::SqsParams;
-use super::response::is_xml_char;
+use super::params::Entries;
+use super::response::{find_invalid_char, is_xml_char};
 
 /// The only system attribute that a sender can set. It is stored as a header of this name.
 pub(super) const TRACE_HEADER: &str = "AWSTraceHeader";
@@ -21,29 +24,45 @@ const MAX_NUMBER_DIGITS: usize = 38;
 const STRING_TRANSPORT: u8 = 1;
 const BINARY_TRANSPORT: u8 = 2;
 
+/// The value of a message attribute, in a request or in a result.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct AttributeValue {
+    data_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    string_value: Option<String>,
+    /// In Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    binary_value: Option<String>,
+}
+
 /// Parses the parameter `MessageAttributes`. The result is sorted by name.
-pub(super) fn parse_attributes(params: SqsParams<'_>) -> SqsResult<Vec<MessageAttribute>> {
-    let attributes = params.map("MessageAttributes")?;
+pub(super) fn parse_attributes(
+    Entries(attributes): Entries<AttributeValue>,
+) -> SqsResult<Vec<MessageAttribute>> {
     if attributes.len() > MAX_ATTRIBUTES {
         return Err(SqsError::invalid(format!(
             "Number of message attributes [{}] exceeds the allowed maximum [{MAX_ATTRIBUTES}].",
             attributes.len()
         )));
     }
-    let parse = |(name, value)| check_name(name).and_then(|()| parse_attribute(name, value));
+    let parse =
+        |(name, value): (String, _)| check_name(&name).and_then(|()| parse_attribute(&name, value));
     attributes.into_iter().map(parse).collect()
 }
 
 /// Parses the parameter `MessageSystemAttributes`, which may contain only [`TRACE_HEADER`].
-pub(super) fn parse_trace_header(params: SqsParams<'_>) -> SqsResult<Option<MessageAttribute>> {
+pub(super) fn parse_trace_header(
+    Entries(attributes): Entries<AttributeValue>,
+) -> SqsResult<Option<MessageAttribute>> {
     let mut trace_header = None;
-    for (name, value) in params.map("MessageSystemAttributes")? {
-        let attribute = parse_attribute(name, value)?;
+    for (name, value) in attributes {
+        let attribute = parse_attribute(&name, value)?;
         if name != TRACE_HEADER || attribute.data_type != "String" {
             return Err(SqsError::invalid(format!(
                 "Message system attribute '{}' is invalid. Only {TRACE_HEADER} of type String is \
                  supported.",
-                echo(name)
+                echo(&name)
             )));
         }
         trace_header = Some(attribute);
@@ -68,14 +87,13 @@ fn check_name(name: &str) -> SqsResult<()> {
     Err(SqsError::invalid(format!("Message (user) attribute name '{}' {reason}.", echo(name))))
 }
 
-fn parse_attribute(name: &str, value: &Value) -> SqsResult<MessageAttribute> {
+fn parse_attribute(name: &str, value: AttributeValue) -> SqsResult<MessageAttribute> {
     let invalid = |reason: &str| {
         SqsError::invalid(format!("Message (user) attribute '{}' {reason}.", echo(name)))
     };
-    let fields = SqsParams::of(name, value)?;
-    let data_type = fields.non_empty("DataType")?;
+    let data_type = value.data_type.filter(|text| !text.is_empty());
     let data_type = data_type.ok_or_else(|| invalid("must contain a non-empty attribute type"))?;
-    let base_type = base_type(data_type);
+    let base_type = base_type(&data_type);
     if !["String", "Number", "Binary"].contains(&base_type)
         || data_type.chars().count() > MAX_NAME_CHARS
         || !data_type.chars().all(is_xml_char)
@@ -85,19 +103,19 @@ fn parse_attribute(name: &str, value: &Value) -> SqsResult<MessageAttribute> {
              dot and a label, and at most 256 characters long",
         ));
     }
-    let field = if base_type == "Binary" { "BinaryValue" } else { "StringValue" };
-    let text = fields.non_empty(field)?;
+    let text = if base_type == "Binary" { value.binary_value } else { value.string_value };
+    let text = text.filter(|text| !text.is_empty());
     let text = text
         .ok_or_else(|| invalid(&format!("must contain a non-empty value of type '{base_type}'")))?;
     let value = match base_type {
         "Binary" => BASE64_STANDARD.decode(text).map_err(|_| invalid("is not valid Base64"))?,
-        "Number" if !is_number(text) => {
+        "Number" if !is_number(&text) => {
             return Err(invalid("must be a number of at most 38 digits"));
         }
         _ if !text.chars().all(is_xml_char) => return Err(invalid("contains invalid characters")),
         _ => text.into(),
     };
-    Ok(MessageAttribute { name: name.into(), data_type: data_type.into(), value: value.into() })
+    Ok(MessageAttribute { name: name.into(), data_type, value: value.into() })
 }
 
 /// A data type without its custom label.
@@ -160,14 +178,19 @@ pub(super) fn select_attributes(
     attributes.sort_by(|a, b| a.name.cmp(&b.name));
     attributes.dedup_by(|a, b| a.name == b.name);
     for attribute in attributes.iter_mut().filter(|attribute| !is_binary(attribute)) {
-        attribute.value = message_text(&attribute.value).into();
+        attribute.value = message_text(&attribute.value).into_owned().into();
     }
     attributes
 }
 
 /// Converts stored bytes to text. Invalid UTF-8 and characters that SQS forbids become U+FFFD.
-pub(super) fn message_text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).replace(|character| !is_xml_char(character), "\u{fffd}")
+pub(super) fn message_text(bytes: &[u8]) -> Cow<'_, str> {
+    match str::from_utf8(bytes) {
+        Ok(text) if find_invalid_char(text).is_none() => text.into(),
+        _ => String::from_utf8_lossy(bytes)
+            .replace(|character| !is_xml_char(character), "\u{fffd}")
+            .into(),
+    }
 }
 
 /// The value of an attribute as text. A binary value is encoded in Base64.
@@ -175,26 +198,32 @@ pub(super) fn value_text(attribute: &MessageAttribute) -> String {
     if is_binary(attribute) {
         BASE64_STANDARD.encode(&attribute.value)
     } else {
-        message_text(&attribute.value)
+        message_text(&attribute.value).into_owned()
     }
 }
 
-/// The attributes as the JSON object `MessageAttributes` of a response.
-pub(super) fn attributes_tree(attributes: &[MessageAttribute]) -> Value {
-    let entry = |attribute: &MessageAttribute| {
-        let field = if is_binary(attribute) { "BinaryValue" } else { "StringValue" };
-        let value = json!({"DataType": attribute.data_type, field: value_text(attribute)});
-        (attribute.name.clone(), value)
+/// The member `MessageAttributes` of a result.
+pub(super) fn attribute_values(
+    attributes: Vec<MessageAttribute>,
+) -> BTreeMap<String, AttributeValue> {
+    let entry = |attribute: MessageAttribute| {
+        let text = Some(value_text(&attribute));
+        let (binary_value, string_value) =
+            if is_binary(&attribute) { (text, None) } else { (None, text) };
+        let data_type = Some(attribute.data_type);
+        (attribute.name, AttributeValue { data_type, string_value, binary_value })
     };
-    attributes.iter().map(entry).collect()
+    attributes.into_iter().map(entry).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn parse(attributes: &Value) -> SqsResult<Vec<MessageAttribute>> {
-        parse_attributes(SqsParams::of("", &json!({"MessageAttributes": attributes}))?)
+        parse_attributes(Entries::deserialize(attributes).expect("a map of attributes"))
     }
 
     fn text(data_type: &str, value: &str) -> Value {
@@ -219,7 +248,7 @@ mod tests {
         ] {
             let parsed = parse(&attributes).expect("the attributes are valid");
             assert_eq!(attributes_md5(&parsed).as_deref(), expected);
-            assert_eq!(attributes_tree(&parsed), attributes);
+            assert_eq!(json!(attribute_values(parsed)), attributes);
         }
         assert_eq!(body_md5("é".as_bytes()), "66ddcd97cfdeabb2f6fb8a999b4bc76f");
     }

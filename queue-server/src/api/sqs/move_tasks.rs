@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Permission, Refusal, is_fifo};
@@ -10,16 +11,35 @@ use tercet_queue_core::{Permission, Refusal, is_fifo};
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{decode_json, queue_in_arn, random_uuid, uuid_of};
+use super::params::{Number, Text};
+
+/// The parameters of the three actions.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct MoveTaskParams {
+    source_arn: Text,
+    destination_arn: Text,
+    max_number_of_messages_per_second: Number,
+    max_results: Number,
+    task_handle: Text,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct MoveTasksResult {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    results: Vec<Value>,
+}
 
 impl SqsCall<'_> {
-    pub(super) async fn start_move_task(&self) -> SqsResult<Value> {
-        let source = self.source_queue(self.params.required("SourceArn")?).await?;
+    pub(super) async fn start_move_task(&self, params: MoveTaskParams) -> SqsResult<Value> {
+        let source = self.source_queue(params.source_arn.required("SourceArn")?).await?;
         if self.service.dead_letter_sources(source).await?.is_empty() {
             return Err(SqsError::invalid(
                 "Source queue must be configured as a Dead Letter Queue.",
             ));
         }
-        let target = match self.params.non_empty("DestinationArn")? {
+        let target = match params.destination_arn.non_empty() {
             Some(arn) => self.existing_queue("DestinationArn", arn, Permission::Send).await?,
             None => "",
         };
@@ -27,10 +47,14 @@ impl SqsCall<'_> {
             return Err(SqsError::invalid("The source and destination must be of the same type."));
         }
         let reason = "Must be between 1 and 500, if provided.";
-        let rate = self.params.number("MaxNumberOfMessagesPerSecond", 1..=500, reason)?;
+        let rate = params.max_number_of_messages_per_second.within(
+            "MaxNumberOfMessagesPerSecond",
+            1..=500,
+            reason,
+        )?;
         // The id derives from the idempotency key, so an SDK's retry gets the same task instead of
         // an error.
-        let id = match self.idempotency_key {
+        let id = match self.idempotency_key().as_str() {
             "" => random_uuid(),
             key => uuid_of(key),
         };
@@ -52,19 +76,22 @@ impl SqsCall<'_> {
         }
     }
 
-    pub(super) async fn list_move_tasks(&self) -> SqsResult<Value> {
+    pub(super) async fn list_move_tasks(
+        &self,
+        params: MoveTaskParams,
+    ) -> SqsResult<MoveTasksResult> {
         let source = self
-            .existing_queue("SourceArn", self.params.required("SourceArn")?, Permission::Read)
+            .existing_queue("SourceArn", params.source_arn.required("SourceArn")?, Permission::Read)
             .await?;
         let reason = "Must be between 1 and 10, if provided.";
-        let limit = self.params.number("MaxResults", 1..=10, reason)?.unwrap_or(1);
+        let limit = params.max_results.within("MaxResults", 1..=10, reason)?.unwrap_or(1);
         let tasks = self.read_tasks(source).await?;
         let tasks = tasks.iter().take(limit as usize).map(|task| self.task_json(source, task));
-        Ok(json!({"Results": tasks.collect::<Value>()}))
+        Ok(MoveTasksResult { results: tasks.collect() })
     }
 
-    pub(super) async fn cancel_move_task(&self) -> SqsResult<Value> {
-        let handle = decode_json(self.params.required("TaskHandle")?).unwrap_or_default();
+    pub(super) async fn cancel_move_task(&self, params: MoveTaskParams) -> SqsResult<Value> {
+        let handle = decode_json(params.task_handle.required("TaskHandle")?).unwrap_or_default();
         let (Some(id), Some(arn)) = (handle["taskId"].as_str(), handle["sourceArn"].as_str())
         else {
             return Err(SqsError::invalid("Value for parameter TaskHandle is invalid."));
@@ -129,7 +156,7 @@ impl SqsCall<'_> {
             GetRedriveReply { failed: true, .. } => "FAILED",
             _ => "COMPLETED",
         };
-        json!({
+        let mut members = json!({
             "TaskHandle": (!task.ended).then(|| self.task_handle(source, &task.id)),
             "Status": status,
             "SourceArn": self.queue_arn(source),
@@ -139,6 +166,10 @@ impl SqsCall<'_> {
             "ApproximateNumberOfMessagesToMove": task.visible_at_start,
             "FailureReason": task.failed.then_some(SqsErrorKind::QueueDoesNotExist.query_code()),
             "StartedTimestamp": task.started_ms,
-        })
+        });
+        if let Some(members) = members.as_object_mut() {
+            members.retain(|_, member| !member.is_null());
+        }
+        members
     }
 }

@@ -1,18 +1,35 @@
 //! AddPermission and RemovePermission, which edit the attribute `Policy`. The policy is stored and
 //! returned, not enforced: access depends on the grants of key pairs alone.
 
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 use tercet_proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
 use tercet_queue_core::Refusal;
 
 use super::actions::{SqsCall, is_label};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::params::{Text, texts};
 use super::queue_attributes::{metadata_key, stored_attribute};
-use super::request::json_tree;
+use super::request::decode_json;
 
 const MAX_ACTIONS: usize = 7;
 /// A policy is updated by compare-and-set, which is tried this often if other calls change it too.
 const MAX_ATTEMPTS: usize = 16;
+/// Actions that AWS grants to other accounts.
+const SHARED_ACTIONS: [&str; 12] = [
+    "*",
+    "ChangeMessageVisibility",
+    "ChangeMessageVisibilityBatch",
+    "DeleteMessage",
+    "DeleteMessageBatch",
+    "GetQueueAttributes",
+    "GetQueueUrl",
+    "ListDeadLetterSourceQueues",
+    "PurgeQueue",
+    "ReceiveMessage",
+    "SendMessage",
+    "SendMessageBatch",
+];
 /// Actions that AWS does not grant to other accounts.
 const OWNER_ACTIONS: [&str; 9] = [
     "AddPermission",
@@ -26,16 +43,30 @@ const OWNER_ACTIONS: [&str; 9] = [
     "UntagQueue",
 ];
 
+/// The parameters of AddPermission and RemovePermission.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct PermissionParams {
+    pub(super) queue_url: Option<String>,
+    label: Text,
+    #[serde(rename = "AWSAccountIds")]
+    accounts: Option<Vec<String>>,
+    actions: Option<Vec<String>>,
+}
+
 impl SqsCall<'_> {
-    pub(super) async fn add_permission(&self, queue: &str) -> SqsResult<Value> {
-        let label = self.params.required("Label")?;
+    pub(super) async fn add_permission(
+        &self,
+        queue: &str,
+        params: PermissionParams,
+    ) -> SqsResult<()> {
+        let label = params.label.required("Label")?;
         if !is_label(label) {
             let reason = "Can only include alphanumeric characters, hyphens, or underscores. 1 to \
                           80 in length.";
             return Err(SqsError::invalid_value("Label", label, reason));
         }
-        let (accounts, actions) =
-            (self.params.texts("AWSAccountIds")?, self.params.texts("Actions")?);
+        let (accounts, actions) = (texts(&params.accounts), texts(&params.actions));
         check_actions(&actions)?;
         if accounts.is_empty() {
             return Err(SqsError::invalid_value("PrincipalId", "[]", "Unable to verify."));
@@ -51,8 +82,12 @@ impl SqsCall<'_> {
         self.replace_statement(queue, label, Some(statement)).await
     }
 
-    pub(super) async fn remove_permission(&self, queue: &str) -> SqsResult<Value> {
-        self.replace_statement(queue, self.params.required("Label")?, None).await
+    pub(super) async fn remove_permission(
+        &self,
+        queue: &str,
+        params: PermissionParams,
+    ) -> SqsResult<()> {
+        self.replace_statement(queue, params.label.required("Label")?, None).await
     }
 
     /// Adds `statement` to the queue's policy. With `None`, removes the statement that has this
@@ -62,7 +97,7 @@ impl SqsCall<'_> {
         queue: &str,
         label: &str,
         statement: Option<Value>,
-    ) -> SqsResult<Value> {
+    ) -> SqsResult<()> {
         let key = metadata_key("Policy");
         for _ in 0..MAX_ATTEMPTS {
             let old_policy =
@@ -82,7 +117,7 @@ impl SqsCall<'_> {
                 None => request.remove_metadata.push(key.clone()),
             }
             match self.call(request).await {
-                Ok(_) => return Ok(Value::Null),
+                Ok(_) => return Ok(()),
                 Err(error) if error == Refusal::MetadataChanged.into() => {}
                 Err(error) => return Err(error.into()),
             }
@@ -99,7 +134,7 @@ fn edit_policy(
     label: &str,
     statement: Option<Value>,
 ) -> SqsResult<Option<String>> {
-    let mut policy = json_tree(policy.as_bytes())?;
+    let mut policy: Map<String, Value> = decode_json(policy.as_bytes())?;
     if policy.is_empty() {
         policy.insert("Version".to_owned(), "2008-10-17".into());
         policy.insert("Id".to_owned(), format!("{arn}/SQSDefaultPolicy").into());
@@ -136,7 +171,7 @@ fn check_actions(actions: &[&str]) -> SqsResult<()> {
     for action in actions {
         let reason = if OWNER_ACTIONS.contains(action) {
             "Only the queue owner is allowed to invoke this action."
-        } else if ["*", "GetQueueUrl"].contains(action) || SqsCall::is_queue_action(action) {
+        } else if SHARED_ACTIONS.contains(action) {
             continue;
         } else {
             "Please refer to the appropriate WSDL for a list of valid actions."

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Permission, is_fifo};
@@ -12,7 +13,8 @@ use tercet_queue_core::{Permission, is_fifo};
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::queue_in_arn;
-use super::request::{json_tree, scalar};
+use super::params::{Entries, Scalar, texts};
+use super::request::decode_json;
 use crate::config::Protection;
 
 pub(super) const MAX_MESSAGE_BYTES: u32 = 1_048_576;
@@ -104,7 +106,7 @@ impl SqsAttributeChange {
                 self.store(name, value);
             }
             POLICY => {
-                json_tree(value.as_bytes()).map_err(|_| invalid())?;
+                decode_json::<Value>(value.as_bytes()).map_err(|_| invalid())?;
                 self.store(name, value);
             }
             KMS_KEY => self.store(name, value),
@@ -175,9 +177,34 @@ impl SqsAttributeChange {
     }
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct GetAttributesParams {
+    pub(super) queue_url: Option<String>,
+    attribute_names: Option<Vec<String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct SetAttributesParams {
+    pub(super) queue_url: Option<String>,
+    attributes: Entries<Scalar>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct AttributesResult {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    attributes: AttributeTexts<'static>,
+}
+
 impl SqsCall<'_> {
-    pub(super) async fn get_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
-        let names = self.params.texts("AttributeNames")?;
+    pub(super) async fn get_queue_attributes(
+        &self,
+        queue: &str,
+        params: GetAttributesParams,
+    ) -> SqsResult<AttributesResult> {
+        let names = texts(&params.attribute_names);
         let reply = self.call(GetQueueRequest { queue: queue.to_owned() }).await?;
         let mut attributes = self.settings(queue, &reply.attributes.unwrap_or_default());
         // Without a KMS key, the default reuse period is not reported.
@@ -200,11 +227,15 @@ impl SqsCall<'_> {
         }
         let wants_all = names.contains(&"All");
         attributes.retain(|name, value| !value.is_empty() && (wants_all || names.contains(name)));
-        Ok(json!({"Attributes": attributes}))
+        Ok(AttributesResult { attributes })
     }
 
-    pub(super) async fn set_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
-        let given = self.params.text_map("Attributes")?;
+    pub(super) async fn set_queue_attributes(
+        &self,
+        queue: &str,
+        params: SetAttributesParams,
+    ) -> SqsResult<()> {
+        let given = params.attributes.texts();
         if given.is_empty() {
             return Err(SqsError::missing("Attribute.Name"));
         }
@@ -215,7 +246,7 @@ impl SqsCall<'_> {
         let request =
             SetQueueAttributesRequest { queue, attributes, remove_metadata, ..Default::default() };
         self.call(request).await?;
-        Ok(Value::Null)
+        Ok(())
     }
 
     /// The current values of all attributes that can be set on this queue. An attribute that has
@@ -337,10 +368,11 @@ fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
         return Ok(DeadLetterPolicy::default());
     }
     let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", text, reason);
-    let policy = json_tree(text.as_bytes())
+    let policy: Entries<Value> = decode_json(text.as_bytes())
         .map_err(|_| invalid("Redrive policy is not a valid JSON map."))?;
     let member = |name: &str| {
-        policy.get(name).and_then(scalar).ok_or_else(|| {
+        let member = policy.0.get(name).and_then(|member| Scalar::try_from(member.clone()).ok());
+        member.map(|Scalar(text)| text).ok_or_else(|| {
             invalid(&format!("Redrive policy does not contain mandatory attribute: {name}."))
         })
     };
@@ -368,7 +400,7 @@ fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
                       sourceQueueArns, 1 to 10 of them.";
         SqsError::invalid_value(ALLOW_POLICY, text, reason)
     };
-    let policy = Value::Object(json_tree(text.as_bytes()).map_err(|_| invalid())?);
+    let policy: Value = decode_json(text.as_bytes()).map_err(|_| invalid())?;
     let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
     match (policy["redrivePermission"].as_str(), arns.len()) {
         (Some("allowAll"), 0) => Ok(None),

@@ -1,5 +1,6 @@
 //! The SQS actions that create, look up, list, purge and delete queues.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Permission, is_fifo, is_queue_name};
@@ -7,6 +8,7 @@ use tercet_queue_core::{Permission, is_fifo, is_queue_name};
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{page_start, page_token};
+use super::params::{Entries, Number, QueueOnly, Scalar, Text};
 use super::queue_attributes::{MAX_MESSAGE_BYTES, parse_bool};
 use super::tags::add_tags;
 
@@ -21,11 +23,44 @@ pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
     CreateQueueRequest { queue: name.into(), attributes: Some(attributes), ..Default::default() }
 }
 
+/// The parameters of CreateQueue and GetQueueUrl.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct QueueParams {
+    queue_name: Text,
+    attributes: Entries<Scalar>,
+    /// AWS spells this member in lower case. Some clients do not.
+    #[serde(alias = "tags")]
+    tags: Entries<Scalar>,
+}
+
+/// The parameters of ListQueues and ListDeadLetterSourceQueues.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ListParams {
+    pub(super) queue_url: Option<String>,
+    queue_name_prefix: Text,
+    max_results: Number,
+    next_token: Text,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ListResult {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    queue_urls: Vec<String>,
+    /// AWS's name for the sources of a dead-letter queue. It sends this list even if it is empty.
+    #[serde(rename = "queueUrls", skip_serializing_if = "Option::is_none")]
+    source_urls: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_token: Option<String>,
+}
+
 impl SqsCall<'_> {
     /// Succeeds for an existing queue if it has the given attributes.
-    pub(super) async fn create_queue(&self) -> SqsResult<Value> {
-        let queue = self.params.required("QueueName")?;
-        let given = self.params.text_map("Attributes")?;
+    pub(super) async fn create_queue(&self, params: QueueParams) -> SqsResult<Value> {
+        let queue = params.queue_name.required("QueueName")?;
+        let given = params.attributes.texts();
         let wants_fifo = given.get("FifoQueue").and_then(|text| parse_bool(text)) == Some(true);
         if !is_queue_name(queue) || wants_fifo != is_fifo(queue) {
             return Err(SqsError::invalid(if wants_fifo {
@@ -41,8 +76,7 @@ impl SqsCall<'_> {
         let defaults = request.attributes.take().unwrap_or_default();
         let change = self.parse_change(queue, &given, &defaults).await?;
         let mut attributes = change.applied_to(defaults);
-        let tags_name = if self.params.has("tags") { "tags" } else { "Tags" };
-        add_tags(&mut attributes.metadata, self.params.text_map(tags_name)?, queue)?;
+        add_tags(&mut attributes.metadata, params.tags.texts(), queue)?;
         request.attributes = Some(attributes);
         match self.call(request).await.map_err(SqsError::from) {
             Err(SqsError { kind: SqsErrorKind::QueueNameExists, .. }) => {
@@ -55,8 +89,8 @@ impl SqsCall<'_> {
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }
 
-    pub(super) async fn get_queue_url(&self) -> SqsResult<Value> {
-        let queue = self.params.required("QueueName")?;
+    pub(super) async fn get_queue_url(&self, params: QueueParams) -> SqsResult<Value> {
+        let queue = params.queue_name.required("QueueName")?;
         if !is_queue_name(queue) {
             return Err(SqsError::no_queue());
         }
@@ -65,21 +99,25 @@ impl SqsCall<'_> {
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }
 
-    pub(super) async fn list_queues(&self) -> SqsResult<Value> {
-        let prefix = self.params.text("QueueNamePrefix")?.unwrap_or_default();
-        let mut page = self.begin_page()?;
+    pub(super) async fn list_queues(&self, params: ListParams) -> SqsResult<ListResult> {
+        let prefix = params.queue_name_prefix.get().unwrap_or_default();
+        let mut page = Self::begin_page(&params)?;
         while let Some(cursor) = page.cursor.take() {
             let (prefix, limit) = (prefix.to_owned(), MAX_PAGE_SIZE);
             let request = ListQueuesRequest { prefix, after: cursor, limit, ..Default::default() };
             let reply = self.call(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
-        Ok(self.page_json("QueueUrls", page))
+        Ok(self.end_page(page))
     }
 
-    pub(super) async fn list_dead_letter_sources(&self, queue: &str) -> SqsResult<Value> {
+    pub(super) async fn list_dead_letter_sources(
+        &self,
+        queue: &str,
+        params: ListParams,
+    ) -> SqsResult<ListResult> {
         self.read_attributes(queue).await?;
-        let mut page = self.begin_page()?;
+        let mut page = Self::begin_page(&params)?;
         while let Some(cursor) = page.cursor.take() {
             let request = ListDeadLetterSourcesRequest {
                 queue: queue.to_owned(),
@@ -90,17 +128,18 @@ impl SqsCall<'_> {
             let reply = self.call(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
-        Ok(self.page_json("queueUrls", page))
+        let ListResult { queue_urls, next_token, .. } = self.end_page(page);
+        Ok(ListResult { queue_urls: Vec::new(), source_urls: Some(queue_urls), next_token })
     }
 
-    fn begin_page(&self) -> SqsResult<QueueUrlPage> {
+    fn begin_page(params: &ListParams) -> SqsResult<QueueUrlPage> {
         let reason = "MaxResults must be an integer between 1 and 1000.";
-        let limit = self.params.number("MaxResults", 1..=MAX_PAGE_SIZE, reason)?;
+        let limit = params.max_results.within("MaxResults", 1..=MAX_PAGE_SIZE, reason)?;
         Ok(QueueUrlPage {
             names: Vec::new(),
             limit: limit.unwrap_or(MAX_PAGE_SIZE) as usize,
             wants_token: limit.is_some(),
-            cursor: Some(page_start(self.params.non_empty("NextToken")?)?),
+            cursor: Some(page_start(params.next_token.non_empty())?),
         })
     }
 
@@ -110,22 +149,22 @@ impl SqsCall<'_> {
         page.cursor = Some(next).filter(|next| !next.is_empty() && page.names.len() <= page.limit);
     }
 
-    fn page_json(&self, list_name: &str, mut page: QueueUrlPage) -> Value {
+    fn end_page(&self, mut page: QueueUrlPage) -> ListResult {
         let has_token = page.wants_token && page.names.len() > page.limit;
         page.names.truncate(page.limit);
-        let token = page.names.last().filter(|_| has_token).map(|last| page_token(last));
-        let urls: Value = page.names.iter().map(|name| self.queue_url(name)).collect();
-        json!({list_name: urls, "NextToken": token})
+        let next_token = page.names.last().filter(|_| has_token).map(|last| page_token(last));
+        let queue_urls = page.names.iter().map(|name| self.queue_url(name)).collect();
+        ListResult { queue_urls, source_urls: None, next_token }
     }
 
-    pub(super) async fn purge_queue(&self, queue: &str) -> SqsResult<Value> {
+    pub(super) async fn purge_queue(&self, queue: &str, _: QueueOnly) -> SqsResult<()> {
         self.call(PurgeQueueRequest { request: None, queue: queue.to_owned() }).await?;
-        Ok(Value::Null)
+        Ok(())
     }
 
-    pub(super) async fn delete_queue(&self, queue: &str) -> SqsResult<Value> {
+    pub(super) async fn delete_queue(&self, queue: &str, _: QueueOnly) -> SqsResult<()> {
         self.call(DeleteQueueRequest { request: None, queue: queue.to_owned() }).await?;
-        Ok(Value::Null)
+        Ok(())
     }
 }
 

@@ -1,8 +1,9 @@
 //! SQS's ReceiveMessage. Its visibility timeout is the duration of a lease in the service.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
 use tercet_queue_core::{Refusal, is_fifo, split_partition_name};
@@ -12,31 +13,76 @@ use super::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
 use super::errors::SqsResult;
 use super::ids::{ACCOUNT, ReceiptHandle, message_uuid, sequence_number};
 use super::message_attributes::{
-    TRACE_HEADER, attributes_md5, attributes_tree, body_md5, message_text, select_attributes,
+    AttributeValue, TRACE_HEADER, attribute_values, attributes_md5, body_md5, message_text,
+    select_attributes,
 };
+use super::params::{Number, Text, texts};
 use super::queue_attributes::{MAX_VISIBILITY_S, MAX_WAIT_S};
-use super::request::SqsParams;
 use super::send::parse_token;
 use crate::service::{ServiceError, ServiceResult};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ReceiveParams {
+    pub(super) queue_url: Option<String>,
+    max_number_of_messages: Number,
+    visibility_timeout: Number,
+    wait_time_seconds: Number,
+    attribute_names: Option<Vec<String>>,
+    message_system_attribute_names: Option<Vec<String>>,
+    message_attribute_names: Option<Vec<String>>,
+    receive_request_attempt_id: Text,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ReceiveResult {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    messages: Vec<ReceivedMessage>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReceivedMessage {
+    message_id: String,
+    receipt_handle: String,
+    #[serde(rename = "MD5OfBody")]
+    body_md5: String,
+    body: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    attributes: BTreeMap<&'static str, String>,
+    #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
+    message_attributes_md5: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    message_attributes: BTreeMap<String, AttributeValue>,
+}
+
 impl SqsCall<'_> {
     /// If the client disconnects, this future is dropped, and the service puts any messages that it
     /// has leased back into the queue.
-    pub(super) async fn receive_message(&self, queue: &str) -> SqsResult<Value> {
-        let params = self.params;
+    pub(super) async fn receive_message(
+        &self,
+        queue: &str,
+        params: ReceiveParams,
+    ) -> SqsResult<ReceiveResult> {
         let reason = "Must be between 1 and 10, if provided.";
-        let max_messages = params.number("MaxNumberOfMessages", 1..=10, reason)?.unwrap_or(1);
-        let lease_ms = parse_visibility_ms(params)?;
+        let max_messages = params
+            .max_number_of_messages
+            .within("MaxNumberOfMessages", 1..=10, reason)?
+            .unwrap_or(1);
+        let lease_ms = parse_visibility_ms(&params.visibility_timeout)?;
         let reason = "Must be >= 0 and <= 20, if provided.";
-        let wait_ms = params.number("WaitTimeSeconds", 0..=MAX_WAIT_S, reason)?.map(|s| s * 1_000);
-        let system_attribute_names =
-            [params.texts("MessageSystemAttributeNames")?, params.texts("AttributeNames")?]
-                .concat();
-        let attribute_names = params.texts("MessageAttributeNames")?;
-        let attempt_id =
-            if is_fifo(queue) { parse_token(params, "ReceiveRequestAttemptId")? } else { None };
+        let wait_ms = params
+            .wait_time_seconds
+            .within("WaitTimeSeconds", 0..=MAX_WAIT_S, reason)?
+            .map(|s| s * 1_000);
+        let attempt_id = if is_fifo(queue) {
+            parse_token(&params.receive_request_attempt_id, "ReceiveRequestAttemptId")?
+        } else {
+            None
+        };
         let request = ReceiveRequest {
             request: None,
             queue: queue.to_owned(),
@@ -50,9 +96,14 @@ impl SqsCall<'_> {
             Err(error) if is_fifo(queue) && error == Refusal::TooManyLeased.into() => Vec::new(),
             received => received?,
         };
-        let to_json =
-            |message| self.message_json(queue, message, &system_attribute_names, &attribute_names);
-        Ok(json!({"Messages": messages.into_iter().map(to_json).collect::<Value>()}))
+        let system_attribute_names =
+            [texts(&params.message_system_attribute_names), texts(&params.attribute_names)]
+                .concat();
+        let attribute_names = texts(&params.message_attribute_names);
+        let convert = |message| {
+            self.received_message(queue, message, &system_attribute_names, &attribute_names)
+        };
+        Ok(ReceiveResult { messages: messages.into_iter().map(convert).collect() })
     }
 
     /// Retries a receive that fails, for example during a change of leader. An AWS SDK would retry
@@ -65,8 +116,9 @@ impl SqsCall<'_> {
         let mut deadline = None;
         loop {
             let wait = Duration::from_millis(request.wait_ms.unwrap_or(MAX_WAIT_MS).into());
-            let call = self.service.call(self.caller, request.clone());
-            match with_timeout(CALL_TIMEOUT + wait, call).await {
+            match with_timeout(CALL_TIMEOUT + wait, self.service.call(self.caller, request.clone()))
+                .await
+            {
                 Ok(reply) => return Ok(reply.messages),
                 Err(error @ ServiceError::Refused { .. }) => return Err(error),
                 Err(error)
@@ -74,45 +126,47 @@ impl SqsCall<'_> {
                 {
                     return Err(error);
                 }
-                Err(_) => sleep(RETRY_PAUSE).await,
+                Err(_) => {}
             }
+            sleep(RETRY_PAUSE).await;
             // Another long poll could exceed the client's timeout.
             request.wait_ms = Some(0);
         }
     }
 
-    fn message_json(
+    fn received_message(
         &self,
         queue: &str,
         message: Message,
         system_attribute_names: &[&str],
         attribute_names: &[&str],
-    ) -> Value {
+    ) -> ReceivedMessage {
         let is_selected = |name: &str| {
             system_attribute_names.iter().any(|selected| ["All", name].contains(selected))
         };
-        let system_attributes: Value = self
-            .system_attributes(queue, &message)
-            .into_iter()
-            .filter(|(name, value)| !value.is_empty() && is_selected(name))
-            .collect();
+        let mut system_attributes = BTreeMap::new();
+        if !system_attribute_names.is_empty() {
+            let all = self.system_attributes(queue, &message).into_iter();
+            system_attributes
+                .extend(all.filter(|(name, value)| !value.is_empty() && is_selected(name)));
+        }
         let (body, attributes) = match self.notification(&message) {
             Some(notification) => (notification, Vec::new()),
             None => (
-                message_text(&message.body),
+                message_text(&message.body).into_owned(),
                 select_attributes(message.attributes, attribute_names),
             ),
         };
         let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
-        json!({
-            "MessageId": message_uuid(message.id),
-            "ReceiptHandle": handle.encode(queue),
-            "MD5OfBody": body_md5(body.as_bytes()),
-            "Body": body,
-            "Attributes": system_attributes,
-            "MD5OfMessageAttributes": attributes_md5(&attributes),
-            "MessageAttributes": attributes_tree(&attributes),
-        })
+        ReceivedMessage {
+            message_id: message_uuid(message.id),
+            receipt_handle: handle.encode(queue),
+            body_md5: body_md5(body.as_bytes()),
+            body,
+            attributes: system_attributes,
+            message_attributes_md5: attributes_md5(&attributes),
+            message_attributes: attribute_values(attributes),
+        }
     }
 
     /// The system attributes of a message. Absent ones have an empty value.
@@ -143,8 +197,8 @@ impl SqsCall<'_> {
     }
 }
 
-pub(super) fn parse_visibility_ms(params: SqsParams<'_>) -> SqsResult<Option<u64>> {
+pub(super) fn parse_visibility_ms(seconds: &Number) -> SqsResult<Option<u64>> {
     let reason = "Must be >= 0 and <= 43200, if provided.";
-    let seconds = params.number("VisibilityTimeout", 0..=MAX_VISIBILITY_S, reason)?;
+    let seconds = seconds.within("VisibilityTimeout", 0..=MAX_VISIBILITY_S, reason)?;
     Ok(seconds.map(|seconds| u64::from(seconds) * 1_000))
 }

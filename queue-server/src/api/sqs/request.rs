@@ -1,14 +1,15 @@
-//! Decodes the parameters of a request. SQS has a JSON protocol and an older query protocol. Both
-//! are decoded into one JSON tree, with the names of the JSON protocol, so each action is written
-//! once.
+//! Decodes the parameters of a request into the type of its action. SQS has a JSON protocol and an
+//! older query protocol. A query first becomes a JSON tree with the names of the JSON protocol, so
+//! each action is written once.
 //!
 //! The query protocol flattens lists and maps into names such as `Attribute.1.Name`; SNS writes
 //! `Attributes.entry.1.key`.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use percent_encoding::percent_decode;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
@@ -56,20 +57,52 @@ fn too_many_values() -> SqsError {
     SqsError::invalid(format!("A request can have at most {MAX_VALUES} parameters."))
 }
 
-/// The tree of a JSON body.
-pub(super) fn json_tree(body: &[u8]) -> SqsResult<Map<String, Value>> {
-    if body.is_empty() {
-        return Ok(Map::new());
+/// The parameters of a call, as they have arrived.
+pub(super) enum EncodedParams {
+    Json(Bytes),
+    Query(Map<String, Value>),
+}
+
+impl EncodedParams {
+    /// As at AWS, members that the type does not have are skipped.
+    pub(super) fn decode<T: DeserializeOwned>(self) -> SqsResult<T> {
+        match self {
+            Self::Json(body) => decode_json(&body),
+            Self::Query(tree) => {
+                serde_path_to_error::deserialize(Value::Object(tree)).map_err(malformed)
+            }
+        }
     }
-    // Counted before parsing, because a parsed value can take 16 times the memory of its text.
-    if count_json_values(body) > MAX_VALUES {
+}
+
+/// Decodes a JSON object. An empty text counts as an empty object.
+pub(super) fn decode_json<T: DeserializeOwned>(body: &[u8]) -> SqsResult<T> {
+    let body = if body.is_empty() { b"{}" } else { body.trim_ascii_start() };
+    if !body.starts_with(b"{") {
+        return Err(malformed("expected a JSON object"));
+    }
+    // Counted before parsing, because a parsed value can take many times the memory of its text.
+    if count_separators(body) > MAX_VALUES && count_json_values(body) > MAX_VALUES {
         return Err(too_many_values());
     }
     serde_json::from_slice(body).map_err(|error| {
-        let error = error.to_string();
-        SqsErrorKind::Serialization
-            .because(format!("The body is not a JSON object: {}", echo(&error)))
+        // Only the second pass keeps track of the member at fault.
+        let mut body = serde_json::Deserializer::from_slice(body);
+        serde_path_to_error::deserialize::<_, T>(&mut body)
+            .map_or_else(malformed, |_| malformed(error))
     })
+}
+
+fn malformed(error: impl std::fmt::Display) -> SqsError {
+    let error = error.to_string();
+    SqsErrorKind::Serialization.because(format!("The request is malformed: {}", echo(&error)))
+}
+
+/// An upper bound of [`count_json_values`], which is 20 times as fast.
+fn count_separators(body: &[u8]) -> usize {
+    let is_separator = |byte: &u8| u8::from(matches!(byte, b',' | b'[' | b'{'));
+    // With a count of one byte the compiler makes vector instructions of this.
+    body.chunks(128).map(|chunk| usize::from(chunk.iter().map(is_separator).sum::<u8>())).sum()
 }
 
 fn count_json_values(body: &[u8]) -> usize {
@@ -195,102 +228,6 @@ fn build_map(entries: Vec<Value>) -> SqsResult<Value> {
     Ok(map.into())
 }
 
-/// The parameters of a call, or of an entry or an attribute in it.
-#[derive(Clone, Copy)]
-pub(super) struct SqsParams<'a>(pub(super) &'a Map<String, Value>);
-
-impl<'a> SqsParams<'a> {
-    /// The members of a value named `name`.
-    pub(super) fn of(name: &str, value: &'a Value) -> SqsResult<Self> {
-        value.as_object().map(Self).ok_or_else(|| wrong_type(name, "a structure"))
-    }
-
-    /// A member that is `null` counts as absent.
-    fn get(self, name: &str) -> Option<&'a Value> {
-        self.0.get(name).filter(|value| !value.is_null())
-    }
-
-    pub(super) fn has(self, name: &str) -> bool {
-        self.get(name).is_some()
-    }
-
-    pub(super) fn text(self, name: &str) -> SqsResult<Option<&'a str>> {
-        self.get(name).map(|value| as_text(name, value)).transpose()
-    }
-
-    /// An empty text counts as absent.
-    pub(super) fn non_empty(self, name: &str) -> SqsResult<Option<&'a str>> {
-        Ok(self.text(name)?.filter(|text| !text.is_empty()))
-    }
-
-    pub(super) fn required(self, name: &str) -> SqsResult<&'a str> {
-        self.non_empty(name)?.ok_or_else(|| SqsError::missing(name))
-    }
-
-    /// Parses a number, which may also be given as a text. `reason` is the error text for a value
-    /// outside `range`.
-    pub(super) fn number(
-        self,
-        name: &str,
-        range: RangeInclusive<u32>,
-        reason: &str,
-    ) -> SqsResult<Option<u32>> {
-        let Some(value) = self.get(name) else { return Ok(None) };
-        let text = scalar(value).ok_or_else(|| wrong_type(name, "a number"))?;
-        match text.parse() {
-            Ok(number) if range.contains(&number) => Ok(Some(number)),
-            _ => Err(SqsError::invalid_value(name, text, reason)),
-        }
-    }
-
-    /// An absent list is empty.
-    pub(super) fn list(self, name: &str) -> SqsResult<&'a [Value]> {
-        let Some(value) = self.get(name) else { return Ok(&[]) };
-        value.as_array().map(Vec::as_slice).ok_or_else(|| wrong_type(name, "a list"))
-    }
-
-    pub(super) fn texts(self, name: &str) -> SqsResult<Vec<&'a str>> {
-        self.list(name)?.iter().map(|value| as_text(name, value)).collect()
-    }
-
-    /// The entries of a map in the order of their keys. An absent map is empty.
-    pub(super) fn map(self, name: &str) -> SqsResult<BTreeMap<&'a str, &'a Value>> {
-        let Some(value) = self.get(name) else { return Ok(BTreeMap::new()) };
-        // PHP encodes an empty map as an empty list.
-        if value.as_array().is_some_and(Vec::is_empty) {
-            return Ok(BTreeMap::new());
-        }
-        let entries = value.as_object().ok_or_else(|| wrong_type(name, "a map"))?.iter();
-        let present = entries.filter(|(_, value)| !value.is_null());
-        Ok(present.map(|(key, value)| (key.as_str(), value)).collect())
-    }
-
-    /// A map of texts. Numbers and booleans are accepted as their texts.
-    pub(super) fn text_map(self, name: &str) -> SqsResult<BTreeMap<&'a str, String>> {
-        let entry = |(key, value): (&'a str, &Value)| {
-            Ok((key, scalar(value).ok_or_else(|| wrong_type(name, "a map of strings"))?))
-        };
-        self.map(name)?.into_iter().map(entry).collect()
-    }
-}
-
-/// The text of a string, a number or a boolean.
-pub(super) fn scalar(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
-        Value::Null | Value::Array(_) | Value::Object(_) => None,
-    }
-}
-
-fn as_text<'a>(name: &str, value: &'a Value) -> SqsResult<&'a str> {
-    value.as_str().ok_or_else(|| wrong_type(name, "a string"))
-}
-
-fn wrong_type(name: &str, expected: &str) -> SqsError {
-    SqsErrorKind::Serialization.because(format!("{} must be {expected}.", echo(name)))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -335,9 +272,9 @@ mod tests {
         }
         assert!(tree(&"Entries.1.".repeat(100_000)).is_ok(), "the depth is limited");
         let commas = "0,".repeat(MAX_VALUES);
-        assert!(json_tree(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
+        assert!(decode_json::<Value>(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
         for body in ["[]", "{", &format!(r#"{{"a":[{commas}0]}}"#)] {
-            assert!(json_tree(body.as_bytes()).is_err(), "{body}");
+            assert!(decode_json::<Value>(body.as_bytes()).is_err(), "{body}");
         }
     }
 }

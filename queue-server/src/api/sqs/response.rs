@@ -1,18 +1,20 @@
 //! Encodes the result of an action, or its error, for the protocol of the request.
 //!
-//! Actions return a JSON value with the names of the JSON protocol. Members that are `null` or
-//! empty collections are left out, as AWS does.
+//! Results serialize with the names of the JSON protocol, and leave out absent members and empty
+//! collections, as AWS does. For the query protocol they first become a JSON tree.
 
 use std::fmt::Write as _;
 
 use axum::http::StatusCode;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::request::scalar;
+use super::errors::{SqsError, SqsErrorKind};
 
 const JSON: &str = "application/x-amz-json-1.0";
 const XML: &str = "text/xml";
+/// Room for the result of most calls.
+const INITIAL_JSON_BYTES: usize = 2_048;
 
 /// The format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,30 +33,34 @@ pub(super) struct EncodedResponse {
     pub(super) content_type: &'static str,
     /// The header `x-amzn-query-error`, from which SDKs take the code of a JSON error.
     pub(super) query_error: Option<String>,
-    pub(super) body: String,
+    pub(super) body: Vec<u8>,
 }
 
 impl SqsProtocol {
-    /// Encodes the result of an action. An action that returns nothing has the result
-    /// `Value::Null`.
+    /// Encodes the result of an action. An action that returns nothing has the result `()`.
     pub(super) fn encode(
         self,
         action: &str,
-        result: SqsResult<Value>,
+        result: &impl Serialize,
         request_id: &str,
     ) -> EncodedResponse {
-        let mut result = match result {
-            Ok(result) => result,
-            Err(error) => return self.encode_error(error, request_id),
-        };
-        if self != Self::Sns {
-            remove_empty(&mut result);
+        const SERIALIZES: &str = "all keys of a result are strings";
+        if self != Self::Json {
+            let tree = serde_json::to_value(result).expect(SERIALIZES);
+            return self.encode_query(action, tree, request_id);
         }
+        let mut body = Vec::with_capacity(INITIAL_JSON_BYTES);
+        serde_json::to_writer(&mut body, result).expect(SERIALIZES);
+        if body == b"null" {
+            b"{}"[..].clone_into(&mut body);
+        }
+        EncodedResponse { status: StatusCode::OK, content_type: JSON, query_error: None, body }
+    }
+
+    fn encode_query(self, action: &str, result: Value, request_id: &str) -> EncodedResponse {
         let (content_type, body) = match self {
-            Self::Json if result.is_null() => (JSON, "{}".to_owned()),
-            Self::Json => (JSON, result.to_string()),
             Self::QueryAsJson => ("application/json", query_json(action, result, request_id)),
-            Self::Query | Self::Sns => {
+            _ => {
                 let mut xml = self.xml_root(&format!("{action}Response"));
                 if !result.is_null() {
                     self.write_element(&mut xml, action, &format!("{action}Result"), &result);
@@ -64,7 +70,12 @@ impl SqsProtocol {
                 (XML, xml + "</" + action + "Response>")
             }
         };
-        EncodedResponse { status: StatusCode::OK, content_type, query_error: None, body }
+        EncodedResponse {
+            status: StatusCode::OK,
+            content_type,
+            query_error: None,
+            body: body.into(),
+        }
     }
 
     pub(super) fn encode_error(self, error: SqsError, request_id: &str) -> EncodedResponse {
@@ -99,7 +110,7 @@ impl SqsProtocol {
             }
         };
         let query_error = (self == Self::Json).then(|| format!("{code};{fault}"));
-        EncodedResponse { status: kind.status(), content_type, query_error, body }
+        EncodedResponse { status: kind.status(), content_type, query_error, body: body.into() }
     }
 
     fn xml_root(self, name: &str) -> String {
@@ -128,7 +139,8 @@ impl SqsProtocol {
                 }
             }
             Value::String(text) => write_text(xml, text),
-            _ => xml.push_str(&scalar(value).unwrap_or_default()),
+            Value::Number(_) | Value::Bool(_) => xml.push_str(&value.to_string()),
+            Value::Null => {}
         }
         let _ = write!(xml, "</{name}>");
     }
@@ -184,6 +196,16 @@ pub(super) const fn is_xml_char(character: char) -> bool {
     matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
 }
 
+/// The first character that XML does not allow.
+pub(super) fn find_invalid_char(text: &str) -> Option<char> {
+    // Such a character is a control byte, or U+FFFE or U+FFFF, which begin with 0xEF. Without an
+    // early exit the compiler makes vector instructions of this.
+    let is_suspect =
+        |byte: u8| (byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')) | (byte == 0xef);
+    let has_suspect = text.bytes().fold(false, |found, byte| found | is_suspect(byte));
+    has_suspect.then(|| text.chars().find(|character| !is_xml_char(*character))).flatten()
+}
+
 fn write_text(xml: &mut String, text: &str) {
     for character in text.chars() {
         match character {
@@ -196,24 +218,6 @@ fn write_text(xml: &mut String, text: &str) {
             _ if is_xml_char(character) => xml.push(character),
             _ => xml.push(char::REPLACEMENT_CHARACTER),
         }
-    }
-}
-
-fn remove_empty(value: &mut Value) {
-    match value {
-        Value::Array(elements) => elements.iter_mut().for_each(remove_empty),
-        Value::Object(members) => members.retain(|name, member| {
-            remove_empty(member);
-            match member {
-                Value::Null => false,
-                // AWS sends `queueUrls` even when it is empty, because its API model requires that
-                // list.
-                Value::Array(elements) => !elements.is_empty() || name == "queueUrls",
-                Value::Object(members) => !members.is_empty(),
-                _ => true,
-            }
-        }),
-        _ => {}
     }
 }
 
@@ -241,12 +245,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn xml_repeats_elements_and_leaves_out_what_is_empty() {
+    fn xml_repeats_the_elements_of_lists_and_maps() {
         let attribute = json!({"k": {"DataType": "String", "BinaryValue": null}});
         let message = json!({"Body": "<a>&\r\0", "Attributes": {}, "MessageAttributes": attribute});
         let table = [
             (json!(null), ""),
-            (json!({"Messages": []}), "<AResult/>"),
+            (json!({}), "<AResult/>"),
             (
                 json!({"Messages": [message]}),
                 "<AResult><Message><Body>&lt;a&gt;&amp;&#xD;\u{fffd}</Body><MessageAttribute>\
@@ -265,7 +269,7 @@ mod tests {
         ];
         for (result, expected) in table {
             assert_eq!(
-                SqsProtocol::Query.encode("A", Ok(result), "r").body,
+                String::from_utf8_lossy(&SqsProtocol::Query.encode("A", &result, "r").body),
                 format!(
                     "<?xml version=\"1.0\"?><AResponse \
                      xmlns=\"http://queue.amazonaws.com/doc/2012-11-05/\">{expected}\
@@ -276,9 +280,10 @@ mod tests {
     }
 
     #[test]
-    fn json_leaves_out_what_is_empty() {
-        let result = json!({"Failed": [], "NextToken": null, "Tags": {"a": ""}, "queueUrls": []});
-        let body = SqsProtocol::Json.encode("A", Ok(result), "r").body;
-        assert_eq!(body, r#"{"Tags":{"a":""},"queueUrls":[]}"#);
+    fn the_fast_check_finds_every_character_that_xml_forbids() {
+        for character in '\0'..='\u{10100}' {
+            let expected = Some(character).filter(|character| !is_xml_char(*character));
+            assert_eq!(find_invalid_char(&format!("a{character}")), expected);
+        }
     }
 }

@@ -2,28 +2,84 @@
 //! service.
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use futures::TryFutureExt as _;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tercet_proto::queue::v1::{NewMessage, SendRequest};
+use tercet_proto::queue::v1::{NewMessage, SendReply, SendRequest};
 use tercet_queue_core::{Refusal, is_fifo};
 
 use super::actions::SqsCall;
-use super::batch::{SqsBatch, check_batch_bytes, merge_results};
+use super::batch::{Batch, BatchResult, EntryIds, check_batch_bytes, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{message_uuid, sequence_number};
 use super::message_attributes::{
-    TRACE_HEADER, attributes_md5, body_md5, message_bytes, parse_attributes, parse_trace_header,
+    AttributeValue, TRACE_HEADER, attributes_md5, body_md5, message_bytes, parse_attributes,
+    parse_trace_header,
 };
+use super::params::{Entries, Number, Text};
 use super::queue_attributes::{MAX_DELAY_S, MAX_MESSAGE_BYTES, has_content_deduplication};
-use super::request::SqsParams;
-use super::response::is_xml_char;
+use super::response::find_invalid_char;
+use super::signature::header;
 use crate::service::{ServiceError, ServiceRefusal, ServiceResult};
 
+/// The parameters of a send, or of one entry of a batch.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct SendParams {
+    pub(super) queue_url: Option<String>,
+    id: Option<String>,
+    message_body: Text,
+    delay_seconds: Number,
+    message_attributes: Entries<AttributeValue>,
+    message_system_attributes: Entries<AttributeValue>,
+    message_group_id: Text,
+    message_deduplication_id: Text,
+}
+
+/// The result for one message.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct SentMessage {
+    #[serde(flatten)]
+    checksums: Checksums,
+    message_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sequence_number: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Checksums {
+    #[serde(rename = "MD5OfMessageBody")]
+    body: String,
+    #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
+    attributes: Option<String>,
+    #[serde(rename = "MD5OfMessageSystemAttributes", skip_serializing_if = "Option::is_none")]
+    system_attributes: Option<String>,
+}
+
 /// A valid message, and the checksums for its result.
-#[derive(Clone)]
 struct ValidMessage {
     message: NewMessage,
-    result: Value,
+    checksums: Checksums,
+}
+
+/// The id of a stored message, and its sequence number in a FIFO queue.
+type StoredMessage = (u64, Option<u64>);
+
+/// Which ids all entries of a call have.
+struct FifoIds {
+    has_groups: bool,
+    has_dedup_ids: bool,
+}
+
+impl SentMessage {
+    fn new(checksums: Checksums, (id, sequence): StoredMessage) -> Self {
+        Self {
+            checksums,
+            message_id: message_uuid(id),
+            sequence_number: sequence.map(sequence_number),
+        }
+    }
 }
 
 impl ValidMessage {
@@ -32,24 +88,47 @@ impl ValidMessage {
     }
 }
 
+impl FifoIds {
+    fn of(entries: &[SendParams]) -> Self {
+        Self {
+            has_groups: entries.iter().all(|entry| entry.message_group_id.get().is_some()),
+            has_dedup_ids: entries
+                .iter()
+                .all(|entry| entry.message_deduplication_id.get().is_some()),
+        }
+    }
+}
+
 impl SqsCall<'_> {
-    pub(super) async fn send_message(&self, queue: &str) -> SqsResult<Value> {
-        let message = self.parse_message(self.params, queue)?;
-        self.check_fifo_ids(queue, &[self.params]).await?;
-        let sent = self.send(queue, vec![message], self.idempotency_key.to_owned()).await;
+    pub(super) async fn send_message(
+        &self,
+        queue: &str,
+        params: SendParams,
+    ) -> SqsResult<SentMessage> {
+        let fifo_ids = FifoIds::of(std::slice::from_ref(&params));
+        let ValidMessage { message, checksums } = self.parse_message(params, queue)?;
+        self.check_fifo_ids(queue, fifo_ids).await?;
+        let sent = self.send(queue, vec![message], self.idempotency_key()).await;
         if sent.as_ref().is_err_and(is_too_large) {
             return Err(too_long(self.read_attributes(queue).await?.max_message_bytes()));
         }
-        sent?.pop().ok_or_else(|| ServiceError::unknown("the send returned no id").into())
+        let stored = sent?.pop().ok_or_else(|| ServiceError::unknown("the send returned no id"))?;
+        Ok(SentMessage::new(checksums, stored))
     }
 
-    pub(super) async fn send_message_batch(&self, queue: &str) -> SqsResult<Value> {
-        let batch = SqsBatch::parse(self.params, "SendMessageBatch")?;
+    pub(super) async fn send_message_batch(
+        &self,
+        queue: &str,
+        params: Batch<SendParams>,
+    ) -> SqsResult<BatchResult<SentMessage>> {
+        let mut entries = params.entries.unwrap_or_default();
+        let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
+        let fifo_ids = FifoIds::of(&entries);
         let mut entries: Vec<_> =
-            batch.entries.iter().map(|entry| self.parse_message(*entry, queue)).collect();
+            entries.into_iter().map(|entry| self.parse_message(entry, queue)).collect();
         let bytes = entries.iter().flatten().map(ValidMessage::bytes).sum();
         check_batch_bytes(bytes, MAX_MESSAGE_BYTES)?;
-        self.check_fifo_ids(queue, &batch.entries).await.map_err(|error| match error.kind {
+        self.check_fifo_ids(queue, fifo_ids).await.map_err(|error| match error.kind {
             SqsErrorKind::MissingParameter => SqsError::invalid(error.message),
             _ => error,
         })?;
@@ -69,7 +148,8 @@ impl SqsCall<'_> {
             }
             sent = self.send_entries(queue, &entries).await;
         }
-        Ok(batch.result(merge_results(entries, sent?.into_iter().map(Ok))))
+        let merge = |valid: ValidMessage, stored| Ok(SentMessage::new(valid.checksums, stored));
+        Ok(ids.result(merge_results(entries, sent?, merge)))
     }
 
     /// Sends the valid entries.
@@ -77,60 +157,50 @@ impl SqsCall<'_> {
         &self,
         queue: &str,
         entries: &[SqsResult<ValidMessage>],
-    ) -> ServiceResult<Vec<Value>> {
-        let messages: Vec<ValidMessage> = entries.iter().flatten().cloned().collect();
-        if messages.is_empty() {
+    ) -> ServiceResult<Vec<StoredMessage>> {
+        let messages = || entries.iter().flatten().map(|valid| valid.message.clone());
+        if entries.iter().all(Result::is_err) {
             return Ok(Vec::new());
         }
-        match self.send(queue, messages.clone(), self.idempotency_key.to_owned()).await {
+        match self.send(queue, messages().collect(), self.idempotency_key()).await {
             Err(error) if error.is(ServiceRefusal::SeveralPartitions) => {}
             sent => return sent,
         }
         // The messages belong to several partitions, so they are sent one by one, without an
         // idempotency key. This happens only in FIFO queues, where deduplication ids make a retry
         // safe.
-        let mut results = Vec::new();
-        for message in messages {
+        let mut stored = Vec::new();
+        for message in messages().collect::<Vec<_>>() {
             let sent = self.send(queue, vec![message], String::new()).await;
-            results.extend(sent.map_err(ServiceError::after_change)?);
+            stored.extend(sent.map_err(ServiceError::after_change)?);
         }
-        Ok(results)
+        Ok(stored)
     }
 
-    /// Stores all messages or none, and returns the result of each.
-    async fn send(
+    /// Stores all messages or none.
+    fn send(
         &self,
         queue: &str,
-        messages: Vec<ValidMessage>,
+        messages: Vec<NewMessage>,
         idempotency_key: String,
-    ) -> ServiceResult<Vec<Value>> {
-        let (messages, mut results): (Vec<_>, Vec<_>) =
-            messages.into_iter().map(|valid| (valid.message, valid.result)).unzip();
+    ) -> impl Future<Output = ServiceResult<Vec<StoredMessage>>> {
         let request = SendRequest { request: None, queue: queue.into(), messages, idempotency_key };
-        let reply = self.call(request).await?;
-        results.truncate(reply.ids.len());
-        for (result, id) in results.iter_mut().zip(reply.ids) {
-            result["MessageId"] = message_uuid(id).into();
-        }
-        for (result, sequence) in results.iter_mut().zip(reply.sequences) {
-            result["SequenceNumber"] = sequence_number(sequence).into();
-        }
-        Ok(results)
+        self.call(request).map_ok(|SendReply { ids, sequences, .. }| {
+            let sequences = sequences.into_iter().map(Some).chain(std::iter::repeat(None));
+            ids.into_iter().zip(sequences).collect()
+        })
     }
 
     /// Each message of a FIFO queue needs a group, and a deduplication id unless the queue derives
     /// it from the body.
-    async fn check_fifo_ids(&self, queue: &str, entries: &[SqsParams<'_>]) -> SqsResult<()> {
+    async fn check_fifo_ids(&self, queue: &str, ids: FifoIds) -> SqsResult<()> {
         if !is_fifo(queue) {
             return Ok(());
         }
-        let all_have = |name: &str| entries.iter().all(|entry| entry.has(name));
-        if !all_have("MessageGroupId") {
+        if !ids.has_groups {
             return Err(SqsError::missing("MessageGroupId"));
         }
-        if all_have("MessageDeduplicationId")
-            || has_content_deduplication(&self.read_attributes(queue).await?)
-        {
+        if ids.has_dedup_ids || has_content_deduplication(&self.read_attributes(queue).await?) {
             return Ok(());
         }
         Err(SqsError::invalid(
@@ -139,22 +209,24 @@ impl SqsCall<'_> {
         ))
     }
 
-    fn parse_message(&self, params: SqsParams<'_>, queue: &str) -> SqsResult<ValidMessage> {
-        let body = parse_body(params, "MessageBody")?;
+    fn parse_message(&self, params: SendParams, queue: &str) -> SqsResult<ValidMessage> {
+        let body = parse_body(params.message_body.into_string(), "MessageBody")?;
         let reason = "DelaySeconds must be >= 0 and <= 900.";
-        let delay_s = params.number("DelaySeconds", 0..=MAX_DELAY_S, reason)?;
-        let attributes = parse_attributes(params)?;
-        let trace = parse_trace_header(params)?;
-        let group = parse_token(params, "MessageGroupId")?.unwrap_or_default().to_owned();
-        let dedup_id = parse_token(params, "MessageDeduplicationId")?;
-        let result = json!({
-            "MD5OfMessageBody": body_md5(&body),
-            "MD5OfMessageAttributes": attributes_md5(&attributes),
-            "MD5OfMessageSystemAttributes": attributes_md5(trace.as_slice()),
-        });
+        let delay_s = params.delay_seconds.within("DelaySeconds", 0..=MAX_DELAY_S, reason)?;
+        let attributes = parse_attributes(params.message_attributes)?;
+        let trace = parse_trace_header(params.message_system_attributes)?;
+        let group =
+            parse_token(&params.message_group_id, "MessageGroupId")?.unwrap_or_default().to_owned();
+        let dedup_id = parse_token(&params.message_deduplication_id, "MessageDeduplicationId")?;
+        let checksums = Checksums {
+            body: body_md5(&body),
+            attributes: attributes_md5(&attributes),
+            system_attributes: attributes_md5(trace.as_slice()),
+        };
+
         let mut message = NewMessage { body, attributes, ..NewMessage::default() };
         let trace = trace.map(|trace| String::from_utf8_lossy(&trace.value).into_owned());
-        let trace = trace.unwrap_or_else(|| self.trace_header.to_owned());
+        let trace = trace.unwrap_or_else(|| header(self.parts, "x-amzn-trace-id").to_owned());
         if trace.len() > tercet_queue_core::limits::MAX_HEADER_VALUE_BYTES {
             return Err(SqsError::invalid_value(TRACE_HEADER, trace, "It is too long."));
         }
@@ -177,14 +249,15 @@ impl SqsCall<'_> {
             // In a standard queue, the group id selects the tenant for fair delivery, not an order.
             message.tenant = group;
         }
-        Ok(ValidMessage { message, result })
+        Ok(ValidMessage { message, checksums })
     }
 }
 
-pub(super) fn parse_body(params: SqsParams<'_>, name: &str) -> SqsResult<Bytes> {
-    let body = params.required(name)?;
-    match body.chars().find(|character| !is_xml_char(*character)) {
-        None => Ok(Bytes::copy_from_slice(body.as_bytes())),
+/// Checks the text of the parameter `name`.
+pub(super) fn parse_body(body: String, name: &str) -> SqsResult<Bytes> {
+    match find_invalid_char(&body) {
+        None if body.is_empty() => Err(SqsError::missing(name)),
+        None => Ok(body.into()),
         Some(character) => Err(SqsErrorKind::InvalidMessageContents.because(format!(
             "Invalid binary character '#x{:X}' was found in the message body, the set of allowed \
              characters is #x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to \
@@ -196,11 +269,11 @@ pub(super) fn parse_body(params: SqsParams<'_>, name: &str) -> SqsResult<Bytes> 
 
 /// Parses a message group id, a deduplication id or a receive attempt id, which have the same
 /// rules.
-pub(super) fn parse_token<'a>(params: SqsParams<'a>, name: &str) -> SqsResult<Option<&'a str>> {
+pub(super) fn parse_token<'a>(token: &'a Text, name: &str) -> SqsResult<Option<&'a str>> {
     let is_valid = |token: &str| {
         (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic())
     };
-    match params.text(name)? {
+    match token.get() {
         Some(token) if !is_valid(token) => Err(SqsError::invalid_value(
             name,
             token,

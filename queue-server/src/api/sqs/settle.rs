@@ -1,63 +1,88 @@
 //! DeleteMessage and ChangeMessageVisibility, and their batches. All four become the service's call
 //! `Settle`, which acknowledges received messages or changes their leases (visibility timeouts).
 
-use serde_json::Value;
-use tercet_proto::queue::v1::{SettleAction, SettleRequest, Settlement};
+use serde::Deserialize;
+use tercet_proto::queue::v1::{ReceiptResult, SettleAction, SettleRequest, Settlement};
 use tercet_queue_core::{Refusal, is_fifo};
 
 use super::actions::SqsCall;
-use super::batch::{SqsBatch, merge_results};
+use super::batch::{Batch, BatchResult, EntryIds, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult, refusal_of};
 use super::ids::ReceiptHandle;
+use super::params::{Number, Text};
 use super::receive::parse_visibility_ms;
-use super::request::SqsParams;
 use crate::service::ServiceError;
 
+/// The parameters of one of these actions, or of one entry of a batch.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct SettleParams {
+    pub(super) queue_url: Option<String>,
+    id: Option<String>,
+    receipt_handle: Text,
+    visibility_timeout: Number,
+}
+
 impl SqsCall<'_> {
-    pub(super) async fn delete_message(&self, queue: &str) -> SqsResult<Value> {
-        self.settle_one(queue, delete_action(queue)).await
+    pub(super) async fn delete_message(&self, queue: &str, params: SettleParams) -> SqsResult<()> {
+        self.settle_one(queue, parse_settlement(&params, queue, delete_action(queue))?).await
     }
 
-    pub(super) async fn delete_message_batch(&self, queue: &str) -> SqsResult<Value> {
-        let batch = SqsBatch::parse(self.params, "DeleteMessageBatch")?;
-        Ok(batch.result(self.settle(queue, &batch.entries, delete_action(queue)).await?))
-    }
-
-    pub(super) async fn change_visibility(&self, queue: &str) -> SqsResult<Value> {
-        self.settle_one(queue, SettleAction::SetLease).await
-    }
-
-    pub(super) async fn change_visibility_batch(&self, queue: &str) -> SqsResult<Value> {
-        let batch = SqsBatch::parse(self.params, "ChangeMessageVisibilityBatch")?;
-        Ok(batch.result(self.settle(queue, &batch.entries, SettleAction::SetLease).await?))
-    }
-
-    async fn settle_one(&self, queue: &str, action: SettleAction) -> SqsResult<Value> {
-        self.settle(queue, &[self.params], action).await?.swap_remove(0)
-    }
-
-    /// Returns a result for each entry.
-    async fn settle(
+    pub(super) async fn change_visibility(
         &self,
         queue: &str,
-        entries: &[SqsParams<'_>],
+        params: SettleParams,
+    ) -> SqsResult<()> {
+        self.settle_one(queue, parse_settlement(&params, queue, SettleAction::SetLease)?).await
+    }
+
+    pub(super) async fn delete_message_batch(
+        &self,
+        queue: &str,
+        params: Batch<SettleParams>,
+    ) -> SqsResult<BatchResult<()>> {
+        self.settle_batch(queue, params, delete_action(queue)).await
+    }
+
+    pub(super) async fn change_visibility_batch(
+        &self,
+        queue: &str,
+        params: Batch<SettleParams>,
+    ) -> SqsResult<BatchResult<()>> {
+        self.settle_batch(queue, params, SettleAction::SetLease).await
+    }
+
+    async fn settle_one(&self, queue: &str, settlement: Settlement) -> SqsResult<()> {
+        let request =
+            SettleRequest { request: None, queue: queue.into(), settlements: vec![settlement] };
+        let result = self.call(request).await?.results.pop();
+        let result = result.ok_or_else(|| ServiceError::unknown("the call returned no result"))?;
+        to_sqs_result(queue, &settlement, result.refusal)
+    }
+
+    async fn settle_batch(
+        &self,
+        queue: &str,
+        params: Batch<SettleParams>,
         action: SettleAction,
-    ) -> SqsResult<Vec<SqsResult<Value>>> {
-        let parsed: Vec<_> =
-            entries.iter().map(|entry| parse_settlement(*entry, queue, action)).collect();
-        let settlements: Vec<Settlement> = parsed.iter().flatten().copied().collect();
-        if settlements.is_empty() {
+    ) -> SqsResult<BatchResult<()>> {
+        let mut entries = params.entries.unwrap_or_default();
+        let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
+        let entries: Vec<_> =
+            entries.into_iter().map(|entry| parse_settlement(&entry, queue, action)).collect();
+        let settlements: Vec<Settlement> = entries.iter().flatten().copied().collect();
+        let results = if settlements.is_empty() {
             // No entry is valid, but a missing queue must still fail the whole call.
             self.read_attributes(queue).await?;
-            return Ok(merge_results(parsed, []));
-        }
-        let request =
-            SettleRequest { request: None, queue: queue.into(), settlements: settlements.clone() };
-        let reply = self.call(request).await?;
-        let results = settlements.iter().zip(reply.results);
-        let results =
-            results.map(|(settlement, result)| to_sqs_result(queue, settlement, result.refusal));
-        Ok(merge_results(parsed, results))
+            Vec::new()
+        } else {
+            self.call(SettleRequest { request: None, queue: queue.into(), settlements })
+                .await?
+                .results
+        };
+        let merge =
+            |settlement, result: ReceiptResult| to_sqs_result(queue, &settlement, result.refusal);
+        Ok(ids.result(merge_results(entries, results, merge)))
     }
 }
 
@@ -67,16 +92,15 @@ fn delete_action(queue: &str) -> SettleAction {
 }
 
 fn parse_settlement(
-    params: SqsParams<'_>,
+    params: &SettleParams,
     queue: &str,
     action: SettleAction,
 ) -> SqsResult<Settlement> {
     let ReceiptHandle { receipt, message_id } =
-        ReceiptHandle::decode(params.required("ReceiptHandle")?, queue)?;
+        ReceiptHandle::decode(params.receipt_handle.required("ReceiptHandle")?, queue)?;
     let lease_ms = match action {
-        SettleAction::SetLease => {
-            parse_visibility_ms(params)?.ok_or_else(|| SqsError::missing("VisibilityTimeout"))?
-        }
+        SettleAction::SetLease => parse_visibility_ms(&params.visibility_timeout)?
+            .ok_or_else(|| SqsError::missing("VisibilityTimeout"))?,
         _ => 0,
     };
     Ok(Settlement { receipt, message_id, action: action.into(), lease_ms })
@@ -84,7 +108,7 @@ fn parse_settlement(
 
 /// Converts the refusal number of one settlement (0 for success) to SQS's result. As at AWS, most
 /// stale receipt handles count as success.
-fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<Value> {
+fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<()> {
     let is_visibility_change = settlement.action() == SettleAction::SetLease;
     let invalid_handle = |reason: &str| {
         let Settlement { receipt, message_id, .. } = *settlement;
@@ -93,7 +117,7 @@ fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResul
     };
     let expired = "The receipt handle has expired.";
     match refusal_of(refusal) {
-        None if refusal == 0 => Ok(Value::Null),
+        None if refusal == 0 => Ok(()),
         Some(Refusal::LeaseExpired) if is_fifo(queue) => invalid_handle(expired),
         Some(Refusal::ReceivedAgain) if is_fifo(queue) && !is_visibility_change => {
             invalid_handle(expired)
@@ -101,9 +125,7 @@ fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResul
         Some(Refusal::MessageMissing) if is_visibility_change => invalid_handle(
             "Message does not exist or is not available for visibility timeout change.",
         ),
-        Some(Refusal::LeaseExpired | Refusal::ReceivedAgain | Refusal::MessageMissing) => {
-            Ok(Value::Null)
-        }
+        Some(Refusal::LeaseExpired | Refusal::ReceivedAgain | Refusal::MessageMissing) => Ok(()),
         Some(Refusal::LeaseTooLong) => Err(SqsError::invalid_value(
             "VisibilityTimeout",
             settlement.lease_ms / 1_000,

@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use axum::http::request::Parts;
 use hmac::{Hmac, Mac as _};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use sha2::digest::Output;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
@@ -22,10 +23,31 @@ const MAX_CLOCK_SKEW_S: u64 = 15 * 60;
 /// The characters that are percent-encoded in a canonical request: all but the unreserved ones.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
+/// Room for the canonical request of an SDK.
+const TYPICAL_CANONICAL_BYTES: usize = 512;
+
+/// The SHA-256 of a request's body.
+pub(super) type BodyHash = Output<Sha256>;
+
+/// The key that a secret gives for one day, region and service.
+#[derive(Clone)]
+pub(super) struct SigningKey(Hmac<Sha256>);
+
+impl SigningKey {
+    fn new(key: &[u8]) -> Self {
+        Self(Hmac::new_from_slice(key).expect("HMAC accepts keys of any length"))
+    }
+
+    fn sign(&self, text: &str) -> Output<Sha256> {
+        self.0.clone().chain_update(text).finalize().into_bytes()
+    }
+}
 
 /// The parsed, not yet verified signature of a request.
 #[derive(Debug)]
 pub(super) struct SigV4<'a> {
+    /// The key id and the scope.
+    pub(super) credential: &'a str,
     pub(super) key_id: &'a str,
     pub(super) region: &'a str,
     pub(super) service: &'a str,
@@ -40,6 +62,12 @@ pub(super) struct SigV4<'a> {
 /// The value of a header; empty if it is absent or not ASCII.
 pub(super) fn header<'a>(parts: &'a Parts, name: &str) -> &'a str {
     parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// The first value of an `X-Forwarded-*` header. Each proxy appends a value, so the first describes
+/// the client's original request.
+pub(super) fn forwarded<'a>(parts: &'a Parts, name: &str) -> &'a str {
+    header(parts, name).split(',').next().unwrap_or_default().trim()
 }
 
 fn incomplete(message: impl Into<String>) -> SqsError {
@@ -71,22 +99,28 @@ impl<'a> SigV4<'a> {
         if algorithm != ALGORITHM {
             return Err(incomplete(format!("The request must be signed with {ALGORITHM}.")));
         }
+        let mut fields = fields.split(',').flat_map(str::split_ascii_whitespace);
+        let fields: [_; 3] = std::array::from_fn(|_| fields.next()?.split_once('='));
         let field = |name: &str| {
             let value = if is_presigned {
                 parameter(&format!("X-Amz-{name}"))
             } else {
-                let value = |field: &'a str| field.strip_prefix(name)?.strip_prefix('=');
-                fields.split([',', ' ']).find_map(value)
+                fields.iter().flatten().find(|field| field.0 == name).map(|field| field.1)
             };
             value.ok_or_else(|| incomplete(format!("Authorization requires '{name}' parameter.")))
         };
-        let (key_id, scope) = field("Credential")?.split_once('/').unwrap_or_default();
-        let [_, region, service, "aws4_request"] = scope.split('/').collect::<Vec<_>>()[..] else {
+        let credential = field("Credential")?;
+        let (key_id, scope) = credential.split_once('/').unwrap_or_default();
+        let mut scope_parts = scope.split('/');
+        let [_, Some(region), Some(service), Some("aws4_request"), None] =
+            std::array::from_fn(|_| scope_parts.next())
+        else {
             return Err(incomplete("Credential must be keyid/date/region/service/aws4_request."));
         };
         let timestamp = if is_presigned { field("Date")? } else { header(parts, "x-amz-date") };
         let (signed_headers, signature) = (field("SignedHeaders")?, field("Signature")?);
         Ok(Self {
+            credential,
             key_id,
             region,
             service,
@@ -145,12 +179,12 @@ impl<'a> SigV4<'a> {
         Ok(())
     }
 
-    /// The SHA-256 of the canonical request, if the client addressed `host`.
-    pub(super) fn request_hash(
+    /// What the client has signed, if it addressed `host`.
+    pub(super) fn string_to_sign(
         &self,
         (parts, query): (&Parts, &FormPairs),
         host: &str,
-        body_hash: &str,
+        body_hash: &BodyHash,
     ) -> String {
         let encode = |text: &str| utf8_percent_encode(text, ENCODED).to_string();
         let mut pairs: Vec<(String, String)> = query
@@ -160,35 +194,51 @@ impl<'a> SigV4<'a> {
             .collect();
         pairs.sort_unstable();
         let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let path = utf8_percent_encode(parts.uri.path(), ENCODED_IN_PATH);
-        let mut request = format!("{}\n{path}\n{}\n", parts.method, pairs.join("&"));
+        let mut text = String::with_capacity(TYPICAL_CANONICAL_BYTES);
+        text.extend([parts.method.as_str(), "\n"]);
+        text.extend(utf8_percent_encode(parts.uri.path(), ENCODED_IN_PATH));
+        text.extend(["\n", &pairs.join("&"), "\n"]);
         for name in self.signed_headers.split(';') {
-            let values = parts.headers.get_all(name).iter().map(|value| {
-                let value = String::from_utf8_lossy(value.as_bytes());
-                value.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
-            });
-            let values = values.collect::<Vec<_>>().join(",");
-            let _ = writeln!(request, "{name}:{}", if name == "host" { host } else { &values });
+            text.extend([name, ":"]);
+            match name {
+                "host" => text.push_str(host),
+                _ => write_header_values(&mut text, parts, name),
+            }
+            text.push('\n');
         }
-        let _ = write!(request, "\n{}\n{body_hash}", self.signed_headers);
-        format!("{:x}", Sha256::digest(request))
+        text.extend(["\n", self.signed_headers, "\n"]);
+        let _ = write!(text, "{body_hash:x}");
+        let request_hash = Sha256::digest(&text);
+        text.clear();
+        text.extend([ALGORITHM, "\n", self.timestamp, "\n", self.scope, "\n"]);
+        let _ = write!(text, "{request_hash:x}");
+        text
     }
 
-    /// Computes the signature of a request with `secret`.
-    pub(super) fn sign(&self, request_hash: &str, secret: &str) -> String {
-        let mac = |key: &[u8], text: &str| {
-            let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
-            mac.chain_update(text).finalize().into_bytes()
-        };
-        let initial_key = format!("AWS4{secret}").into_bytes();
-        let key = self.scope.split('/').fold(initial_key, |key, part| mac(&key, part).to_vec());
-        let text = format!("{ALGORITHM}\n{}\n{}\n{request_hash}", self.timestamp, self.scope);
-        format!("{:x}", mac(&key, &text))
+    /// Derives the key for this signature's scope.
+    pub(super) fn signing_key(&self, secret: &str) -> SigningKey {
+        let initial_key = SigningKey::new(format!("AWS4{secret}").as_bytes());
+        self.scope.split('/').fold(initial_key, |key, part| SigningKey::new(&key.sign(part)))
     }
 
-    /// Whether the signature was made with `secret`. The comparison takes constant time.
-    pub(super) fn is_signed_with(&self, request_hash: &str, secret: &str) -> bool {
-        self.sign(request_hash, secret).as_bytes().ct_eq(self.signature.as_bytes()).into()
+    /// Whether `key` gives this signature. The comparison takes constant time.
+    pub(super) fn is_signed_with(&self, string_to_sign: &str, key: &SigningKey) -> bool {
+        signature_of(string_to_sign, key).as_bytes().ct_eq(self.signature.as_bytes()).into()
+    }
+}
+
+pub(super) fn signature_of(string_to_sign: &str, key: &SigningKey) -> String {
+    format!("{:x}", key.sign(string_to_sign))
+}
+
+/// Writes the values of a header with commas between them, and with single spaces.
+fn write_header_values(text: &mut String, parts: &Parts, name: &str) {
+    for (index, value) in parts.headers.get_all(name).iter().enumerate() {
+        text.extend((index > 0).then_some(','));
+        let value = String::from_utf8_lossy(value.as_bytes());
+        for (index, word) in value.split_ascii_whitespace().enumerate() {
+            text.extend([if index > 0 { " " } else { "" }, word]);
+        }
     }
 }
 
@@ -254,11 +304,11 @@ mod tests {
             let query = parse_form(parts.uri.query().unwrap_or("").as_bytes()).expect("a query");
             let signature = SigV4::parse(&parts, &query).expect("the signature is well-formed");
             assert_eq!(signature.check_claims(&parts, SIGNED_S), Ok(()));
-            let body_hash = format!("{:x}", Sha256::digest(body));
-            let hash = signature.request_hash((&parts, &query), "127.0.0.1:8080", &body_hash);
-            assert_eq!(hash, expected);
-            assert!(signature.is_signed_with(&hash, "local"));
-            assert!(!signature.is_signed_with(&hash, "other"));
+            let text =
+                signature.string_to_sign((&parts, &query), "127.0.0.1:8080", &Sha256::digest(body));
+            assert!(text.ends_with(expected), "{text}");
+            assert!(signature.is_signed_with(&text, &signature.signing_key("local")));
+            assert!(!signature.is_signed_with(&text, &signature.signing_key("other")));
         }
     }
 

@@ -6,21 +6,25 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::TryFutureExt as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Permission, Refusal, is_fifo, is_queue_name};
 
-use super::actions::SqsCall;
-use super::batch::{SqsBatch, check_batch_bytes, merge_results};
+use super::actions::{ActionFuture, SqsCall, action};
+use super::batch::{BatchResult, EntryIds, check_batch_bytes, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::{
     ACCOUNT, arn, arn_resource, message_uuid, page_start, page_token, queue_in_arn, random_uuid,
     uuid_of,
 };
+use super::message_attributes::AttributeValue;
 use super::message_attributes::{message_bytes, message_text, parse_attributes, value_text};
+use super::params::{Entries, Scalar, Text, texts};
 use super::queue_attributes::parse_bool;
-use super::request::{SqsParams, json_tree};
+use super::request::{EncodedParams, decode_json};
 use super::send::parse_body;
 use crate::service::{ServiceError, ServiceRefusal};
 
@@ -33,51 +37,90 @@ const RAW_DELIVERY: &str = "RawMessageDelivery";
 /// Topic policies are not used, but Terraform expects each topic to have a valid one.
 const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[]}"#;
 
+/// The parameters of the actions on topics and subscriptions.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct SnsParams {
+    name: Text,
+    topic_arn: Text,
+    target_arn: Text,
+    resource_arn: Text,
+    subscription_arn: Text,
+    protocol: Text,
+    endpoint: Text,
+    attributes: Entries<Scalar>,
+    /// SNS sends a single `AttributeName`, which the query decoder turns into SQS's list.
+    attribute_names: Option<Vec<String>>,
+    attribute_value: Text,
+    next_token: Text,
+}
+
+/// The parameters of a publish, of a batch, or of one of its entries.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct PublishParams {
+    topic_arn: Text,
+    target_arn: Text,
+    entries: Option<Vec<PublishParams>>,
+    id: Option<String>,
+    message: Text,
+    message_structure: Text,
+    subject: Text,
+    message_attributes: Entries<AttributeValue>,
+}
+
+impl SnsParams {
+    fn topic(&self) -> SqsResult<String> {
+        parse_topic("TopicArn", self.topic_arn.non_empty().or(self.target_arn.non_empty()))
+    }
+
+    /// The topic and the name of a subscription.
+    fn subscription(&self) -> SqsResult<(String, String)> {
+        let resource = arn_resource("sns", self.subscription_arn.required("SubscriptionArn")?);
+        match resource.and_then(|resource| resource.split_once(':')) {
+            Some((topic, name)) if is_queue_name(topic) => Ok((topic.into(), name.into())),
+            _ => Err(invalid("SubscriptionArn", "not the ARN of a subscription")),
+        }
+    }
+}
+
+impl PublishParams {
+    fn topic(&self) -> SqsResult<String> {
+        parse_topic("TopicArn", self.topic_arn.non_empty().or(self.target_arn.non_empty()))
+    }
+}
+
 impl SqsCall<'_> {
-    pub(super) async fn run_sns(&self) -> SqsResult<Value> {
-        let result = match self.action {
-            "CreateTopic" => self.create_topic().await,
-            "DeleteTopic" => self.delete_topic().await,
-            "ListTopics" => self.list_topics().await,
-            "GetTopicAttributes" => self.get_topic_attributes().await,
-            "SetTopicAttributes" => self.set_topic_attributes().await,
-            "ListTagsForResource" => self.list_topic_tags().await,
-            "Subscribe" => self.subscribe().await,
-            "Unsubscribe" => self.unsubscribe().await,
-            "ListSubscriptionsByTopic" => self.list_subscriptions().await,
-            "GetSubscriptionAttributes" => self.get_subscription_attributes().await,
-            "SetSubscriptionAttributes" => self.set_subscription_attributes().await,
-            "Publish" => self.publish().await,
-            "PublishBatch" => self.publish_batch().await,
-            action => Err(SqsError::invalid_action(action)),
+    pub(super) fn run_sns(&self, params: EncodedParams) -> SqsResult<ActionFuture<'_>> {
+        let action: ActionFuture<'_> = match self.action {
+            "CreateTopic" => action!(self.create_topic(params)),
+            "DeleteTopic" => action!(self.delete_topic(params)),
+            "ListTopics" => action!(self.list_topics(params)),
+            "GetTopicAttributes" => action!(self.get_topic_attributes(params)),
+            "SetTopicAttributes" => action!(self.set_topic_attributes(params)),
+            "ListTagsForResource" => action!(self.list_topic_tags(params)),
+            "Subscribe" => action!(self.subscribe(params)),
+            "Unsubscribe" => action!(self.unsubscribe(params)),
+            "ListSubscriptionsByTopic" => action!(self.list_subscriptions(params)),
+            "GetSubscriptionAttributes" => action!(self.get_subscription_attributes(params)),
+            "SetSubscriptionAttributes" => action!(self.set_subscription_attributes(params)),
+            "Publish" => action!(self.publish(params)),
+            "PublishBatch" => action!(self.publish_batch(params)),
+            action => return Err(SqsError::invalid_action(action)),
         };
         // The service has one error for a missing queue and a missing topic.
         let missing = || SqsErrorKind::ResourceNotFound.because("Topic does not exist");
-        result.map_err(|error| error.or_if_no_queue(missing))
+        Ok(Box::pin(action.map_err(move |error| error.or_if_no_queue(missing))))
     }
 
     fn topic_arn(&self, topic: &str) -> String {
         arn("sns", self.region, topic)
     }
 
-    fn topic(&self) -> SqsResult<String> {
-        let arn = self.params.non_empty("TopicArn")?.or(self.params.non_empty("TargetArn")?);
-        parse_topic("TopicArn", arn)
-    }
-
-    /// The topic and the name of a subscription.
-    fn subscription(&self) -> SqsResult<(String, String)> {
-        let resource = arn_resource("sns", self.params.required("SubscriptionArn")?);
-        match resource.and_then(|resource| resource.split_once(':')) {
-            Some((topic, name)) if is_queue_name(topic) => Ok((topic.into(), name.into())),
-            _ => Err(invalid("SubscriptionArn", "not the ARN of a subscription")),
-        }
-    }
-
     /// Tags and attributes that do not affect delivery to queues are accepted and not stored.
-    async fn create_topic(&self) -> SqsResult<Value> {
-        let topic = self.params.required("Name")?;
-        let attributes = self.params.text_map("Attributes")?;
+    async fn create_topic(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = params.name.required("Name")?;
+        let attributes = params.attributes.texts();
         if is_fifo(topic)
             || attributes.get("FifoTopic").and_then(|flag| parse_bool(flag)) == Some(true)
         {
@@ -94,8 +137,8 @@ impl SqsCall<'_> {
     }
 
     /// Removes the subscriptions first. Deleting a topic that does not exist succeeds.
-    async fn delete_topic(&self) -> SqsResult<Value> {
-        let topic = self.topic()?;
+    async fn delete_topic(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = params.topic()?;
         self.authorize(Permission::Manage, &topic)?;
         let mut has_unsubscribed = false;
         let deletion = async {
@@ -118,8 +161,8 @@ impl SqsCall<'_> {
         }
     }
 
-    async fn list_topics(&self) -> SqsResult<Value> {
-        let after = page_start(self.params.non_empty("NextToken")?)?;
+    async fn list_topics(&self, params: SnsParams) -> SqsResult<Value> {
+        let after = page_start(params.next_token.non_empty())?;
         let reply =
             self.call(ListTopicsRequest { after, limit: PAGE_SIZE, ..Default::default() }).await?;
         let token = (!reply.next.is_empty()).then(|| page_token(&reply.next));
@@ -128,8 +171,8 @@ impl SqsCall<'_> {
         Ok(json!({"Topics": topics.collect::<Value>(), "NextToken": token}))
     }
 
-    async fn get_topic_attributes(&self) -> SqsResult<Value> {
-        let topic = self.topic()?;
+    async fn get_topic_attributes(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = params.topic()?;
         self.authorize(Permission::Read, &topic)?;
         let reply = self.call(GetTopicRequest { topic }).await?;
         Ok(json!({"Attributes": {
@@ -145,16 +188,16 @@ impl SqsCall<'_> {
 
     /// As in [`Self::create_topic`], the attribute is not stored. Terraform sets several on each
     /// new topic.
-    async fn set_topic_attributes(&self) -> SqsResult<Value> {
-        let topic = self.topic()?;
+    async fn set_topic_attributes(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = params.topic()?;
         self.authorize(Permission::Manage, &topic)?;
         self.call(GetTopicRequest { topic }).await?;
         Ok(Value::Null)
     }
 
     /// Topics have no tags.
-    async fn list_topic_tags(&self) -> SqsResult<Value> {
-        let topic = parse_topic("ResourceArn", self.params.non_empty("ResourceArn")?)?;
+    async fn list_topic_tags(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = parse_topic("ResourceArn", params.resource_arn.non_empty())?;
         self.authorize(Permission::Read, &topic)?;
         self.call(GetTopicRequest { topic }).await?;
         Ok(json!({"Tags": []}))
@@ -162,14 +205,15 @@ impl SqsCall<'_> {
 
     /// The name of the subscription is derived from the name of the queue, so a repeated call finds
     /// the existing subscription.
-    async fn subscribe(&self) -> SqsResult<Value> {
-        let topic = self.topic()?;
-        if self.params.required("Protocol")? != "sqs" {
+    async fn subscribe(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = params.topic()?;
+        if params.protocol.required("Protocol")? != "sqs" {
             return Err(invalid("Protocol", "only sqs is supported"));
         }
-        let queue = queue_in_arn(self.params.required("Endpoint")?).filter(|name| !is_fifo(name));
+        let queue =
+            queue_in_arn(params.endpoint.required("Endpoint")?).filter(|name| !is_fifo(name));
         let queue = queue.ok_or_else(|| invalid("Endpoint", "not the ARN of a standard queue"))?;
-        let format = parse_format(&self.params.text_map("Attributes")?)?;
+        let format = parse_format(&params.attributes.texts())?;
         let name = uuid_of(queue);
         let subscription = Subscription {
             endpoint: Some(Endpoint::Queue(queue.to_owned())),
@@ -193,15 +237,15 @@ impl SqsCall<'_> {
         Ok(json!({"SubscriptionArn": arn}))
     }
 
-    async fn unsubscribe(&self) -> SqsResult<Value> {
-        let (topic, name) = self.subscription()?;
+    async fn unsubscribe(&self, params: SnsParams) -> SqsResult<Value> {
+        let (topic, name) = params.subscription()?;
         let request = UnsubscribeRequest { request: None, topic, name };
         ignore_refusals(self.call(request).await, &[Refusal::SubscriptionMissing])?;
         Ok(Value::Null)
     }
 
-    async fn list_subscriptions(&self) -> SqsResult<Value> {
-        let (topic, after) = (self.topic()?, page_start(self.params.non_empty("NextToken")?)?);
+    async fn list_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
+        let (topic, after) = (params.topic()?, page_start(params.next_token.non_empty())?);
         let request = ListSubscriptionsRequest {
             topic: topic.clone(),
             after,
@@ -216,8 +260,8 @@ impl SqsCall<'_> {
         Ok(json!({"Subscriptions": subscriptions.collect::<Value>(), "NextToken": token}))
     }
 
-    async fn get_subscription_attributes(&self) -> SqsResult<Value> {
-        let (topic, name) = self.subscription()?;
+    async fn get_subscription_attributes(&self, params: SnsParams) -> SqsResult<Value> {
+        let (topic, name) = params.subscription()?;
         let request = GetSubscriptionRequest { topic: topic.clone(), name: name.clone() };
         let subscription = self.call(request).await?.subscription.unwrap_or_default();
         let mut attributes = self.subscription_json(&topic, &name, &subscription);
@@ -226,12 +270,10 @@ impl SqsCall<'_> {
         Ok(json!({"Attributes": attributes}))
     }
 
-    async fn set_subscription_attributes(&self) -> SqsResult<Value> {
-        let (topic, name) = self.subscription()?;
-        // SNS sends a single `AttributeName`, but the query decoder turns that parameter into SQS's
-        // list `AttributeNames`.
-        let attribute = self.params.texts("AttributeNames")?.pop().unwrap_or_default();
-        let value = self.params.text("AttributeValue")?.unwrap_or_default();
+    async fn set_subscription_attributes(&self, params: SnsParams) -> SqsResult<Value> {
+        let (topic, name) = params.subscription()?;
+        let attribute = texts(&params.attribute_names).pop().unwrap_or_default();
+        let value = params.attribute_value.get().unwrap_or_default();
         let format = parse_format(&[(attribute, value.to_owned())].into())?.unwrap_or_default();
         let subscription = Some(Subscription { format: format.into(), ..Default::default() });
         self.call(SetSubscriptionRequest { topic, name, subscription, ..Default::default() })
@@ -255,26 +297,38 @@ impl SqsCall<'_> {
         })
     }
 
-    async fn publish(&self) -> SqsResult<Value> {
-        let message = parse_publication(self.params)?;
-        Ok(self.publish_all(vec![message]).await?.pop().unwrap_or_default())
+    async fn publish(&self, params: PublishParams) -> SqsResult<Value> {
+        let topic = params.topic();
+        let message = parse_publication(params)?;
+        Ok(self.publish_all(topic?, vec![message]).await?.pop().unwrap_or_default())
     }
 
-    async fn publish_batch(&self) -> SqsResult<Value> {
-        let batch = SqsBatch::parse(self.params, "PublishBatch")?;
-        let entries: Vec<_> = batch.entries.iter().copied().map(parse_publication).collect();
+    async fn publish_batch(&self, mut params: PublishParams) -> SqsResult<Value> {
+        let mut entries = params.entries.take().unwrap_or_default();
+        let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
+        let entries: Vec<_> = entries.into_iter().map(parse_publication).collect();
         let messages: Vec<NewPublication> = entries.iter().flatten().cloned().collect();
         let bytes =
             messages.iter().map(|message| message_bytes(&message.body, &message.attributes)).sum();
         check_batch_bytes(bytes, MAX_PUBLICATION_BYTES)?;
-        let results = if messages.is_empty() { vec![] } else { self.publish_all(messages).await? };
-        Ok(batch.result(merge_results(entries, results.into_iter().map(Ok))))
+        let results = if messages.is_empty() {
+            vec![]
+        } else {
+            self.publish_all(params.topic()?, messages).await?
+        };
+        // Unlike SQS, SNS sends empty lists.
+        let BatchResult { failed, successful } =
+            ids.result(merge_results(entries, results, |_, result| Ok(result)));
+        Ok(json!({"Failed": failed, "Successful": successful}))
     }
 
     /// As at AWS, messages without a subscriber are accepted and dropped.
-    async fn publish_all(&self, messages: Vec<NewPublication>) -> SqsResult<Vec<Value>> {
-        let count = messages.len();
-        let (topic, idempotency_key) = (self.topic()?, self.idempotency_key.to_owned());
+    async fn publish_all(
+        &self,
+        topic: String,
+        messages: Vec<NewPublication>,
+    ) -> SqsResult<Vec<Value>> {
+        let (count, idempotency_key) = (messages.len(), self.idempotency_key());
         let request = PublishRequest { request: None, topic, messages, idempotency_key };
         let unmatched = [Refusal::NoSubscription, Refusal::NothingMatches];
         let ids: Vec<String> = match ignore_refusals(self.call(request).await, &unmatched)? {
@@ -304,7 +358,7 @@ impl SqsCall<'_> {
             notification["MessageAttributes"][&attribute.name] =
                 json!({"Type": attribute.data_type, "Value": value_text(attribute)});
         }
-        Some(message_text(notification.to_string().as_bytes()))
+        Some(message_text(notification.to_string().as_bytes()).into_owned())
     }
 }
 
@@ -313,19 +367,18 @@ fn parse_topic(parameter: &str, arn: Option<&str>) -> SqsResult<String> {
     topic.map(str::to_owned).ok_or_else(|| invalid(parameter, "not the ARN of a topic"))
 }
 
-fn parse_publication(params: SqsParams<'_>) -> SqsResult<NewPublication> {
-    let mut body = parse_body(params, "Message")?;
-    if params.text("MessageStructure")? == Some("json") {
-        let by_protocol = json_tree(&body).unwrap_or_default();
-        let by_protocol = SqsParams(&by_protocol);
-        if !by_protocol.has("default") {
+fn parse_publication(params: PublishParams) -> SqsResult<NewPublication> {
+    let mut body = parse_body(params.message.into_string(), "Message")?;
+    if params.message_structure.get() == Some("json") {
+        let by_protocol: Value = decode_json(&body).unwrap_or_default();
+        let Some(default) = by_protocol["default"].as_str() else {
             return Err(invalid("Message Structure", "no JSON object with a default entry"));
-        }
-        body = parse_body(by_protocol, if by_protocol.has("sqs") { "sqs" } else { "default" })?;
+        };
+        body = parse_body(by_protocol["sqs"].as_str().unwrap_or(default).to_owned(), "Message")?;
     }
-    let attributes = parse_attributes(params)?;
+    let attributes = parse_attributes(params.message_attributes)?;
     let mut message = NewPublication { body, attributes, ..Default::default() };
-    if let Some(subject) = params.text(SUBJECT)? {
+    if let Some(subject) = params.subject.get() {
         if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count()) {
             return Err(invalid(SUBJECT, "it must have 1 to 100 characters"));
         }

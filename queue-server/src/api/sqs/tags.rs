@@ -2,28 +2,45 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tercet_proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsResult};
+use super::params::{Entries, QueueOnly, Scalar, texts};
 
 const METADATA_PREFIX: &str = "tag:";
 const MAX_TAGS: usize = 50;
 const MAX_KEY_CHARS: usize = 128;
 const MAX_VALUE_CHARS: usize = 256;
 
+/// The parameters of TagQueue and UntagQueue.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct TagParams {
+    pub(super) queue_url: Option<String>,
+    tags: Entries<Scalar>,
+    tag_keys: Option<Vec<String>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct TagsResult {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tags: BTreeMap<String, String>,
+}
+
 impl SqsCall<'_> {
-    pub(super) async fn list_queue_tags(&self, queue: &str) -> SqsResult<Value> {
+    pub(super) async fn list_queue_tags(&self, queue: &str, _: QueueOnly) -> SqsResult<TagsResult> {
         let metadata = self.read_attributes(queue).await?.metadata;
-        let tags = metadata
-            .iter()
-            .filter_map(|(key, value)| Some((key.strip_prefix(METADATA_PREFIX)?, value.as_str())));
-        Ok(json!({"Tags": tags.collect::<Value>()}))
+        let tags = metadata.into_iter().filter_map(|(key, value)| {
+            Some((key.strip_prefix(METADATA_PREFIX)?.to_owned(), value))
+        });
+        Ok(TagsResult { tags: tags.collect() })
     }
 
-    pub(super) async fn tag_queue(&self, queue: &str) -> SqsResult<Value> {
-        let tags = self.params.text_map("Tags")?;
+    pub(super) async fn tag_queue(&self, queue: &str, params: TagParams) -> SqsResult<()> {
+        let tags = params.tags.texts();
         if tags.is_empty() {
             return Err(SqsError::missing("Tags"));
         }
@@ -35,11 +52,11 @@ impl SqsCall<'_> {
         add_tags(&mut attributes.metadata, tags, queue)?;
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
         self.call(SetQueueAttributesRequest { queue, attributes, ..Default::default() }).await?;
-        Ok(Value::Null)
+        Ok(())
     }
 
-    pub(super) async fn untag_queue(&self, queue: &str) -> SqsResult<Value> {
-        let keys = self.params.texts("TagKeys")?;
+    pub(super) async fn untag_queue(&self, queue: &str, params: TagParams) -> SqsResult<()> {
+        let keys = texts(&params.tag_keys);
         if keys.is_empty() {
             return Err(SqsError::missing("TagKeys"));
         }
@@ -47,7 +64,7 @@ impl SqsCall<'_> {
         let queue = queue.to_owned();
         self.call(SetQueueAttributesRequest { queue, remove_metadata, ..Default::default() })
             .await?;
-        Ok(Value::Null)
+        Ok(())
     }
 }
 

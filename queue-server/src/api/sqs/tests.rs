@@ -8,11 +8,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
-use axum::middleware::from_fn_with_state;
-use hyper::service::Service as _;
-use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tercet_net::{PeerInfo, TrustedProxies};
+use tercet_proto::admin::v1::{
+    CreateKeyReply, CreateKeyRequest, KeyGrant, RevokeKeyRequest, RotateKeyRequest,
+};
 use tercet_queue_core::{Grant, Permission, Refusal};
 use tercet_replica::AdmissionController;
 use tracing::field::Field;
@@ -20,18 +21,21 @@ use tracing::{Event, Metadata, Subscriber, span};
 
 use super::errors::SqsError;
 use super::response::SqsProtocol;
-use super::signature::{SigV4, format_timestamp};
-use super::{MAX_HTTP_LONG_POLL_BYTES, MAX_REQUEST_BYTES, Sqs, dispatch};
+use super::signature::{SigV4, format_timestamp, signature_of};
+use super::{MAX_HTTP_LONG_POLL_BYTES, MAX_REQUEST_BYTES, Sqs};
+use crate::api::http::HttpConnection;
+use crate::api::{Guard, HttpApi};
+use crate::config::Config;
 use crate::node::Node;
 use crate::service::test_node::TestNode;
-use crate::service::{KeyRing, ServiceError, ServiceRefusal, pair};
+use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, pair};
 
 const HOST: &str = "queue.example:8080";
 const ADMIN: (&str, &str) = ("AKIDadmin", "secret");
 const SENDER: (&str, &str) = ("AKIDsender", "secret");
 
 struct SqsTestApi {
-    router: Router,
+    api: HttpApi,
     node: TestNode,
 }
 
@@ -124,8 +128,8 @@ fn signed(request: Request<String>, (id, secret): (&str, &str)) -> Request<Strin
     parts.headers.insert("authorization", unsigned.parse().expect("a header"));
     let query = Vec::new();
     let claims = SigV4::parse(&parts, &query).expect("the signature is well-formed");
-    let hash = claims.request_hash((&parts, &query), HOST, &format!("{:x}", Sha256::digest(&body)));
-    let authorization = unsigned + &claims.sign(&hash, secret);
+    let text = claims.string_to_sign((&parts, &query), HOST, &Sha256::digest(&body));
+    let authorization = unsigned + &signature_of(&text, &claims.signing_key(secret));
     parts.headers.insert("authorization", authorization.parse().expect("a header"));
     Request::from_parts(parts, body)
 }
@@ -139,14 +143,23 @@ impl SqsTestApi {
     async fn start(keys: KeyRing) -> Self {
         let node = TestNode::start().await;
         let other_routes = Router::new().fallback(async |body: String| format!("other: {body}"));
-        let router =
-            Sqs::new(node.service.clone(), Arc::new(keys), false).in_front_of(other_routes);
-        Self { router, node }
+        let sqs = Sqs::new(node.service.clone(), Arc::new(keys), false);
+        Self::new(node, sqs, other_routes)
     }
 
+    fn new(node: TestNode, sqs: Sqs, others: Router) -> Self {
+        let config = Config { plain: true, ..node.config.clone() };
+        Self { api: HttpApi { guard: Guard::new(&config), sqs, others }, node }
+    }
+
+    /// Sends a request as a trusted proxy.
     async fn send(&self, request: Request<String>) -> SqsTestResponse {
-        let service = TowerToHyperService::new(self.router.clone());
-        let response = service.call(request.map(Body::from)).await.expect("a router cannot fail");
+        let connection = HttpConnection::new(PeerInfo {
+            address: Some(([10, 0, 0, 1], 1).into()),
+            proxies: TrustedProxies::new(&["10.0.0.1".parse().expect("an address")]),
+            ..PeerInfo::default()
+        });
+        let response = self.api.respond(&connection, request.map(Body::from)).await;
         let (parts, body) = response.into_parts();
         let body = axum::body::to_bytes(body, usize::MAX).await.expect("the body is complete");
         let body = String::from_utf8_lossy(&body).into_owned();
@@ -386,16 +399,13 @@ async fn unsigned_queries_are_separated_from_cmq_and_served_in_dev_mode() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_is_passed_to_cmq_holds_no_memory_of_sqs() {
     let node = TestNode::start().await;
-    let sqs = Arc::new(Sqs::new(node.service.clone(), Arc::new(keys()), false));
-    let observed = Arc::clone(&sqs);
-    let cmq = Router::new().fallback(move |body: String| async move {
-        let held_bytes = observed.unsigned_buffers.held_bytes() + observed.buffers.held_bytes();
-        json!({"body": body, "held_bytes": held_bytes}).to_string()
-    });
-    let api = SqsTestApi { router: cmq.layer(from_fn_with_state(sqs, dispatch)), node };
-    let form = "Action=SendMessage&SecretId=x";
-    let response = api.send(post("/", &[], form)).await.json();
-    assert_eq!(response, json!({"body": form, "held_bytes": 0}));
+    let sqs = Sqs::new(node.service.clone(), Arc::new(keys()), false);
+    let form = format!("Action=SendMessage&SecretId=x&msgBody={}", "x".repeat(100_000));
+    let request = post("/", &[], &form).map(Body::from);
+    let passed = sqs.recognize_unsigned(&HttpConnection::default(), request).await;
+    let body = passed.expect_err("it is a request of CMQ").into_body();
+    assert_eq!(sqs.unsigned_buffers.held_bytes() + sqs.buffers.held_bytes(), 0);
+    assert_eq!(axum::body::to_bytes(body, usize::MAX).await.expect("a body"), form);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -407,7 +417,7 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     let request_permit = sqs.budgets.exhaust_requests(FULL.0);
     let _response_permit = sqs.budgets.exhaust_responses(FULL.0);
     let others = Router::new().fallback(async || "other");
-    let api = SqsTestApi { router: sqs.in_front_of(others), node };
+    let api = SqsTestApi::new(node, sqs, others);
     api.ok("CreateQueue", json!({"QueueName": "q"})).await;
     let message = json!({"QueueUrl": "q", "MessageBody": "x".repeat(8 * 1024)});
     let receive = json!({"QueueUrl": "q"});
@@ -465,4 +475,23 @@ async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
         let response = api.send(sns(&format!("DeleteTopic&{topic}"))).await;
         assert_eq!(response.status, status, "{response:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kept_signing_key_ends_with_its_secret() {
+    let node = TestNode::start().await;
+    let (service, operator) = (node.service.clone(), Caller::keyless("test", Origin::LOCAL));
+    let keys = KeyRing::new(Arc::clone(service.node()), None, false, 0);
+    let api =
+        SqsTestApi::new(node, Sqs::new(service.clone(), Arc::new(keys), false), Router::new());
+    let grants = vec![KeyGrant { pattern: "*".to_owned(), read: true, ..KeyGrant::default() }];
+    let create = CreateKeyRequest { grants, ..CreateKeyRequest::default() };
+    let CreateKeyReply { id, secret } = service.call(&operator, create).await.expect("a key");
+    let status = async |secret: &str| api.call((&id, secret), "ListQueues", json!({})).await.status;
+    assert_eq!([status(&secret).await, status(&secret).await, status("x").await], [200, 200, 403]);
+    let rotate = RotateKeyRequest { id: id.clone(), overlap_ms: 0 };
+    let rotated = service.call(&operator, rotate).await.expect("it is rotated").secret;
+    assert_eq!([status(&secret).await, status(&rotated).await], [403, 200]);
+    service.call(&operator, RevokeKeyRequest { id: id.clone() }).await.expect("it is revoked");
+    assert_eq!(status(&rotated).await, 403);
 }

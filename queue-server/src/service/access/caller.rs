@@ -62,6 +62,12 @@ impl Caller {
         Self { name: id.into(), origin, key: Some(Arc::new(AuthenticatedKey { keys, secret })) }
     }
 
+    /// The same caller for another request that proves the same secret. Returns `None` if that
+    /// secret is no longer valid.
+    pub(crate) fn renew(self, origin: Origin) -> Option<Self> {
+        self.with_pair(|_| ()).is_ok().then_some(Self { origin, ..self })
+    }
+
     /// The caller's name in the audit log. For a caller with a key pair, this is the pair's id.
     pub(crate) fn name(&self) -> &str {
         &self.name

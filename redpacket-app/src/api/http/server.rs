@@ -27,12 +27,15 @@ pub(super) async fn serve(
 
 /// At the shutdown, a request in flight is still answered.
 async fn serve_connection(connection: ServerConnection, router: Router, shutdown: Shutdown) {
-    let mut extensions = axum::http::Extensions::new();
-    extensions.insert(connection.peer().clone());
-    extensions.insert(shutdown.clone());
+    let peer = connection.peer().clone();
+    let respond = |mut request: axum::extract::Request| {
+        request.extensions_mut().insert(peer.clone());
+        request.extensions_mut().insert(shutdown.clone());
+        tercet_net::route(&router, request)
+    };
     let limits =
         HttpLimits { header_timeout: HTTP_HEADER_TIMEOUT, max_header_bytes: MAX_HTTP_HEADER_BYTES };
-    serve_http_connection(TokioIo::new(connection), extensions, router, limits, shutdown).await;
+    serve_http_connection(TokioIo::new(connection), respond, limits, &shutdown).await;
 }
 
 #[cfg(test)]
