@@ -280,6 +280,16 @@ impl Rows {
         written.and_then(|row| row.value.as_ref())
     }
 
+    /// As [`Self::get`], for a caller that knows that a row which was neither declared nor written
+    /// does not exist.
+    #[must_use]
+    pub fn get_if_known(&self, key: &[u8]) -> Option<&Bytes> {
+        match self.index_of(key) {
+            Some(index) => self.get_at(index),
+            None => self.written.get(key)?.value.as_ref(),
+        }
+    }
+
     /// Inserts or replaces a row. [`Self::set`] does the same with a borrowed key.
     pub fn put(&mut self, key: Key, value: Bytes) {
         self.change(key, Some(value));

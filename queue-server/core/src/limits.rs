@@ -75,6 +75,11 @@ pub const MAX_DEDUP_ID_BYTES: usize = 128;
 pub const MAX_DEDUP_WINDOW_S: u32 = 86_400;
 /// How long an idempotency key is remembered. Units: seconds.
 pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
+/// The longest window of a key that is found by an index in memory. It covers all keys of SQS.
+/// Units: seconds.
+pub const MAX_INDEXED_WINDOW_S: u32 = IDEMPOTENCY_WINDOW_S;
+/// A row of deduplication ids and idempotency keys takes no more once it has this size.
+pub const DEDUP_PACK_BYTES: usize = 2_048;
 /// Ended deduplication ids and idempotency keys are deleted together at multiples of this time.
 /// Otherwise each send would later cause a tick of its own.
 pub const DEDUP_EXPIRY_INTERVAL_MS: u64 = 100;
@@ -254,7 +259,7 @@ pub const MAX_SECRET_BYTES: usize = 128;
 pub const MAX_TICK_ITEMS: usize = 256;
 /// Deduplication ids and idempotency keys that one tick deletes. Ticks follow each other, so at
 /// 20 ms for a commit they delete 400,000 a second.
-pub const MAX_TICK_DEDUP_WINDOWS: usize = 8_192;
+pub const MAX_TICK_DEDUP_IDS: usize = 8_192;
 /// Items of one tick that forward messages.
 pub const MAX_TICK_FORWARDS: usize = 128;
 /// Items of one tick that redrive.
@@ -301,7 +306,7 @@ const MESSAGE_FRAME_BYTES: usize = 2_048;
 /// Rows that a command reads for each message.
 const ROWS_PER_MESSAGE: usize = 2;
 /// Rows that one tick reads, without migrations.
-const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_WINDOWS) as u64
+const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_IDS) as u64
     + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
 
 // Ids.

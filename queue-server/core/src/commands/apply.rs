@@ -19,8 +19,8 @@ use crate::commands::command::{Command, NewMessage};
 use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
 use crate::commands::topic_command::TopicCommand;
-use crate::delivery::dedup;
 use crate::delivery::dedup::DedupKey;
+use crate::delivery::dedup_store::publish_row_key;
 use crate::delivery::receive::ReceiveOptions;
 use crate::delivery::send::SendCapacity;
 use crate::limits::{MAX_BATCH, MAX_REWIND_POSITIONS, MAX_UNSETTLED};
@@ -163,16 +163,21 @@ impl Machine for QueueMachine {
             Command::Confirm { queue, ids, .. } => {
                 keys.extend(ids.iter().take(MAX_BATCH).map(|id| keys::half(*queue, *id)));
             }
-            Command::Send { queue, messages } => dedup::prefetch_keys(*queue, messages, keys),
+            Command::Send { queue, messages } => {
+                self.queues.get(queue).inspect(|queue| queue.prefetch_dedup_ids(messages, keys));
+            }
             Command::SendWithKey { queue, key, messages } => {
-                keys.extend(DedupKey::Send(key.clone()).row_key(*queue));
-                dedup::prefetch_keys(*queue, messages, keys);
+                if let Some(queue) = self.queues.get(queue) {
+                    queue.prefetch_entry(&DedupKey::Send(key.clone()), keys);
+                    queue.prefetch_dedup_ids(messages, keys);
+                }
             }
             Command::ReceiveWithKey { queue, key, .. } | Command::Redeliver { queue, key, .. } => {
-                keys.extend(DedupKey::Receive(key.clone()).row_key(*queue));
+                let key = DedupKey::Receive(key.clone());
+                self.queues.get(queue).inspect(|queue| queue.prefetch_entry(&key, keys));
             }
             Command::Topic(TopicCommand::PublishWithKey { topic, key, .. }) => {
-                keys.extend(dedup::publish_row_key(*topic, key));
+                keys.extend(publish_row_key(*topic, key));
             }
             _ => {}
         }
@@ -193,8 +198,10 @@ impl Machine for QueueMachine {
 
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
         let record = OutboxRecord::from_bytes(record);
-        if let Ok(OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids })) = record {
-            keys.extend(ids.iter().filter_map(|id| id.entry.key.row_key(target)));
+        if let Ok(OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids })) = record
+            && let Some(queue) = self.queues.get(&target)
+        {
+            ids.iter().for_each(|id| queue.prefetch_entry(&id.key, keys));
         }
     }
 

@@ -1,45 +1,38 @@
 //! Deduplication: within a window, a queue stores only one message with the same deduplication id,
 //! and applies only one send or receive with the same idempotency key.
 //!
-//! ```text
-//!  lookup row   queue, key ──────────> window, first result   read by a send or receive
-//!  expiry row   queue, end, number ──> key, first result      scanned by ticks and migrations
-//! ```
+//! A *window* is the time for which one key is remembered. The number of keys has no limit of its
+//! own: it is the rate of requests times their window. `dedup_store` keeps them.
 //!
-//! A *window* is the time for which one key is remembered. A queue can remember millions of keys,
-//! so they are stored on disk. Each has two rows: one to look it up, and one that is sorted by the
-//! end of its window. Memory holds only their count, and when the next one may expire. The count
-//! has no limit of its own: it is the rate of requests times their window.
-//!
-//! Each window gets the next number of its queue. A purge stores the current number, and
+//! Each key gets the next number of its queue. A purge stores the current number, and
 //! deduplication ids with lower numbers are ignored from then on. Idempotency keys survive a purge,
 //! because a repeated send must not bring back a purged message.
 //!
 //! For a publish, the lookup row is stored under the topic's id, so its key can be computed from
-//! the command alone. The expiry row belongs to the queue of the topic's oldest subscription, and
+//! the command alone. The pack belongs to the queue of the topic's oldest subscription, and
 //! the ticks of that queue delete both rows. If the subscription is deleted, its queue stays until
 //! these windows have ended.
 
 use std::collections::BTreeMap;
 
+use sha2::{Digest as _, Sha256};
 use tercet_machine::{
-    Count as _, Destination, Key, Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs,
+    Destination, Key, Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs,
 };
 
 use crate::commands::command::NewMessage;
 use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
+use crate::delivery::dedup_store::find_publish;
 use crate::limits::{
-    DEDUP_EXPIRY_INTERVAL_MS, IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES,
+    IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_INDEXED_WINDOW_S,
     MAX_MESSAGE_GROUP_BYTES,
 };
-use crate::migration::messages::{MigratedDedupId, MigrationMessage};
+use crate::migration::messages::MigrationMessage;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
-use crate::storage::load::row_error;
-use crate::timers::due_work::WorkOutcome;
 
 /// Identifies a repeated message or request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Oneof)]
@@ -76,9 +69,6 @@ pub(crate) enum FirstResult {
 
 tercet_machine::tagged_enum!(FirstResult::Send(reply));
 
-/// When a window ends, and its number in the queue.
-pub(crate) type DedupWindow = (TimestampMs, u64);
-
 /// The queue in another shard that gets a copy of each new window, because a migration
 /// to it is sending the windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,20 +87,17 @@ pub(crate) enum Duplicate {
     InBatch(usize),
 }
 
-/// The lookup row, which is stored under the deduplication key.
-#[derive(Debug, PartialEq, Eq, bilrost::Message)]
-struct DedupKeyRow {
-    window: DedupWindow,
-    result: FirstResult,
-}
-
-impl Tagged for DedupKeyRow {}
-
-/// The expiry row, which is stored under the end of the window.
+/// A key that a queue remembers.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DedupEntry {
     pub(crate) key: DedupKey,
     pub(crate) result: FirstResult,
+    /// When its window ends.
+    pub(crate) until: TimestampMs,
+    /// Its number in the queue.
+    pub(crate) number: u64,
+    /// Whether the index in memory has it, and not a lookup row.
+    pub(crate) is_indexed: bool,
 }
 
 impl Tagged for DedupEntry {}
@@ -135,6 +122,20 @@ impl DedupKey {
         }
     }
 
+    /// A hash that is never 0. No client can find a key with the hash of a given one.
+    pub(crate) fn hash(&self) -> u64 {
+        let (kind, group, id) = match self {
+            Self::Message { group, id } => (0, group.as_str(), id),
+            Self::Send(key) => (1, "", key),
+            Self::Receive(key) => (2, "", key),
+            Self::Publish { key, .. } => (3, "", key),
+        };
+        let prefix = [kind, u8::try_from(group.len()).unwrap_or(u8::MAX)];
+        let digest =
+            Sha256::new_with_prefix(prefix).chain_update(group).chain_update(id).finalize();
+        u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()).max(1)
+    }
+
     /// The key of its lookup row, or `None` if it exceeds the length limit.
     pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
         let owner = if let Self::Publish { topic, .. } = self { QueueId(topic.0) } else { queue };
@@ -142,35 +143,32 @@ impl DedupKey {
     }
 }
 
-/// The key of the row that a publish with an idempotency key reads.
-pub(crate) fn publish_row_key(topic: TopicId, key: &str) -> Option<Key> {
-    DedupKey::Publish { topic, key: key.to_owned() }.row_key(QueueId(topic.0))
-}
-
 /// The reply to an earlier publish with this key. Invariant: its row was prefetched.
 ///
 /// The key stays valid until a tick deletes it, even after its window has ended. Otherwise the key
-/// could be stored again for another subscription while the first one still has its expiry row. The
+/// could be stored again for another subscription while the first one still has its pack. The
 /// tick for that old row would then delete the new key.
 pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Reply> {
-    match read_lookup_row(&publish_row_key(topic, key)?, rows)?.result {
+    match find_publish(topic, key, rows)?.result {
         FirstResult::Send(reply) => Some(reply),
         FirstResult::Message { .. } | FirstResult::Receive { .. } => None,
     }
 }
 
-/// Adds the keys to prefetch for a send, both per queue and per message group: an earlier command
-/// of the same batch may change `dedup_per_group`.
-pub(crate) fn prefetch_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
-    for message in messages.iter().take(MAX_BATCH).filter(|message| !message.dedup_id.is_empty()) {
-        keys.extend(DedupKey::per_queue(message).row_key(queue));
-        if !message.group.is_empty() {
-            keys.extend(DedupKey::per_group(message).row_key(queue));
+impl Queue {
+    /// Adds the keys to prefetch for a send, both per queue and per message group: an earlier
+    /// command of the same batch may change `dedup_per_group`.
+    pub(crate) fn prefetch_dedup_ids(&self, messages: &[NewMessage], keys: &mut Vec<Key>) {
+        for message in
+            messages.iter().take(MAX_BATCH).filter(|message| !message.dedup_id.is_empty())
+        {
+            self.prefetch_entry(&DedupKey::per_queue(message), keys);
+            if !message.group.is_empty() {
+                self.prefetch_entry(&DedupKey::per_group(message), keys);
+            }
         }
     }
-}
 
-impl Queue {
     pub(crate) const fn is_deduplicated(&self, message: &NewMessage) -> bool {
         self.definition.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty()
     }
@@ -214,100 +212,44 @@ impl Queue {
         now: TimestampMs,
         rows: &Rows,
     ) -> Option<FirstResult> {
-        let DedupKeyRow { window: (until, number), result } =
-            read_lookup_row(&key.row_key(self.id)?, rows)?;
+        let DedupEntry { until, number, result, .. } = self.find_entry(key, rows)?;
         let is_purged = matches!(key, DedupKey::Message { .. })
             && number < self.counters.dedup_ids.purged_below;
         (now < until && !is_purged).then_some(result)
     }
 
     /// Remembers a result from `now` on. Invariant: the row of the key was prefetched.
-    pub(crate) fn remember_result(&mut self, entry: DedupEntry, now: TimestampMs, rows: &mut Rows) {
-        let window_s = match entry.key {
+    pub(crate) fn remember_result(
+        &mut self,
+        key: DedupKey,
+        result: FirstResult,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) {
+        let window_s = match key {
             DedupKey::Message { .. } => self.definition.attributes.dedup_window_s,
             DedupKey::Send(_) | DedupKey::Receive(_) | DedupKey::Publish { .. } => {
                 IDEMPOTENCY_WINDOW_S
             }
         };
+        let is_indexed =
+            window_s <= MAX_INDEXED_WINDOW_S && !matches!(key, DedupKey::Publish { .. });
         let number = self.counters.dedup_ids.next_number;
         self.counters.dedup_ids.next_number = number.saturating_add(1);
-        let window = (seconds_after(now, window_s), number);
-        // A migration sends windows in the order in which they end, and may have passed this one.
+        let entry =
+            DedupEntry { key, result, until: seconds_after(now, window_s), number, is_indexed };
+        // A migration sends keys in the order in which they end, and may have passed this one.
         if let Some(DedupCopyTarget { destination, queue: target }) = self.dedup_copy_target {
-            let ids = vec![MigratedDedupId { window, entry: entry.clone() }];
+            let ids = vec![entry.clone()];
             let record = OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids });
             rows.post(destination, record.to_bytes());
         }
-        self.put_window(window, entry, rows);
-    }
-
-    /// Writes both rows of a window, replacing an earlier window with the same key. Invariant: the
-    /// row of the key was prefetched.
-    pub(crate) fn put_window(&mut self, window: DedupWindow, entry: DedupEntry, rows: &mut Rows) {
-        let Some(key) = entry.key.row_key(self.id) else { return };
-        let summary = &mut self.counters.dedup_ids;
-        if let Some(previous) = read_lookup_row(&key, rows) {
-            rows.delete(keys::dedup_window(self.id, previous.window));
-            summary.count.decrease(1);
-        }
-        rows.put(keys::dedup_window(self.id, window), entry.to_bytes());
-        rows.put(key, DedupKeyRow { window, result: entry.result }.to_bytes());
-        summary.next_expiry =
-            if summary.count == 0 { window.0 } else { summary.next_expiry.min(window.0) };
-        summary.count = summary.count.saturating_add(1);
-    }
-
-    /// When a tick deletes ended windows next.
-    pub(crate) fn next_window_end(&self) -> Option<TimestampMs> {
-        let ids = Some(self.counters.dedup_ids).filter(|ids| ids.count > 0)?;
-        let rounded = ids.next_expiry.0.checked_next_multiple_of(DEDUP_EXPIRY_INTERVAL_MS);
-        Some(rounded.map_or(ids.next_expiry, TimestampMs))
-    }
-
-    /// Whether a window that lasts until `end` can be deleted. A deleted queue needs none, unless
-    /// it belonged to a subscription, and so may hold the keys of its topic. Only the names of such
-    /// queues have a slash.
-    pub(crate) fn has_window_ended(&self, end: TimestampMs, now: TimestampMs) -> bool {
-        end <= now || (self.definition.is_deleted && !self.definition.name.contains('/'))
-    }
-
-    /// Deletes a key if its window has ended. Otherwise stores the end of the window as the time at
-    /// which a tick looks at the keys again.
-    fn end_window(
-        &mut self,
-        window: DedupWindow,
-        now: TimestampMs,
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        let (until, key) = (window.0, keys::dedup_window(self.id, window));
-        let Some(Ok(entry)) = rows.get(&key).map(DedupEntry::from_bytes) else {
-            return WorkOutcome::NotDue;
-        };
-        let has_ended = self.has_window_ended(until, now);
-        let summary = &mut self.counters.dedup_ids;
-        if !has_ended && summary.next_expiry == until {
-            return WorkOutcome::NotDue;
-        }
-        summary.next_expiry = until;
-        if has_ended {
-            summary.count.decrease(1);
-            rows.delete(key);
-            if let Some(key) = entry.key.row_key(self.id) {
-                rows.delete(key);
-            }
-        }
-        WorkOutcome::Done
+        self.put_entry(entry, rows);
     }
 }
 
 fn seconds_after(now: TimestampMs, seconds: u32) -> TimestampMs {
     now.plus(u64::from(seconds).saturating_mul(1_000))
-}
-
-fn read_lookup_row(key: &[u8], rows: &Rows) -> Option<DedupKeyRow> {
-    let row = rows.get(key).map(DedupKeyRow::from_bytes)?;
-    assert!(row.is_ok(), "the row of a deduplication id can be decoded");
-    row.ok()
 }
 
 impl QueueMachine {
@@ -321,30 +263,12 @@ impl QueueMachine {
         queue: QueueId,
         key: &str,
     ) -> Result<bool, StoreFailure> {
-        let key = DedupKey::Receive(key.to_owned()).row_key(queue);
-        let (Some(queue), Some(key)) = (self.live_queue(queue), key) else { return Ok(false) };
-        let Some(value) = rows.get(&key)? else { return Ok(false) };
-        let row = DedupKeyRow::from_bytes(&value).map_err(|error| row_error(&key, error))?;
-        Ok(queue.unchanged_leases(&row.result).is_some())
-    }
-
-    pub(crate) fn end_windows(
-        &mut self,
-        now: TimestampMs,
-        queue: QueueId,
-        windows: &[DedupWindow],
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        let outcome = self.change_queue(queue, |queue| {
-            let mut outcome = WorkOutcome::NotDue;
-            for window in windows {
-                if matches!(queue.end_window(*window, now, rows), WorkOutcome::Done) {
-                    outcome = WorkOutcome::Done;
-                }
-            }
-            outcome
-        });
-        self.forget_if_erased(queue, rows);
-        outcome.unwrap_or(WorkOutcome::NotDue)
+        let key = DedupKey::Receive(key.to_owned());
+        let Some(queue) = self.live_queue(queue).filter(|_| key.is_valid()) else {
+            return Ok(false);
+        };
+        Ok(queue
+            .read_entry(&key, rows)?
+            .is_some_and(|entry| queue.unchanged_leases(&entry.result).is_some()))
     }
 }

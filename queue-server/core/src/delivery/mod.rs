@@ -1,6 +1,7 @@
 //! The way of a message through a queue: send, receive and settle.
 
 pub(crate) mod dedup;
+pub(crate) mod dedup_store;
 pub(crate) mod half_messages;
 pub(crate) mod leases;
 pub(crate) mod receive;

@@ -8,7 +8,7 @@
 use tercet_machine::{Context, Rows};
 
 use crate::commands::reply::{LeasedMessage, Reply};
-use crate::delivery::dedup::{DedupEntry, DedupKey, FirstResult};
+use crate::delivery::dedup::{DedupKey, FirstResult};
 use crate::delivery::leases::Lease;
 use crate::limits::{MAX_BATCH, MAX_LEASE_MS, MAX_UNSETTLED_PER_QUEUE};
 use crate::model::event::{EventKind, NewEvent};
@@ -107,7 +107,7 @@ impl Queue {
         if let Reply::Received { deliveries } = &reply {
             let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
             let result = FirstResult::Receive { deadline: now.plus(lease_ms), receipts };
-            self.remember_result(DedupEntry { key, result }, now, rows);
+            self.remember_result(key, result, now, rows);
         }
         Ok(reply)
     }

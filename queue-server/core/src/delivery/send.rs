@@ -11,7 +11,7 @@ use tercet_machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::commands::command::NewMessage;
 use crate::commands::reply::Reply;
-use crate::delivery::dedup::{DedupEntry, DedupKey, Duplicate, FirstResult};
+use crate::delivery::dedup::{DedupKey, Duplicate, FirstResult};
 use crate::limits::{MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
@@ -59,7 +59,7 @@ impl Queue {
         let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
         if let Some(key) = key {
             let result = FirstResult::Send(reply.clone());
-            self.remember_result(DedupEntry { key, result }, context.now, rows);
+            self.remember_result(key, result, context.now, rows);
         }
         Ok(reply)
     }
@@ -125,7 +125,7 @@ impl Queue {
         let sequence = if has_group { totals.sent } else { 0 };
         if let Some(key) = self.dedup_key(&message) {
             let result = FirstResult::Message { id, sequence };
-            self.remember_result(DedupEntry { key, result }, context.now, rows);
+            self.remember_result(key, result, context.now, rows);
         }
         let delay_ms = self.delay_ms(&message);
         let row = MessageRow {

@@ -1,8 +1,8 @@
 //! The part of a queue that one step of a migration sends, and how the leader selects it.
 //!
 //! A migration moves a queue to another shard in bounded steps, in the order below. At
-//! the *cutover*, the source stops serving the queue (see `migration`). A *window* is the entry of
-//! one deduplication id, identified by its expiry time and a number (see `dedup`). The leader reads
+//! the *cutover*, the source stops serving the queue (see `migration`). Deduplication ids are
+//! listed by their packs (see `dedup_store`). The leader reads
 //! the bodies and puts them into the batch, because applying a command cannot read bodies.
 //!
 //! ```text
@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use tercet_machine::{Key, StoreFailure, TimestampMs, prefix_end};
 
+use crate::delivery::dedup_store::key_count;
 use crate::limits::{MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_TICK_MIGRATIONS};
 use crate::migration::state::{MigrationPhase, OutgoingMigration};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
@@ -27,10 +28,10 @@ use crate::timers::work_finder::{BodyForTick, WorkFinder};
 pub struct MigrationBatch {
     /// The number of earlier steps. The batch is ignored if the migration has advanced since.
     pub step: u64,
-    /// Whether `windows` ends with the last deduplication window that has to be sent.
-    pub is_last_window: bool,
-    /// The keys of deduplication windows, in order.
-    pub windows: Vec<(TimestampMs, u64)>,
+    /// Whether `packs` ends with the last one that has to be sent.
+    pub is_last_pack: bool,
+    /// Packs of deduplication ids, in order.
+    pub packs: Vec<(TimestampMs, u64)>,
     /// Messages, in the order in which they are sent.
     pub messages: Vec<MigratingMessage>,
 }
@@ -108,7 +109,7 @@ impl MigratingMessage {
 impl MigrationBatch {
     /// Adds the keys to prefetch: the rows that `apply` may read.
     pub(crate) fn keys(&self, queue: QueueId, prefetch: &mut Vec<Key>) {
-        prefetch.extend(self.windows.iter().map(|window| keys::dedup_window(queue, *window)));
+        prefetch.extend(self.packs.iter().map(|pack| keys::dedup_pack(queue, *pack)));
         self.messages.iter().for_each(|message| message.keys(queue, prefetch));
     }
 }
@@ -131,9 +132,9 @@ impl WorkFinder<'_> {
             let Some(queue) = machine.queues.get(&migration.queue) else { continue };
             let batch = self.migration_batch(queue, migration)?;
             // The step that ends a phase may be empty.
-            let is_empty = batch.windows.is_empty() && batch.messages.is_empty();
+            let is_empty = batch.packs.is_empty() && batch.messages.is_empty();
             let ends_phase = match migration.phase {
-                MigrationPhase::DedupIds => batch.is_last_window && queue.in_transit.is_empty(),
+                MigrationPhase::DedupIds => batch.is_last_pack && queue.in_transit.is_empty(),
                 MigrationPhase::Leases => queue.leases.len() == 0 && queue.half_messages.len() == 0,
                 _ => queue.count() == 0,
             };
@@ -150,33 +151,34 @@ impl WorkFinder<'_> {
         migration: &OutgoingMigration,
     ) -> Result<MigrationBatch, StoreFailure> {
         let step = migration.step;
-        let (windows, messages) = (Vec::new(), Vec::new());
-        let mut batch = MigrationBatch { step, is_last_window: true, windows, messages };
+        let (packs, messages) = (Vec::new(), Vec::new());
+        let mut batch = MigrationBatch { step, is_last_pack: true, packs, messages };
         match migration.phase {
-            MigrationPhase::DedupIds => self.add_windows(queue, migration, &mut batch)?,
+            MigrationPhase::DedupIds => self.add_packs(queue, migration, &mut batch)?,
             MigrationPhase::Leases => self.add_leased_and_half(queue, &mut batch)?,
             _ => self.add_ready_and_delayed(queue, &mut batch)?,
         }
         Ok(batch)
     }
 
-    /// Adds the deduplication windows after the cursor.
-    fn add_windows(
+    /// Adds the packs of deduplication ids after the cursor.
+    fn add_packs(
         &self,
         queue: &Queue,
         migration: &OutgoingMigration,
         batch: &mut MigrationBatch,
     ) -> Result<(), StoreFailure> {
         let (until, number) = migration.cursor;
-        let from = keys::dedup_window(queue.id, (until, number.saturating_add(1)));
-        let mut failure = None;
-        self.rows.scan(&from, &prefix_end(&keys::dedup_windows(queue.id)), &mut |key, _| {
-            match keys::read_dedup_window(key) {
-                Ok(window) if batch.windows.len() < MAX_MIGRATION_DEDUP_IDS => {
-                    batch.windows.push(window);
+        let from = keys::dedup_pack(queue.id, (until, number.saturating_add(1)));
+        let (mut failure, mut listed_ids) = (None, 0_usize);
+        self.rows.scan(&from, &prefix_end(&keys::dedup_packs(queue.id)), &mut |key, value| {
+            match keys::read_dedup_pack(key).and_then(|pack| Ok((pack, key_count(value)?))) {
+                Ok((pack, count)) if listed_ids < MAX_MIGRATION_DEDUP_IDS => {
+                    listed_ids = listed_ids.saturating_add(count.max(1));
+                    batch.packs.push(pack);
                 }
                 Ok(_) => {
-                    batch.is_last_window = false;
+                    batch.is_last_pack = false;
                     return false;
                 }
                 Err(error) => failure = Some(row_error(key, error)),

@@ -15,7 +15,7 @@
 use bytes::Bytes;
 use tercet_machine::TimestampMs;
 
-use crate::delivery::dedup::{DedupEntry, DedupWindow};
+use crate::delivery::dedup::DedupEntry;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::Attributes;
 use crate::model::ids::{DeliveryNumber, QueueId};
@@ -42,7 +42,7 @@ pub(crate) enum MigrationMessage {
     Cancel { target: QueueId },
     /// Deduplication ids and idempotency keys that the queue remembers.
     #[bilrost(tag(6), message)]
-    DedupIds { target: QueueId, ids: Vec<MigratedDedupId> },
+    DedupIds { target: QueueId, ids: Vec<DedupEntry> },
     /// One message of the queue.
     #[bilrost(7)]
     Message(Box<MigratedMessage>),
@@ -81,12 +81,6 @@ pub(crate) struct OpenQueueRequest {
     pub(crate) left: u64,
     pub(crate) totals: QueueTotals,
     pub(crate) dedup_ids: DedupSummary,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
-pub(crate) struct MigratedDedupId {
-    pub(crate) window: DedupWindow,
-    pub(crate) entry: DedupEntry,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]

@@ -11,12 +11,12 @@ use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
-use crate::delivery::dedup::{DedupCopyTarget, DedupEntry, DedupWindow};
+use crate::delivery::dedup::DedupCopyTarget;
+use crate::delivery::dedup_store::{DedupPack, entries};
 use crate::limits::{MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS};
 use crate::migration::batch::{MigratingMessage, MigrationBatch};
 use crate::migration::messages::{
-    MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
-    OpenQueueRequest,
+    MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest, OpenQueueRequest,
 };
 use crate::migration::state::{MigrationPhase, OutgoingMigration};
 use crate::model::address::check_shard;
@@ -217,7 +217,7 @@ impl QueueMachine {
         };
         migration.step = migration.step.saturating_add(1);
         migration.changed = context.now;
-        send_windows(&mut migration, &batch.windows, rows);
+        send_dedup_packs(&mut migration, &batch.packs, rows);
         for message in batch.messages.into_iter().filter(|_| migration.phase.is_cut_over()) {
             let target = migration.target;
             let remove =
@@ -228,7 +228,7 @@ impl QueueMachine {
                 migration.sent_messages = migration.sent_messages.saturating_add(1);
             }
         }
-        self.advance_phase(context, &mut migration, batch.is_last_window, rows);
+        self.advance_phase(context, &mut migration, batch.is_last_pack, rows);
         self.put_outgoing(migration, rows);
         WorkOutcome::Done
     }
@@ -238,14 +238,14 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         migration: &mut OutgoingMigration,
-        is_last_window: bool,
+        is_last_pack: bool,
         rows: &mut Rows,
     ) {
         let id = migration.queue;
         // The cutover waits for messages in transit, since the replies to them arrive in this
         // shard.
         let has_no_transfers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
-        if migration.phase == MigrationPhase::DedupIds && is_last_window && has_no_transfers {
+        if migration.phase == MigrationPhase::DedupIds && is_last_pack && has_no_transfers {
             migration.phase = MigrationPhase::Leases;
             self.names.remove(stored_name(&migration.name));
             self.forget_redrives(id, rows);
@@ -288,20 +288,14 @@ fn send(migration: &OutgoingMigration, message: MigrationMessage, rows: &mut Row
     rows.post(migration.destination(), OutboxRecord::Migration(message).to_bytes());
 }
 
-fn send_windows(migration: &mut OutgoingMigration, windows: &[DedupWindow], rows: &mut Rows) {
-    for windows in windows.chunks(MAX_RECORD_DEDUP_IDS) {
-        let mut ids = Vec::with_capacity(windows.len());
-        for window in windows.iter().copied() {
-            let row = rows.get(&keys::dedup_window(migration.queue, window));
-            if let Some(Ok(entry)) = row.map(DedupEntry::from_bytes) {
-                ids.push(MigratedDedupId { window, entry });
-            }
-            migration.cursor = migration.cursor.max(window);
-        }
-        if !ids.is_empty() {
-            send(migration, MigrationMessage::DedupIds { target: migration.target, ids }, rows);
-        }
+fn send_dedup_packs(migration: &mut OutgoingMigration, packs: &[DedupPack], rows: &mut Rows) {
+    let stored =
+        packs.iter().filter_map(|pack| rows.get(&keys::dedup_pack(migration.queue, *pack)));
+    let ids: Vec<_> = stored.flat_map(entries).collect();
+    for ids in ids.chunks(MAX_RECORD_DEDUP_IDS).map(<[_]>::to_vec) {
+        send(migration, MigrationMessage::DedupIds { target: migration.target, ids }, rows);
     }
+    migration.cursor = packs.iter().copied().fold(migration.cursor, Ord::max);
 }
 
 impl Queue {

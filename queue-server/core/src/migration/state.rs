@@ -14,7 +14,7 @@
 
 use tercet_machine::{ShardId, Tagged, TimestampMs};
 
-use crate::delivery::dedup::DedupWindow;
+use crate::delivery::dedup_store::DedupPack;
 use crate::model::ids::QueueId;
 use crate::model::refusal::Refusal;
 
@@ -92,7 +92,7 @@ pub struct OutgoingMigration {
     pub(crate) step: u64,
     /// The sort key of the last deduplication id that was sent. The ids are sent in the order in
     /// which they expire.
-    pub(crate) cursor: DedupWindow,
+    pub(crate) cursor: DedupPack,
     /// At least the revision of the queue's location here, and less than that at the target.
     pub revision: u64,
     /// Whether the queue was deleted and its name freed. The row is then deleted when the migration

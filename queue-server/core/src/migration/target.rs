@@ -8,14 +8,14 @@
 use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::OutboxRecord;
+use crate::delivery::dedup::DedupEntry;
 use crate::delivery::half_messages::HalfMessage;
 use crate::delivery::leases::Lease;
 use crate::directory::command::QueueLocation;
 use crate::directory::name_records::ToDirectory;
 use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
 use crate::migration::messages::{
-    MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
-    OpenQueueRequest,
+    MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest, OpenQueueRequest,
 };
 use crate::migration::state::IncomingMigration;
 use crate::model::event::{EventKind, NewEvent};
@@ -132,15 +132,11 @@ impl QueueMachine {
         }
     }
 
-    fn add_dedup_ids(&mut self, target: QueueId, ids: Vec<MigratedDedupId>, rows: &mut Rows) {
+    fn add_dedup_ids(&mut self, target: QueueId, ids: Vec<DedupEntry>, rows: &mut Rows) {
         if !self.incoming.contains_key(&target) {
             return;
         }
-        self.change_queue(target, |queue| {
-            for MigratedDedupId { window, entry } in ids {
-                queue.put_window(window, entry, rows);
-            }
-        });
+        self.change_queue(target, |queue| ids.into_iter().for_each(|id| queue.put_entry(id, rows)));
     }
 
     /// Stores a message. It is dropped if the queue was deleted meanwhile.

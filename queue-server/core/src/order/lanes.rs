@@ -608,6 +608,10 @@ impl Lanes {
                 self.active.scheduler.load_tenant(self.table.first_of_tenant(lane, &state));
             }
         }
+    }
+
+    /// Packs the lanes that loading has changed.
+    pub(crate) fn pack(&mut self) {
         self.table.pack();
     }
 }

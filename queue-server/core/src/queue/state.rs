@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_machine::{Layout, Rows, TimestampMs};
 
 use crate::delivery::dedup::DedupCopyTarget;
+use crate::delivery::dedup_store::DedupIndex;
 use crate::delivery::half_messages::HalfMessages;
 use crate::delivery::leases::{Lease, Leases};
 use crate::history::event_log::EventLog;
@@ -63,6 +64,7 @@ pub(crate) struct Queue {
     /// Whether a migration has handed the queue over to another shard. The remaining
     /// messages may still be on their way there.
     pub(crate) is_cut_over: bool,
+    pub(crate) dedup_index: DedupIndex,
     /// Set while a migration sends the deduplication ids.
     pub(crate) dedup_copy_target: Option<DedupCopyTarget>,
     /// The due time under which the queue is listed in [`crate::QueueMachine::due_queues`].
@@ -90,6 +92,7 @@ impl Queue {
             retained: RetainedMessages::default(),
             events: EventLog::default(),
             is_cut_over: false,
+            dedup_index: DedupIndex::default(),
             dedup_copy_target: None,
             indexed_due: None,
         }
@@ -119,7 +122,7 @@ impl Queue {
         self.count() == 0
             && self.stale() == 0
             && self.lanes.count() == 0
-            && self.counters.dedup_ids.count == 0
+            && self.counters.dedup_ids.packs == 0
             && self.events.is_erased()
     }
 

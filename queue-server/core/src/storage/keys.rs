@@ -1,8 +1,8 @@
 //! The keys of all rows of the queue state machine.
 //!
 //! A *page* is 4096 consecutive positions, and a *pack* is 32 consecutive positions or deliveries
-//! that share a row. See `lanes` for lanes, `delays` for generations and spans, and `dedup` for
-//! windows. Each line shows the first byte of the key, which is the kind of the row, then the rest
+//! that share a row. See `lanes` for lanes, `delays` for generations and spans, and `dedup_store` for
+//! remembered keys. Each line shows the first byte of the key, which is the kind of the row, then the rest
 //! of the key, and the contents of the row.
 //!
 //! ```text
@@ -17,8 +17,8 @@
 //!  0x18 queue page                   ids        runs of message ids
 //!  0x19 queue span                   delays     how many end within a span of time
 //!  0x1a queue lane                   lane       the default lane is in the counters
-//!  0x1b queue key                    dedup      a deduplication id or idempotency key
-//!  0x1c queue until number           window     the key that expires then
+//!  0x1b queue key                    dedup      a remembered key that is not in the index
+//!  0x1c queue until number           dedup pack the remembered keys that expire then
 //!  0x1d queue page                   retained   ranges of positions
 //!  0x1e queue id                     message    half
 //!  0x1f queue number                 event
@@ -43,7 +43,7 @@
 
 use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer};
 
-use crate::delivery::dedup::DedupWindow;
+use crate::delivery::dedup_store::DedupPack;
 use crate::limits::PACK_SIZE;
 use crate::model::ids::{MessageId, QueueId, TopicId};
 
@@ -62,7 +62,7 @@ pub(crate) const IDS: u8 = 0x18;
 pub(crate) const DELAYS: u8 = 0x19;
 pub(crate) const LANE: u8 = 0x1a;
 const DEDUP: u8 = 0x1b;
-const DEDUP_WINDOW: u8 = 0x1c;
+const DEDUP_PACK: u8 = 0x1c;
 pub(crate) const RETAINED: u8 = 0x1d;
 const HALF: u8 = 0x1e;
 const EVENT: u8 = 0x1f;
@@ -155,7 +155,7 @@ queue_keys! {
     earlier_redrives = EARLIER_REDRIVES;
     incoming_migration = INCOMING_MIGRATION;
     event_log = EVENT_LOG;
-    dedup_windows = DEDUP_WINDOW;
+    dedup_packs = DEDUP_PACK;
 }
 
 numbered_keys! {
@@ -239,15 +239,15 @@ pub(crate) fn dedup(queue: QueueId, id: &[u8]) -> Key {
     key.finish()
 }
 
-pub(crate) fn dedup_window(queue: QueueId, (until, number): DedupWindow) -> Key {
-    let mut key = start(DEDUP_WINDOW, queue, 21);
+pub(crate) fn dedup_pack(queue: QueueId, (until, number): DedupPack) -> Key {
+    let mut key = start(DEDUP_PACK, queue, 21);
     key.u64(until.0);
     key.u64(number);
     key.finish()
 }
 
-/// Reads the components of the key of a deduplication window.
-pub(crate) fn read_dedup_window(key: &[u8]) -> Result<DedupWindow, DecodeError> {
+/// Reads the components of the key of a pack of remembered keys.
+pub(crate) fn read_dedup_pack(key: &[u8]) -> Result<DedupPack, DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
     input.raw(PREFIX_BYTES)?;
     let components = (TimestampMs(input.u64()?), input.u64()?);

@@ -2,7 +2,8 @@
 //!
 //! Loading reads no bodies and almost no rows of messages, so it is fast even with a long backlog.
 //! It reads summaries instead: two rows for each page of 4096 messages, one with the positions that
-//! are ready and one with the message ids (see `message_index`). `keys` lists all kinds of rows.
+//! are ready and one with the message ids (see `message_index`). It also reads the
+//! deduplication keys of the last five minutes. `keys` lists all kinds of rows.
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -67,7 +68,9 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     for queue in machine.queues.values_mut() {
         queue.lanes.finish_loading(machine.incoming.contains_key(&queue.id));
         queue.retained.finish_loading();
+        queue.load_dedup_index(rows)?;
         queue.apply_group_batches();
+        queue.lanes.pack();
         queue.update_due_index(&mut machine.due_queues);
         machine.lanes = machine.lanes.saturating_add(queue.lanes.count());
         machine.unsettled = machine.unsettled.saturating_add(queue.unsettled());

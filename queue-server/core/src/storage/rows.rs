@@ -58,7 +58,8 @@ impl Tagged for QueueDefinition {}
 /// Summary of the deduplication ids and idempotency keys that a queue remembers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DedupSummary {
-    pub(crate) count: u64,
+    /// The number of packs, see `dedup_store`.
+    pub(crate) packs: u64,
     /// When a tick has to look for expired keys next. A key that was stored while the last tick
     /// was on its way may expire earlier. Its rows then stay until this time, or the next key.
     pub(crate) next_expiry: TimestampMs,
@@ -66,6 +67,13 @@ pub(crate) struct DedupSummary {
     pub(crate) next_number: u64,
     /// Deduplication ids with a lower number were purged.
     pub(crate) purged_below: u64,
+    pub(crate) lookup_rows: u64,
+    /// The number of the newest pack.
+    pub(crate) last_pack: u64,
+    /// The pack that takes the next keys of the index, if they end when it does.
+    pub(crate) open_pack: Option<(TimestampMs, u64)>,
+    /// No key of the index is in a pack that ends later.
+    pub(crate) last_indexed_end: TimestampMs,
 }
 
 /// The row that changes with almost every command: the counters, and the state of the default lane

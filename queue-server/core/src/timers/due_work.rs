@@ -9,7 +9,7 @@ use tercet_machine::{Key, TimestampMs};
 
 use crate::limits::{
     MAX_ERASED_EVENTS, MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_REDRIVE_CANDIDATES,
-    MAX_TICK_DEDUP_WINDOWS,
+    MAX_TICK_DEDUP_IDS,
 };
 use crate::migration::batch::MigrationBatch;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
@@ -59,15 +59,14 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
-    /// The windows of deduplication ids and idempotency keys, the times for which they are
-    /// remembered, have ended. The leader also lists the first window that has not ended. That one
-    /// is not deleted, and only sets when a tick looks at the windows next.
+    /// Packs of deduplication ids and idempotency keys have ended. The leader also lists the first
+    /// pack that has not. That one is not deleted, and only sets when a tick looks at the packs next.
     #[bilrost(tag(5), message)]
-    DedupWindows {
+    DedupPacks {
         /// The queue.
         queue: QueueId,
-        /// The end and the number of each window, in order.
-        windows: Vec<(TimestampMs, u64)>,
+        /// The end and the number of each pack, in order.
+        packs: Vec<(TimestampMs, u64)>,
     },
     /// A half message has outlived the retention, or its last transaction check was not answered.
     #[bilrost(tag(6), message)]
@@ -180,10 +179,10 @@ impl DueWork {
     /// Whether a list is longer than any that a leader proposes.
     pub(crate) const fn is_too_large(&self) -> bool {
         match self {
-            Self::DedupWindows { windows, .. } => windows.len() > MAX_TICK_DEDUP_WINDOWS,
+            Self::DedupPacks { packs, .. } => packs.len() > MAX_TICK_DEDUP_IDS,
             Self::Redrive { batch, .. } => batch.candidates.len() > MAX_REDRIVE_CANDIDATES,
             Self::Migrate { batch, .. } => {
-                batch.windows.len() > MAX_MIGRATION_DEDUP_IDS
+                batch.packs.len() > MAX_MIGRATION_DEDUP_IDS
                     || batch.messages.len() > MAX_MIGRATION_MESSAGES
             }
             _ => false,
@@ -199,7 +198,7 @@ impl DueWork {
             | Self::DeadLetterByAge { queue, seq, .. }
             | Self::Forward { queue, seq, .. } => Some((*queue, *seq)),
             Self::Delay { .. }
-            | Self::DedupWindows { .. }
+            | Self::DedupPacks { .. }
             | Self::Erase { .. }
             | Self::HalfMessage { .. }
             | Self::Events { .. }
@@ -221,8 +220,8 @@ impl DueWork {
             Self::Delay { queue, generation, due, id } => {
                 prefetch.push(keys::delayed(*queue, *generation, *due, *id));
             }
-            Self::DedupWindows { queue, windows } => {
-                prefetch.extend(windows.iter().map(|window| keys::dedup_window(*queue, *window)));
+            Self::DedupPacks { queue, packs } => {
+                prefetch.extend(packs.iter().map(|pack| keys::dedup_pack(*queue, *pack)));
             }
             Self::Migrate { queue, batch } => batch.keys(*queue, prefetch),
             Self::Events { queue, from, to } => {

@@ -76,8 +76,8 @@ impl QueueMachine {
             (DueWork::Migrate { queue, batch }, _) => {
                 Some(self.send_migration_batch(context, queue, batch, rows))
             }
-            (DueWork::DedupWindows { queue, windows }, _) => {
-                Some(self.end_windows(now, queue, &windows, rows))
+            (DueWork::DedupPacks { queue, packs }, _) => {
+                Some(self.end_dedup_packs(now, queue, &packs, rows))
             }
             (DueWork::Lease { queue, delivery, seq, body }, Some(row)) => {
                 self.end_expired_lease(context, (queue, delivery, seq), (row, body), rows)

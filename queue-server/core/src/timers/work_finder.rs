@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs, prefix_end};
 
+use crate::delivery::dedup_store::key_count;
 use crate::delivery::leases::Lease;
 use crate::limits::{
-    EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_WINDOWS, MAX_TICK_ERASES,
+    EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES,
     MAX_TICK_EVENT_ERASES, MAX_TICK_FORWARDS, MAX_TICK_ITEMS, MAX_TICK_MIGRATIONS,
 };
 use crate::model::event::NewEvent;
@@ -40,7 +41,8 @@ pub(crate) fn find_due_work(
         .filter_map(|queue| Some((queue.next_timer().filter(|due| *due <= now)?, queue)))
         .collect();
     due.sort_unstable_by_key(|(due, queue)| (*due, queue.id));
-    let mut finder = WorkFinder { machine, rows, now, items: Vec::new(), body_bytes: 0 };
+    let mut finder =
+        WorkFinder { dedup_ids: 0, machine, rows, now, items: Vec::new(), body_bytes: 0 };
     finder.add_redrives()?;
     finder.add_migrations()?;
     // The bodies of redrives and migrations do not count towards the byte limit of the remaining
@@ -55,7 +57,7 @@ pub(crate) fn find_due_work(
         finder.add_expired(queue)?;
         finder.add_expired_retained(queue)?;
         finder.add_forwards(queue)?;
-        finder.add_dedup_windows(queue)?;
+        finder.add_dedup_packs(queue)?;
     }
     for queue in queues.iter().copied().filter(|queue| queue.needs_erasing()) {
         finder.add_erasing(queue)?;
@@ -69,6 +71,8 @@ pub(crate) fn find_due_work(
 
 /// Builds the next tick.
 pub(crate) struct WorkFinder<'a> {
+    /// The deduplication keys in the packs of `items`.
+    dedup_ids: usize,
     pub(crate) machine: &'a QueueMachine,
     pub(crate) rows: &'a dyn RowSource,
     pub(crate) now: TimestampMs,
@@ -358,30 +362,27 @@ impl WorkFinder<'_> {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Adds the deduplication windows that have ended, and the first that has not, which sets the
-    /// queue's next due time.
-    fn add_dedup_windows(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
-        let is_due = |window_end: TimestampMs| queue.has_window_ended(window_end, self.now);
-        if self.free_items() == 0 || !queue.next_window_end().is_some_and(is_due) {
+    /// Adds the packs of deduplication keys that have ended, and the first that has not, which sets
+    /// the queue's next due time.
+    fn add_dedup_packs(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
+        let now = self.now;
+        let is_due = |end: TimestampMs| queue.has_pack_ended(end, now);
+        let has_room = self.free_items() > 0 && self.dedup_ids < MAX_TICK_DEDUP_IDS;
+        if !has_room || !queue.next_pack_end().is_some_and(is_due) {
             return Ok(());
         }
-        let listed = self.items.iter().map(|item| match item {
-            DueWork::DedupWindows { windows, .. } => windows.len(),
-            _ => 0,
-        });
-        let max_windows = MAX_TICK_DEDUP_WINDOWS.saturating_sub(listed.sum());
-        if max_windows == 0 {
-            return Ok(());
-        }
-        let from = keys::dedup_windows(queue.id);
-        let (mut failure, mut windows) = (None, Vec::new());
+        let from = keys::dedup_packs(queue.id);
+        let (mut failure, mut packs) = (None, Vec::new());
         self.rows.scan(
             &from,
             &prefix_end(&from),
-            &mut |key, _| match keys::read_dedup_window(key) {
-                Ok((until, number)) => {
-                    windows.push((until, number));
-                    windows.len() < max_windows && is_due(until)
+            &mut |key, value| match keys::read_dedup_pack(key)
+                .and_then(|pack| Ok((pack, key_count(value)?)))
+            {
+                Ok((pack, count)) => {
+                    packs.push(pack);
+                    self.dedup_ids = self.dedup_ids.saturating_add(count.max(1));
+                    self.dedup_ids < MAX_TICK_DEDUP_IDS && is_due(pack.0)
                 }
                 Err(error) => {
                     failure = Some(row_error(key, error));
@@ -389,8 +390,8 @@ impl WorkFinder<'_> {
                 }
             },
         )?;
-        if !windows.is_empty() {
-            self.items.push(DueWork::DedupWindows { queue: queue.id, windows });
+        if !packs.is_empty() {
+            self.items.push(DueWork::DedupPacks { queue: queue.id, packs });
         }
         failure.map_or(Ok(()), Err)
     }
@@ -398,7 +399,7 @@ impl WorkFinder<'_> {
     /// Adds the items that erase the rows of purged and expired messages, and of a deleted queue.
     fn add_erasing(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         if queue.definition.is_deleted {
-            self.add_dedup_windows(queue)?;
+            self.add_dedup_packs(queue)?;
         }
         if queue.counters.stale_delays > 0 {
             self.scan_delays(queue, (0, queue.counters.delay_generation), TimestampMs(u64::MAX))?;
@@ -471,7 +472,7 @@ impl Queue {
             self.lanes.oldest().map(|oldest| oldest.plus(attributes.retention_ms())),
             self.next_dead_letter_by_age(),
             self.retained.oldest().map(|oldest| oldest.plus(attributes.rewind_ms())),
-            self.next_window_end(),
+            self.next_pack_end(),
         ];
         let is_live = !self.definition.is_deleted && !self.is_cut_over;
         timers.into_iter().flatten().min().filter(|_| is_live)

@@ -10,7 +10,7 @@ use tercet_machine::{Context, Layout, Rows};
 
 use crate::commands::reply::Reply;
 use crate::commands::topic_command::Publication;
-use crate::delivery::dedup::{DedupEntry, DedupKey, FirstResult, first_publish};
+use crate::delivery::dedup::{DedupKey, FirstResult, first_publish};
 use crate::limits::{MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{MessageId, QueueId, TopicId};
@@ -98,8 +98,8 @@ impl QueueMachine {
         if let (Some(queue), Reply::Published { ids, .. }) = (oldest_subscription, &reply) {
             let reply_to_repeats =
                 Reply::Published { ids: ids.clone(), copies: 0, readied: Vec::new() };
-            let entry = DedupEntry { key, result: FirstResult::Send(reply_to_repeats) };
-            self.change_queue(queue, |queue| queue.remember_result(entry, context.now, rows));
+            let result = FirstResult::Send(reply_to_repeats);
+            self.change_queue(queue, |queue| queue.remember_result(key, result, context.now, rows));
         }
         Ok(reply)
     }

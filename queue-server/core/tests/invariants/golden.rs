@@ -75,7 +75,7 @@ fn format_of_commands_is_stable() {
         DueWork::Delay { queue, generation: 1, due: TimestampMs(1_000), id },
         DueWork::Expire { queue, seq: 8 },
         DueWork::Erase { queue },
-        DueWork::DedupWindows { queue, windows: vec![(TimestampMs(1_000), id.0)] },
+        DueWork::DedupPacks { queue, packs: vec![(TimestampMs(1_000), id.0)] },
     ];
     check(&[
         (
@@ -131,7 +131,7 @@ fn migration_batch() -> MigrationBatch {
         MigratingMessage::Leased { delivery, seq: 7, body: body() },
         MigratingMessage::Half { id, body: body() },
     ];
-    MigrationBatch { step: 1, is_last_window: true, windows: vec![(due, id.0)], messages }
+    MigrationBatch { step: 1, is_last_pack: true, packs: vec![(due, id.0)], messages }
 }
 
 #[test]
@@ -223,7 +223,8 @@ fn format_of_keys_settlements_and_metadata_is_stable() {
 
 #[test]
 fn format_of_idempotency_keys_and_message_attributes_is_stable() {
-    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    let (mut test, queue) =
+        TestShard::with_queue(Attributes { dedup_window_s: 301, ..Attributes::default() });
     let (name, data_type, value) = ("n".to_owned(), "t".to_owned(), Bytes::from_static(b"v"));
     let attributes = vec![MessageAttribute { name, data_type, value }];
     let (body, attribute_bytes) = append_attributes(Bytes::from_static(b"x"), attributes);
@@ -231,14 +232,25 @@ fn format_of_idempotency_keys_and_message_attributes_is_stable() {
         (hex(&body).as_str(), attribute_bytes),
         ("7800000001000000016e00000001740000000176", 19)
     );
-    let (key, messages) = ("k".to_owned(), vec![message("x", 0)]);
+    let (key, messages) =
+        ("k".to_owned(), vec![NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) }]);
     test.run(&Command::SendWithKey { queue, key: key.clone(), messages });
     test.run(&Command::ReceiveWithKey { queue, key, count: 1, lease_ms: Some(1) });
     let golden = [
-        ("1b0000000109016b", "050700e0f6a6febb300510090e0d0c0481fffefefe80fffe050401"),
-        ("1b000000010d016b", "050900e0f6a6febb30040105110d0f0481cf94febb300481fffefefefe02"),
+        (
+            "1b000000010503090164",
+            "050900c8fea6febb300401051c05050503090164050c050a0481fffefefe80fffe0504c8fea6febb30",
+        ),
+        (
+            "1c000000010000018bcfe9fbe00000000000000002",
+            "de8ae7403294e9f300000022050309016b0510090e0d0c0481fffefefe80fffe05040104e0f6a6febb30040104015b9e3b815999fd6c0000002305030d016b05110d0f0481cf94febb300481fffefefefe0204e0f6a6febb3004020401",
+        ),
+        (
+            "1c000000010000018bcfe9ffc80000000000000001",
+            "00000000000000000000001c05050503090164050c050a0481fffefefe80fffe0504c8fea6febb30",
+        ),
     ];
-    check_kinds(&test, |kind| kind == 0x1b, &golden);
+    check_kinds(&test, |kind| matches!(kind, 0x1b | 0x1c), &golden);
 }
 
 #[test]
@@ -314,7 +326,7 @@ const ROWS: &[(&str, &str)] = &[
     ),
     (
         "12 00000002",
-        "051d040804061d0b040104e1a398febb300401050a040708050401100104070515010d04060d0904010480cf94febb30050404060406040104b7ceded0c9de848f78",
+        "0531040804061d1f040104c4a498febb3004010c01050900c4a498febb30040104c4a498febb30050a040708050401100104070515010d04060d0904010480cf94febb30050404060406040104b7ceded0c9de848f78",
     ),
     (
         "13 00000001 0000000000000001",
@@ -344,10 +356,9 @@ const ROWS: &[(&str, &str)] = &[
         "1a 00000002 0000000000000001",
         "05260409051004d2eab3dc0e04b19fe5bfd789f3d7b405100495abc9a20404b8df8894ce86d2931b05170482fffefefe0e0d0e0481fffefefe0e0481cf94febb30050404060406",
     ),
-    ("1b000000020503090164", "050700e1a398febb30050e050c0487fffefefe82fffe050407"),
     (
-        "1c 00000002 0000018bcfe65261 0000000000000000",
-        "05050503090164050e050c0487fffefefe82fffe050407",
+        "1c 00000002 0000018bcfe652c4 0000000000000001",
+        "af7722ce10f984350000002005050503090164050e050c0487fffefefe82fffe05040704e1a398febb300801",
     ),
     ("25 00000002 0000000000000000", "0100000001010507000020000000010000018bcfe5680000000001"),
 ];

@@ -2,6 +2,7 @@
 //! a client that has reconnected.
 
 use tercet_machine::Machine as _;
+use tercet_queue_core::AttributeChanges;
 use tercet_queue_core::SettleAction::{Ack, SetLease};
 use tercet_queue_core::{
     Attributes, Command, LeasedMessage, MigrationPhase, NewMessage, QueueId, Refusal, Reply,
@@ -236,5 +237,50 @@ fn receive_is_new_if_a_lease_has_ended_or_was_changed() {
         }
         let second = receive(&mut test, queue, "k");
         assert!(second[0].receipt > first[1].receipt, "{action:?}");
+    }
+}
+
+#[test]
+fn keys_of_a_short_window_share_rows() {
+    let attributes = Attributes { dedup_window_s: 300, ..Attributes::default() };
+    let (mut test, queue) = TestShard::with_queue(attributes);
+    let send = |number: u32| {
+        let message = NewMessage { dedup_id: number.to_string(), ..message("a", 0) };
+        Command::SendWithKey { queue, key: number.to_string(), messages: vec![message] }
+    };
+    let first: Vec<_> = (0..1_000).map(|number| test.run_without_reload(&send(number))).collect();
+    test.run(&Command::Purge { queue });
+    test.tick();
+    assert!(test.leftover_rows() < 2_000 / 20, "{} rows", test.leftover_rows());
+    let again: Vec<_> = (0..1_000).map(|number| test.run_without_reload(&send(number))).collect();
+    assert_eq!(again, first);
+}
+
+#[test]
+fn id_is_found_after_its_queue_changes_between_a_short_and_a_long_window() {
+    for (first_s, second_s) in [(60, 3_600), (3_600, 60), (300, 60), (7_200, 3_600)] {
+        let attributes = Attributes { dedup_window_s: first_s, ..Attributes::default() };
+        let (mut test, queue) = TestShard::with_queue(attributes);
+        let is_duplicate = |test: &mut TestShard, id: &str| {
+            let messages = vec![NewMessage { dedup_id: id.to_owned(), ..message("a", 0) }];
+            let reply = test.run(&Command::Send { queue, messages });
+            matches!(reply, Reply::Sent { duplicates, .. } if duplicates == [0])
+        };
+        assert!(!is_duplicate(&mut test, "a"));
+        let changes = AttributeChanges { dedup_window_s: Some(second_s), ..Default::default() };
+        assert_eq!(
+            test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes }),
+            Reply::Done
+        );
+        assert!(is_duplicate(&mut test, "a"));
+        test.run(&Command::Purge { queue });
+        assert!(!is_duplicate(&mut test, "a") && is_duplicate(&mut test, "a"));
+        test.advance_ms(u64::from(second_s) * 1_000);
+        test.tick();
+        assert!(!is_duplicate(&mut test, "a"), "{first_s} s, then {second_s} s");
+        test.run(&Command::Purge { queue });
+        test.advance_ms(7_200_100);
+        test.tick();
+        assert_eq!(test.leftover_rows(), 0);
     }
 }
