@@ -66,7 +66,7 @@ pub(crate) struct BacklogBenchmark {
     #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(1..=100_000_000))]
     messages: u64,
     /// Bytes of a message. They are random, so that compression gains nothing.
-    #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(16..=4096))]
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(32..=4096))]
     size: u16,
     /// Give each message a message group of its own, in a queue of this kind.
     #[arg(long, value_enum)]

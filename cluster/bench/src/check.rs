@@ -60,7 +60,7 @@ pub(crate) struct MessageCheck {
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=128))]
     batch: u16,
     /// Bytes of a message.
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(16..))]
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(32..))]
     size: u16,
     /// Lease of a delivered message. A delivery that a fault interrupts is repeated after this
     /// time. Units: seconds.

@@ -7,6 +7,7 @@
 //!            └─> messages: which message was confirmed, delivered, acknowledged    ^
 //!  process ─> processor time, memory and written bytes of the servers ─────────────┘
 //!  sqs ───> a client of SQS and SNS ──> deliveries: delays, visibility timeouts, order
+//!  sqs_queue, tercet_queue ─> the two APIs of Tercet as clients of `queue`
 //! ```
 
 pub mod deliveries;
@@ -16,4 +17,5 @@ pub mod process;
 pub mod queue;
 pub mod recorder;
 pub mod sqs;
+pub mod sqs_queue;
 pub mod tercet_queue;

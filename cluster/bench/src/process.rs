@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::time::Instant;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Linux counts processor time in hundredths of a second on every architecture that Rust supports.
 const MS_PER_TICK: u64 = 10;
@@ -22,7 +22,7 @@ pub struct ProcessUsage {
 
 /// What the operations of a phase cost. A figure is absent if a process could not be read, or was
 /// restarted meanwhile.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ResourceCosts {
     /// Processor time of all servers. Units: milliseconds per 1,000 operations.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -158,6 +158,9 @@ impl ResourceCosts {
         }
         if let Some(mib) = self.resident_mib {
             let _ = write!(text, ", {mib} MiB");
+        }
+        if let Some(ms) = self.client_cpu_ms_per_1000 {
+            let _ = write!(text, "; load: {ms:.1} ms CPU per 1,000");
         }
         text
     }

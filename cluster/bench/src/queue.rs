@@ -21,8 +21,12 @@ use crate::messages::MessageLog;
 use crate::process::CostMeasurement;
 use crate::recorder::{PhaseResult, Recorder};
 
-/// A body begins with the number of the message and the time at which it should have been sent.
-pub const HEADER_BYTES: usize = 16;
+/// A body begins with the number of the message and the time at which it should have been sent. Both
+/// are hexadecimal, because SQS accepts only text.
+pub const HEADER_BYTES: usize = 2 * FIELD_DIGITS;
+const FIELD_DIGITS: usize = 16;
+/// The name of a phase in which producers and consumers run at the same time.
+pub const END_TO_END: &str = "send and receive";
 /// Producers run this long before the measurement starts, to warm up connections and caches.
 const WARM_UP: Duration = Duration::from_millis(1500);
 /// The lower bound of a consumer's prefetch count.
@@ -61,7 +65,7 @@ pub struct QueueLoadShape {
     pub consumers: usize,
     /// Messages per call.
     pub batch: usize,
-    /// Bytes of a message; at least 16.
+    /// Bytes of a message; at least [`HEADER_BYTES`].
     pub size: usize,
     /// Whether producers wait for consumers: a message counts against the window until a consumer
     /// has acknowledged it.
@@ -123,6 +127,11 @@ impl<C: QueueClient> QueueLoad<C> {
     pub fn reconnect(&mut self, clients: Vec<C>, servers: Vec<u32>) {
         self.clients = clients.into_iter().map(Arc::new).collect();
         self.servers = servers;
+    }
+
+    /// Sets the calls per second of the following phases; 0 = closed loop.
+    pub const fn set_rate(&mut self, rate: u64) {
+        self.shape.producers.rate = rate;
     }
 
     /// All messages so far.
@@ -231,11 +240,51 @@ impl<C: QueueClient> QueueLoad<C> {
         let phase = self.new_phase(PhaseKind::EndToEnd);
         let consumers = self.start_consumers(&phase);
         let costs = self.produce(&phase, until).await;
-        let mut result = phase.recorder.result("send and receive");
-        result.costs = costs.finish(result.operations);
+        let result = self.end_to_end_result(END_TO_END, &phase.recorder, &costs);
         let is_drained = self.wait_until_drained(&phase, max_idle).await;
         phase.stop(consumers).await;
         (result, is_drained)
+    }
+
+    /// As [`Self::end_to_end`], for `count` intervals without a pause between them. Passes the
+    /// result of each interval to `report`.
+    pub async fn end_to_end_in_intervals(
+        &self,
+        count: u32,
+        interval: Duration,
+        max_idle: Duration,
+        mut report: impl FnMut(PhaseResult),
+    ) {
+        let phase = self.new_phase(PhaseKind::EndToEnd);
+        let consumers = self.start_consumers(&phase);
+        let intervals = async {
+            for index in 0..count {
+                let costs = CostMeasurement::start(&self.servers);
+                sleep(interval).await;
+                phase.recorder.extend_to_now();
+                let [from, to] = [index, index + 1].map(|n| (interval * n).as_secs_f64());
+                let name = format!("{from} to {to} s");
+                report(self.end_to_end_result(&name, &phase.recorder.take(), &costs));
+            }
+        };
+        self.produce(&phase, intervals).await;
+        self.wait_until_drained(&phase, max_idle).await;
+        phase.stop(consumers).await;
+    }
+
+    fn end_to_end_result(
+        &self,
+        name: &str,
+        recorder: &Recorder,
+        costs: &CostMeasurement,
+    ) -> PhaseResult {
+        let result = recorder.result(name);
+        let offered_per_s = self.shape.producers.rate * self.shape.batch as u64;
+        PhaseResult {
+            offered_per_s: (offered_per_s > 0).then_some(offered_per_s),
+            costs: costs.finish(result.operations),
+            ..result
+        }
     }
 
     /// Runs the producers until the future `until` completes, after a warm-up that is not measured.
@@ -380,15 +429,18 @@ impl DeliveryRecorder {
 
 fn body(number: u64, sent_ns: u64, size: usize) -> Bytes {
     let mut body = vec![b'.'; size.max(HEADER_BYTES)];
-    body[..8].copy_from_slice(&number.to_be_bytes());
-    body[8..HEADER_BYTES].copy_from_slice(&sent_ns.to_be_bytes());
+    let header = u128::from(number) << u64::BITS | u128::from(sent_ns);
+    for (index, digit) in body[..HEADER_BYTES].iter_mut().rev().enumerate() {
+        *digit = b"0123456789abcdef"[(header >> (4 * index) & 15) as usize];
+    }
     body.into()
 }
 
 /// The number of a message, and when it should have been sent.
-fn read_header(body: &[u8]) -> Option<(u64, u64)> {
-    let (number, rest) = body.split_first_chunk()?;
-    Some((u64::from_be_bytes(*number), u64::from_be_bytes(*rest.first_chunk()?)))
+pub(crate) fn read_header(body: &[u8]) -> Option<(u64, u64)> {
+    let field = |digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+    let (number, sent_ns) = body.get(..HEADER_BYTES)?.split_at(FIELD_DIGITS);
+    Some((field(number)?, field(sent_ns)?))
 }
 
 #[cfg(test)]
@@ -445,6 +497,27 @@ mod tests {
         while load.messages().lock().confirmed() < target {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    #[test]
+    fn body_is_text_with_its_number_and_time() {
+        let body = body(0xa1, u64::MAX - 1, 34);
+        assert_eq!(body, "00000000000000a1fffffffffffffffe..");
+        assert_eq!(read_header(&body), Some((0xa1, u64::MAX - 1)));
+        assert_eq!(read_header(&body[..HEADER_BYTES - 1]), None);
+    }
+
+    #[tokio::test]
+    async fn each_interval_counts_only_its_own_messages() {
+        let (load, mut results) = (load(0), Vec::new());
+        let (interval, max_idle) = (Duration::from_secs(1), Duration::from_secs(60));
+        let report = |result| results.push((result, load.messages().lock().confirmed()));
+        load.end_to_end_in_intervals(2, interval, max_idle, report).await;
+        let [(_, before), (second, after)] = &results[..] else { panic!("{results:?}") };
+        let window = 2 * 4 * 3;
+        assert!(second.operations.abs_diff(after - before) <= window, "{results:?}");
+        assert!(second.phase == "1 to 2 s" && second.operations > 0, "{results:?}");
+        assert!(load.messages().lock().counts(Duration::ZERO, true).is_correct());
     }
 
     #[tokio::test]

@@ -34,7 +34,7 @@ pub(crate) struct QueueBenchmark {
     #[arg(long, default_value_t = 0)]
     consumers: u16,
     /// Bytes of a message.
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1_048_576))]
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(32..=1_048_576))]
     size: u32,
     /// Partitions of the queue.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::process::ResourceCosts;
@@ -30,7 +30,7 @@ struct RecorderState {
 }
 
 /// The result of a phase: one line of JSON.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PhaseResult {
     /// The name of the phase.
     pub phase: String,
@@ -40,6 +40,9 @@ pub struct PhaseResult {
     pub operations: u64,
     /// Operations per second.
     pub per_s: f64,
+    /// Messages per second that an open loop offered to a queue with consumers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_per_s: Option<u64>,
     /// Median latency, or 0 if none was recorded. Units: microseconds.
     pub p50_us: u64,
     /// 99th percentile.
@@ -149,6 +152,7 @@ impl Recorder {
             secs,
             operations: state.operations,
             per_s: state.operations as f64 / secs.max(f64::MIN_POSITIVE),
+            offered_per_s: None,
             p50_us: quantile(0.5),
             p99_us: quantile(0.99),
             p999_us: quantile(0.999),

@@ -6,9 +6,11 @@
 
 use std::fmt::{self, Write as _};
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -16,10 +18,12 @@ use ring::{digest, hmac};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tercet_tls::{Connector, Protocol, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+/// The id and the secret of the key pair that a local cluster without keys accepts.
+pub const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 const REGION: &str = "us-east-1";
 /// Attempts of one call, as with `AWS_MAX_ATTEMPTS=10`.
 const MAX_ATTEMPTS: u32 = 10;
@@ -31,6 +35,8 @@ const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle connection is not used after this time, because a node closes it after 30 s.
 const MAX_IDLE: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_HEADERS: usize = 32;
+/// Room for the first read of a response. One message of 1 KiB fits.
+const FIRST_READ_BYTES: usize = 4096;
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,12 +56,10 @@ impl fmt::Display for SqsCallError {
     }
 }
 
-/// The parameters of SendMessage.
+/// A message in SendMessage or SendMessageBatch.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct OutgoingMessage<'a> {
-    /// The URL of the queue.
-    pub queue_url: &'a str,
     /// The body.
     pub message_body: &'a str,
     /// The delay.
@@ -88,6 +92,62 @@ struct ReceiveResponse {
     messages: Vec<IncomingMessage>,
 }
 
+/// The parameters of an action on one queue.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct QueueRequest<'a, T> {
+    queue_url: &'a str,
+    #[serde(flatten)]
+    parameters: T,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReceiveParameters {
+    max_number_of_messages: u32,
+    wait_time_seconds: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct DeleteParameters<'a> {
+    receipt_handle: &'a str,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SendResponse {
+    message_id: String,
+}
+
+/// The result of a successful entry of DeleteMessageBatch.
+#[derive(Deserialize)]
+struct DeleteResponse {}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct BatchParameters<T> {
+    entries: Vec<BatchEntry<T>>,
+}
+
+/// An entry of a batch, or its result. The id is the index of the entry.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct BatchEntry<T> {
+    id: String,
+    #[serde(flatten)]
+    fields: T,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct BatchResponse<T> {
+    #[serde(default = "Vec::new")]
+    successful: Vec<BatchEntry<T>>,
+    #[serde(default)]
+    failed: Vec<Value>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AwsService {
     /// The JSON protocol.
@@ -115,16 +175,19 @@ struct Invocation<'a> {
     wait: Duration,
 }
 
-#[derive(Debug)]
+type Connection = Box<dyn Stream>;
+
 struct HttpNode {
     address: String,
     is_ready: AtomicBool,
     /// Connections with the time of their last use, the most recent one last.
-    idle: Mutex<Vec<(TcpStream, Instant)>>,
+    idle: Mutex<Vec<(Connection, Instant)>>,
 }
 
-/// A client of all nodes of a cluster, over plain HTTP. All tasks of a load share it.
+/// A client of all nodes of a cluster. All tasks of a load share it. Each call in flight has a
+/// connection of its own.
 pub struct SqsClient {
+    connector: Connector,
     nodes: Vec<HttpNode>,
     next_node: AtomicUsize,
     key_id: String,
@@ -136,7 +199,8 @@ pub struct SqsClient {
 
 impl fmt::Debug for SqsClient {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("SqsClient").field("nodes", &self.nodes).finish_non_exhaustive()
+        let addresses: Vec<_> = self.nodes.iter().map(|node| &node.address).collect();
+        formatter.debug_struct("SqsClient").field("nodes", &addresses).finish_non_exhaustive()
     }
 }
 
@@ -152,6 +216,7 @@ impl SqsClient {
     ) -> Self {
         let node = |address| HttpNode { address, is_ready: true.into(), idle: Mutex::default() };
         Self {
+            connector: Connector::default(),
             nodes: addresses.into_iter().map(node).collect(),
             next_node: AtomicUsize::new(0),
             key_id: key_id.to_owned(),
@@ -161,11 +226,17 @@ impl SqsClient {
         }
     }
 
+    /// Opens connections with this connector, which may use TLS. The default is plain HTTP.
+    #[must_use]
+    pub fn with_connector(self, connector: Connector) -> Self {
+        Self { connector, ..self }
+    }
+
     /// Checks `/readyz` of each node until it is dropped. Meanwhile calls avoid nodes that fail it.
     pub async fn watch_readiness(&self) {
         join_all(self.nodes.iter().map(|node| async move {
             loop {
-                node.is_ready.store(is_ready(&node.address).await, Ordering::Relaxed);
+                node.is_ready.store(probe(&self.connector, &node.address).await, Ordering::Relaxed);
                 node.idle.lock().retain(|(_, used)| used.elapsed() < MAX_IDLE);
                 sleep(READINESS_INTERVAL).await;
             }
@@ -201,8 +272,23 @@ impl SqsClient {
     }
 
     /// Sends a message, and returns its id.
-    pub async fn send(&self, message: &OutgoingMessage<'_>) -> Result<String, SqsCallError> {
-        text_field(&self.call("SendMessage", message).await?, "MessageId")
+    pub async fn send(
+        &self,
+        url: &str,
+        message: &OutgoingMessage<'_>,
+    ) -> Result<String, SqsCallError> {
+        let request = QueueRequest { queue_url: url, parameters: message };
+        Ok(self.call::<SendResponse>("SendMessage", &request).await?.message_id)
+    }
+
+    /// Sends up to ten messages, and returns their ids. Fails unless all are accepted.
+    pub async fn send_batch(
+        &self,
+        url: &str,
+        messages: Vec<OutgoingMessage<'_>>,
+    ) -> Result<Vec<String>, SqsCallError> {
+        let results: Vec<SendResponse> = self.call_batch("SendMessageBatch", url, messages).await?;
+        Ok(results.into_iter().map(|result| result.message_id).collect())
     }
 
     /// Receives with a long poll. Also returns when the successful attempt began: no visibility
@@ -213,20 +299,33 @@ impl SqsClient {
         max_messages: u32,
         wait: Duration,
     ) -> Result<(Vec<IncomingMessage>, Instant), SqsCallError> {
-        let request = json!({
-            "QueueUrl": url,
-            "MaxNumberOfMessages": max_messages,
-            "WaitTimeSeconds": wait.as_secs(),
-        });
-        let (body, began) =
-            self.invoke(AwsService::Sqs, "ReceiveMessage", &request.to_string(), wait).await?;
+        let parameters = ReceiveParameters {
+            max_number_of_messages: max_messages,
+            wait_time_seconds: wait.as_secs(),
+        };
+        let request = to_json(&QueueRequest { queue_url: url, parameters })?;
+        let (body, began) = self.invoke(AwsService::Sqs, "ReceiveMessage", &request, wait).await?;
         Ok((parse_json::<ReceiveResponse>(&body)?.messages, began))
     }
 
     /// Deletes a message.
     pub async fn delete(&self, url: &str, receipt_handle: &str) -> Result<(), SqsCallError> {
-        let request = json!({"QueueUrl": url, "ReceiptHandle": receipt_handle});
+        let request =
+            QueueRequest { queue_url: url, parameters: DeleteParameters { receipt_handle } };
         self.call::<IgnoredAny>("DeleteMessage", &request).await.map(drop)
+    }
+
+    /// Deletes up to ten messages. Fails unless all are deleted.
+    pub async fn delete_batch(
+        &self,
+        url: &str,
+        messages: &[IncomingMessage],
+    ) -> Result<(), SqsCallError> {
+        let entries = messages
+            .iter()
+            .map(|message| DeleteParameters { receipt_handle: &message.receipt_handle });
+        let entries = entries.collect();
+        self.call_batch::<_, DeleteResponse>("DeleteMessageBatch", url, entries).await.map(drop)
     }
 
     /// Creates a topic, and returns its ARN.
@@ -259,9 +358,26 @@ impl SqsClient {
         action: &str,
         request: &(impl Serialize + Sync),
     ) -> Result<R, SqsCallError> {
-        let body = serde_json::to_string(request)
-            .map_err(|error| SqsCallError::Refused(error.to_string()))?;
-        parse_json(&self.invoke(AwsService::Sqs, action, &body, Duration::ZERO).await?.0)
+        parse_json(
+            &self.invoke(AwsService::Sqs, action, &to_json(request)?, Duration::ZERO).await?.0,
+        )
+    }
+
+    /// Returns the results in the order of the entries. If an entry fails, the outcome of the call
+    /// is unknown, because the others may have succeeded.
+    async fn call_batch<T: Serialize + Sync, R: DeserializeOwned>(
+        &self,
+        action: &str,
+        url: &str,
+        entries: Vec<T>,
+    ) -> Result<Vec<R>, SqsCallError> {
+        let count = entries.len();
+        let entry = |(index, fields): (usize, T)| BatchEntry { id: index.to_string(), fields };
+        let parameters =
+            BatchParameters { entries: entries.into_iter().enumerate().map(entry).collect() };
+        let response: BatchResponse<R> =
+            self.call(action, &QueueRequest { queue_url: url, parameters }).await?;
+        response.in_order(count).map_err(|text| SqsCallError::Unknown(format!("{action}: {text}")))
     }
 
     async fn call_sns(
@@ -285,7 +401,7 @@ impl SqsClient {
         action: &str,
         body: &str,
         wait: Duration,
-    ) -> Result<(Vec<u8>, Instant), SqsCallError> {
+    ) -> Result<(Bytes, Instant), SqsCallError> {
         let call = Invocation { service, action, body, id: rand::random(), wait };
         let mut index = self.next_node.fetch_add(1, Ordering::Relaxed);
         let (mut may_have_happened, mut reason) = (false, String::new());
@@ -329,12 +445,12 @@ impl SqsClient {
         &self,
         node: &HttpNode,
         call: &Invocation<'_>,
-    ) -> Result<(u16, Vec<u8>), SqsCallError> {
+    ) -> Result<(u16, Bytes), SqsCallError> {
         let describe = |error: io::Error| format!("{}: {error}", node.address);
         let idle = node.idle.lock().pop().filter(|(_, used)| used.elapsed() < MAX_IDLE);
         let mut stream = match idle {
             Some((stream, _)) => stream,
-            None => within(self.attempt_timeout, connect(&node.address))
+            None => within(self.attempt_timeout, connect(&self.connector, &node.address))
                 .await
                 .map_err(|error| SqsCallError::Refused(describe(error)))?,
         };
@@ -402,6 +518,17 @@ impl SqsClient {
     }
 }
 
+impl<T> BatchResponse<T> {
+    fn in_order(mut self, count: usize) -> Result<Vec<T>, String> {
+        let index = |entry: &BatchEntry<T>| entry.id.parse::<usize>().ok();
+        self.successful.sort_by_key(index);
+        if !self.successful.iter().map(index).eq((0..count).map(Some)) {
+            return Err(format!("not all entries succeeded: {}", Value::from(self.failed)));
+        }
+        Ok(self.successful.into_iter().map(|entry| entry.fields).collect())
+    }
+}
+
 /// The ARN of the queue of this name.
 #[must_use]
 pub fn queue_arn(name: &str) -> String {
@@ -410,14 +537,26 @@ pub fn queue_arn(name: &str) -> String {
 
 /// Whether the node with this HTTP address passes its readiness probe.
 pub async fn is_ready(address: &str) -> bool {
+    probe(&Connector::default(), address).await
+}
+
+async fn probe(connector: &Connector, address: &str) -> bool {
     let request = format!("GET /readyz HTTP/1.1\r\nhost: {address}\r\n\r\n");
-    let probe = async { exchange(&mut connect(address).await?, &request).await };
+    let probe = async { exchange(&mut connect(connector, address).await?, &request).await };
     within(READINESS_INTERVAL, probe).await.is_ok_and(|response| response.status == 200)
 }
 
 struct HttpResponse {
     status: u16,
-    body: Vec<u8>,
+    body: Bytes,
+    is_closing: bool,
+}
+
+/// What the headers of a response say.
+struct ResponseHead {
+    status: u16,
+    /// The place of the body in the response.
+    body: Range<usize>,
     is_closing: bool,
 }
 
@@ -425,28 +564,41 @@ async fn within<T>(limit: Duration, task: impl Future<Output = io::Result<T>>) -
     timeout(limit, task).await?
 }
 
-async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+/// The future is boxed, because a TLS handshake is large and would be a part of every call's.
+fn connect<'a>(
+    connector: &'a Connector,
+    address: &'a str,
+) -> impl Future<Output = io::Result<Connection>> + 'a {
+    Box::pin(connector.stream(address, Protocol::Http))
 }
 
 /// Sends a request and reads the response, which must state its length.
-async fn exchange(stream: &mut TcpStream, request: &str) -> io::Result<HttpResponse> {
+async fn exchange(stream: &mut Connection, request: &str) -> io::Result<HttpResponse> {
     stream.write_all(request.as_bytes()).await?;
-    let mut bytes = Vec::with_capacity(4096);
-    loop {
-        if stream.read_buf(&mut bytes).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+    stream.flush().await?;
+    let mut bytes = Vec::with_capacity(FIRST_READ_BYTES);
+    let ResponseHead { status, body, is_closing } = loop {
+        read_more(stream, &mut bytes).await?;
+        if let Some(head) = parse_head(&bytes)? {
+            break head;
         }
-        if let Some(response) = parse_response(&bytes)? {
-            return Ok(response);
-        }
+    };
+    bytes.try_reserve(body.end.saturating_sub(bytes.len()))?;
+    while bytes.len() < body.end {
+        read_more(stream, &mut bytes).await?;
+    }
+    Ok(HttpResponse { status, body: Bytes::from(bytes).slice(body), is_closing })
+}
+
+async fn read_more(stream: &mut Connection, bytes: &mut Vec<u8>) -> io::Result<()> {
+    match stream.read_buf(bytes).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
     }
 }
 
-/// Returns `None` if the response is incomplete.
-fn parse_response(bytes: &[u8]) -> io::Result<Option<HttpResponse>> {
+/// Returns `None` if the headers are incomplete.
+fn parse_head(bytes: &[u8]) -> io::Result<Option<ResponseHead>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_RESPONSE_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
     let httparse::Status::Complete(start) = response.parse(bytes).map_err(io::Error::other)? else {
@@ -458,11 +610,15 @@ fn parse_response(bytes: &[u8]) -> io::Result<Option<HttpResponse>> {
     };
     let length = header("content-length").and_then(|length| length.parse::<usize>().ok());
     let length = length.ok_or_else(|| io::Error::other("the response has no content-length"))?;
-    Ok(bytes[start..].get(..length).map(|body| HttpResponse {
+    Ok(Some(ResponseHead {
         status: response.code.unwrap_or(0),
-        body: body.to_vec(),
+        body: start..start.saturating_add(length),
         is_closing: header("connection") == Some("close"),
     }))
+}
+
+fn to_json(request: &impl Serialize) -> Result<String, SqsCallError> {
+    serde_json::to_string(request).map_err(|error| SqsCallError::Refused(error.to_string()))
 }
 
 fn parse_json<R: DeserializeOwned>(body: &[u8]) -> Result<R, SqsCallError> {
@@ -545,6 +701,24 @@ mod tests {
             let attempts = attempts.lock();
             assert_eq!((outcome, attempts.len()), (expected, statuses.len()), "{statuses:?}");
             assert!(attempts.windows(2).all(|two| two[0].0 != two[1].0 && two[0].1 == two[1].1));
+        }
+    }
+
+    #[test]
+    fn batch_succeeds_only_with_a_result_for_each_entry() {
+        let sent = |id: &str| json!({"Id": id, "MessageId": format!("m{id}")});
+        let table = [
+            (json!({"Successful": [sent("1"), sent("0")]}), Some("m0 m1")),
+            (json!({"Successful": [sent("0")], "Failed": [{"Id": "1"}]}), None),
+            (json!({"Successful": [sent("0"), sent("0")]}), None),
+            (json!({}), None),
+        ];
+        for (json, expected) in table {
+            let response = BatchResponse::<SendResponse>::deserialize(&json).expect("a response");
+            let ids = response.in_order(2).map(|results| {
+                results.into_iter().map(|result| result.message_id).collect::<Vec<_>>().join(" ")
+            });
+            assert_eq!(ids.ok().as_deref(), expected, "{json}");
         }
     }
 

@@ -73,6 +73,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-cli",
             "tercet-client",
             "tercet-proto",
+            "tercet-tls",
         ],
     ),
 ];

@@ -15,7 +15,9 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::{Value, json};
 use tercet_bench::deliveries::{DeliveryChecker, DeliverySummary, ObservedDelivery};
 use tercet_bench::recorder::Recorder;
-use tercet_bench::sqs::{IncomingMessage, OutgoingMessage, SqsCallError, SqsClient, queue_arn};
+use tercet_bench::sqs::{
+    IncomingMessage, LOCAL_KEY, OutgoingMessage, SqsCallError, SqsClient, queue_arn,
+};
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
 use tokio::task::JoinSet;
@@ -25,7 +27,6 @@ use super::goals::{Goal, WorkloadTerms};
 use super::{Pace, Soak, Workload};
 
 /// The key pair of local clusters.
-const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 /// A consumer of the standard queue drops one in this many messages once, as if it had crashed.
 const DROP_ONE_IN: u64 = 100;
 /// A message group gets about this many messages, and is never used again, like the id of an order.
@@ -372,13 +373,12 @@ impl MessageWorkload {
         } else {
             let ids = group.map(|(group, _)| (format!("order-{group}"), number.to_string()));
             let message = OutgoingMessage {
-                queue_url: url,
                 message_body: &body,
                 delay_seconds: delay_s,
                 message_group_id: ids.as_ref().map(|(group, _)| group.as_str()),
                 message_deduplication_id: ids.as_ref().map(|(_, id)| id.as_str()),
             };
-            self.client.send(&message).await.map(|id| hash(&id))
+            self.client.send(url, &message).await.map(|id| hash(&id))
         };
         checkers().for_each(|checker| checker.lock().finish_send(number, &result));
         result.inspect_err(|error| self.steps[SEND].fail(error))?;
