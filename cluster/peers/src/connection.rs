@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_cli::error::Error;
 use tercet_bench::queue::{DeliveryRecorder, QueueClient};
+use tercet_cli::error::Error;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::servers::{Placement, QUEUE, Servers};
 
 /// A send fails if it gets no reply within this time. Tests with a fault use the shorter timeout.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-const REPLY_TIMEOUT_DURING_FAULT: Duration = Duration::from_millis(500);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const REPLY_TIMEOUT_DURING_FAULT: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a consumer without messages checks whether it should end.
 pub(crate) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  for each repeat, point and system:  start three servers ──> phases (tercet-bench) ──> stop them
-//!                                                                 └──> JSON lines, then medians
+//!                                                                 └──> JSON lines ──> table, goals, plot
 //! ```
 //!
 //! A point is one test case: a load or a fault. The systems take turns at each point, so that
@@ -11,31 +11,37 @@
 //! other programs on the machine.
 
 mod connection;
+mod goals;
 mod nats;
+mod plot;
 mod points;
 mod processes;
 mod rabbit;
+mod results;
 mod servers;
 mod table;
+mod tercet;
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use clap::Parser;
-use serde_json::json;
+use clap::{Parser, ValueEnum};
+use tercet_bench::recorder::PhaseResult;
 use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
-use tercet_bench::recorder::PhaseResult;
 
 use crate::points::Point;
+use crate::results::{Measurement, Results};
 use crate::servers::{Servers, System};
-use crate::table::medians;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// The largest body of SQS.
+const MAX_BODY_BYTES: u32 = 1_048_576;
 
 /// Measures Tercet, RabbitMQ and NATS with the same load.
 #[derive(Clone, Debug, Parser)]
@@ -44,12 +50,16 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
     max_term_width = 100,
     after_help = "Examples:
   cluster/peers/run                                                   all systems at all points
-  cluster/peers/run --systems tercet,nats-always --points 1024 --secs 3 --repeats 1"
+  cluster/peers/run --systems tercet,nats-always --points 1024 --secs 3 --repeats 1
+  cluster/peers/run --report A.jsonl B.jsonl --plot latency.svg       saved results"
 )]
 struct Args {
     /// Directory of the results and of the servers' data, which is deleted after each point.
     #[arg(long)]
     dir: PathBuf,
+    /// Directory of the program `tercet`.
+    #[arg(long, default_value = "target/release")]
+    binaries: PathBuf,
     /// The NATS server.
     #[arg(long, default_value = "nats-server")]
     nats: PathBuf,
@@ -63,24 +73,33 @@ struct Args {
     #[arg(long, value_enum, value_delimiter = ',')]
     points: Vec<Point>,
     /// Duration of each phase. Units: seconds.
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,
     /// How often each point is measured.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     repeats: u32,
-    /// Bytes of a message.
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1_048_576))]
+    /// Bytes of a message, except at the point `1mb`.
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(32..=i64::from(MAX_BODY_BYTES)))]
     size: u32,
     /// Messages of the backlog. Each takes up to nine times its size on the disk.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..=50_000_000))]
     backlog: u64,
-}
-
-/// A result with its system and point.
-struct Measurement {
-    system: System,
-    point: Point,
-    result: PhaseResult,
+    /// Offered rates of the point `sweep`, in ascending order. Units: messages per second.
+    #[arg(long, value_delimiter = ',', default_value = "1000,2000,4000,8000,16000,32000")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    rates: Vec<u64>,
+    /// Duration of the point `long`, which has a result for each tenth. Units: seconds.
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    long_secs: u64,
+    /// Offered rate of the point `long`; 0 = 1,024 in flight. Units: messages per second.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1_000_000))]
+    long_rate: u64,
+    /// Measure nothing, and report the results in these files.
+    #[arg(long, num_args = 1.., value_name = "FILE", conflicts_with_all = ["systems", "points"])]
+    report: Vec<PathBuf>,
+    /// File for the plot of the point `sweep` [default: beside the results].
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
 }
 
 #[tokio::main]
@@ -96,33 +115,53 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: &Args) -> Result<(), Error> {
+    let mut files = arguments.report.clone();
+    if files.is_empty() {
+        files.push(measure_all(arguments).await?);
+    }
+    let results = Results::read(&files)?;
+    let text = format!("{}\n{}", table::markdown(&results), goals::verdicts(&results));
+    std::io::stdout().write_all(text.as_bytes()).map_err(Error::on(Path::new("stdout")))?;
+    if let Some(image) = plot::svg(&results) {
+        let path = arguments.plot.clone().unwrap_or_else(|| files[0].with_extension("svg"));
+        fs::write(&path, image).map_err(Error::on(&path))?;
+        eprintln!("plot: {}", path.display());
+    }
+    Ok(())
+}
+
+/// Measures each system at each point. Returns the file of the results.
+async fn measure_all(arguments: &Args) -> Result<PathBuf, Error> {
+    if !arguments.rates.is_sorted() {
+        return Err(Error::Other("--rates must be in ascending order".to_owned()));
+    }
     let dir = &arguments.dir;
     fs::create_dir_all(dir).map_err(Error::on(dir))?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let path = dir.join(format!("results-{now}.jsonl"));
     let mut file = File::create_new(&path).map_err(Error::on(&path))?;
-    let mut measurements = Vec::new();
-    let systems = all_if_empty(&arguments.systems, &System::ALL);
-    let points = all_if_empty(&arguments.points, &Point::ALL);
     for repeat in 1..=arguments.repeats {
-        for point in points {
-            for system in systems {
-                eprintln!("==> {repeat} of {}: {point:?}, {system:?}", arguments.repeats);
-                let mut servers = Servers::new(*system, arguments);
+        for &point in all_if_empty(&arguments.points) {
+            for &system in all_if_empty(&arguments.systems) {
+                if !point.applies_to(system) {
+                    continue;
+                }
+                eprintln!(
+                    "==> {repeat} of {}: {}, {}",
+                    arguments.repeats,
+                    name(&point),
+                    name(&system)
+                );
+                let mut servers = Servers::new(system, arguments);
                 let mut report = |result: PhaseResult| {
                     eprintln!("    {}", result.text());
-                    let labels = [
-                        ("system", json!(system.name())),
-                        ("point", json!(point.name())),
-                        ("repeat", json!(repeat)),
-                    ];
                     // A write error is ignored. Its likely cause is a full disk, which also stops
                     // the servers.
-                    let _ = writeln!(file, "{}", result.json(&labels));
-                    measurements.push(Measurement { system: *system, point: *point, result });
+                    let _ =
+                        writeln!(file, "{}", Measurement { system, point, result }.json(repeat));
                 };
                 let result = tokio::select! {
-                    result = Box::pin(points::measure(*point, &mut servers, arguments, &mut report)) => result,
+                    result = Box::pin(points::measure(point, &mut servers, arguments, &mut report)) => result,
                     interrupted = interruption() => Err(interrupted),
                 };
                 servers.stop().await;
@@ -130,17 +169,27 @@ async fn run(arguments: &Args) -> Result<(), Error> {
                     Ok(()) => servers.remove_data()?,
                     Err(Error::Interrupted) => return Err(Error::Interrupted),
                     // The other systems are still measured.
-                    Err(error) => eprintln!("    failed: {error}"),
+                    Err(error) => {
+                        let last_error = Some(error.to_string());
+                        report(PhaseResult {
+                            errors: 1,
+                            last_error,
+                            ..PhaseResult::event("failed")
+                        });
+                    }
                 }
             }
         }
     }
-    let text = medians(systems, &measurements);
-    std::io::stdout().write_all(text.as_bytes()).map_err(Error::on(&path))?;
     eprintln!("results: {}", path.display());
-    Ok(())
+    Ok(path)
 }
 
-fn all_if_empty<'a, T>(chosen: &'a [T], all: &'a [T]) -> &'a [T] {
-    if chosen.is_empty() { all } else { chosen }
+fn all_if_empty<T: ValueEnum>(chosen: &[T]) -> &[T] {
+    if chosen.is_empty() { T::value_variants() } else { chosen }
+}
+
+/// The name of a system or a point, in results and on the command line.
+fn name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }

@@ -3,17 +3,18 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tercet_cli::error::Error;
 use tercet_bench::load::LoadShape;
 use tercet_bench::process::CostMeasurement;
 use tercet_bench::queue::{QueueClient, QueueLoad, QueueLoadShape};
 use tercet_bench::recorder::PhaseResult;
+use tercet_cli::error::Error;
 use tokio::time::sleep;
 
 use crate::Args;
 use crate::connection::PeerClient;
 use crate::nats::NatsConnection;
 use crate::rabbit::RabbitConnection;
+use crate::results::is_sustained;
 use crate::servers::{Placement, Servers, System};
 
 /// A test case: a load, or a fault under load.
@@ -33,10 +34,22 @@ pub(crate) enum Point {
     InFlight1024,
     /// Calls with 128 messages each.
     #[value(name = "batch128")]
-    Batch,
-    /// 1,000 messages per second, however long the replies take.
-    #[value(name = "open1000")]
-    OpenLoop,
+    Batch128,
+    /// SQS: calls with 10 messages each, 96 calls in flight.
+    #[value(name = "batch10")]
+    Batch10,
+    /// The same with a FIFO queue.
+    #[value(name = "fifo10")]
+    Fifo10,
+    /// Bodies of 1 MB, 16 messages in flight.
+    #[value(name = "1mb")]
+    LargeBodies,
+    /// Messages at each of the offered rates, however long the replies take.
+    #[value(name = "sweep")]
+    Sweep,
+    /// Ten minutes without a pause.
+    #[value(name = "long")]
+    Long,
     /// A queue with many messages.
     #[value(name = "backlog")]
     Backlog,
@@ -57,33 +70,24 @@ const BEFORE_IDLE: Duration = Duration::from_secs(5);
 const IDLE_TIME: Duration = Duration::from_secs(20);
 /// Consumers that receive nothing for this time have drained the queue.
 const MAX_IDLE: Duration = Duration::from_secs(20);
+const LARGE_BODY_BYTES: usize = 1_000_000;
+/// The point `long` has this many results.
+const LONG_INTERVALS: u32 = 10;
+/// The phase that reports lost and duplicated messages.
+pub(crate) const MESSAGE_CHECK: &str = "messages";
 
 impl Point {
-    /// All points, in the order of a run.
-    pub(crate) const ALL: [Self; 9] = [
-        Self::Idle,
-        Self::InFlight1,
-        Self::InFlight64,
-        Self::InFlight1024,
-        Self::Batch,
-        Self::OpenLoop,
-        Self::Backlog,
-        Self::Kill,
-        Self::Hang,
-    ];
-
-    /// The name in results and on the command line.
-    pub(crate) const fn name(self) -> &'static str {
+    /// Whether a system is measured at this point.
+    pub(crate) fn applies_to(self, system: System) -> bool {
         match self {
-            Self::Idle => "idle",
-            Self::InFlight1 => "1",
-            Self::InFlight64 => "64",
-            Self::InFlight1024 => "1024",
-            Self::Batch => "batch128",
-            Self::OpenLoop => "open1000",
-            Self::Backlog => "backlog",
-            Self::Kill => "kill",
-            Self::Hang => "hang",
+            // A call of SQS has at most ten messages.
+            Self::Batch128 => !system.is_sqs(),
+            Self::Batch10 | Self::Fifo10 => system.is_sqs(),
+            // Without a client, the API makes no difference.
+            Self::Idle => system != System::TercetSqs,
+            // Neither does TLS to the time of an election or a restart.
+            Self::Backlog | Self::Kill | Self::Hang => system != System::TercetSqsTls,
+            _ => true,
         }
     }
 
@@ -91,20 +95,23 @@ impl Point {
         matches!(self, Self::Kill | Self::Hang)
     }
 
-    fn shape(self, size: u32) -> QueueLoadShape {
-        let (clients, window, batch, rate) = match self {
-            Self::Idle | Self::InFlight1 => (1, 1, 1, 0),
-            Self::InFlight64 => (4, 16, 1, 0),
-            Self::InFlight1024 | Self::Backlog => (4, 256, 1, 0),
-            Self::Batch => (4, 2, 128, 0),
-            Self::OpenLoop => (2, 256, 1, 1000),
-            Self::Kill | Self::Hang => (6, 10, 1, 0),
+    fn shape(self, system: System, size: u32) -> QueueLoadShape {
+        let (clients, window, batch) = match self {
+            Self::Idle | Self::InFlight1 => (1, 1, 1),
+            Self::InFlight64 => (4, 16, 1),
+            Self::InFlight1024 | Self::Sweep | Self::Long | Self::Backlog => (4, 256, 1),
+            Self::Batch128 => (4, 2, 128),
+            Self::Batch10 | Self::Fifo10 => (4, 24, 10),
+            Self::LargeBodies => (4, 4, 1),
+            Self::Kill | Self::Hang => (6, 10, 1),
         };
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
         QueueLoadShape {
-            producers: LoadShape { clients, window, rate },
-            consumers: clients,
+            producers: LoadShape { clients, window, rate: 0 },
+            // A consumer of SQS has one call in flight, and makes two of a message's three calls.
+            consumers: if system.is_sqs() { (2 * clients * window).div_ceil(3) } else { clients },
             batch,
-            size: usize::try_from(size).unwrap_or(usize::MAX),
+            size: if self == Self::LargeBodies { LARGE_BODY_BYTES } else { size },
             waits_for_consumers: true,
         }
     }
@@ -118,17 +125,31 @@ pub(crate) async fn measure(
     report: &mut (dyn FnMut(PhaseResult) + Send),
 ) -> Result<(), Error> {
     servers.start().await?;
+    servers.create_queue(point).await?;
+    let shape = point.shape(servers.system(), arguments.size);
+    let LoadShape { clients, window, .. } = shape.producers;
     match servers.system() {
         System::Rabbit => {
-            let connect = PeerClient::<RabbitConnection>::connect_all;
+            let connect =
+                |servers: &_, at| PeerClient::<RabbitConnection>::connect_all(servers, clients, at);
             measure_with(point, servers, arguments, connect, report).await
         }
         System::NatsAlways | System::NatsDefault => {
-            let connect = PeerClient::<NatsConnection>::connect_all;
+            let connect =
+                |servers: &_, at| PeerClient::<NatsConnection>::connect_all(servers, clients, at);
             measure_with(point, servers, arguments, connect, report).await
         }
         System::Tercet => {
-            measure_with(point, servers, arguments, Servers::tercet_clients, report).await
+            let connect = |servers: &Servers, _| servers.tercet().grpc_clients(clients);
+            measure_with(point, servers, arguments, connect, report).await
+        }
+        System::TercetSqs | System::TercetSqsTls => {
+            // With batches, producers and consumers together have as many calls as the window.
+            let senders = clients * window - if shape.batch > 1 { shape.consumers } else { 0 };
+            let connect = |servers: &Servers, at| {
+                Ok(vec![servers.tercet().sqs_queue(at, senders, point.is_fault())?])
+            };
+            measure_with(point, servers, arguments, connect, report).await
         }
     }
 }
@@ -139,14 +160,11 @@ async fn measure_with<C: QueueClient>(
     point: Point,
     servers: &mut Servers,
     arguments: &Args,
-    connect: impl Fn(&Servers, usize, Placement) -> Result<Vec<C>, Error>,
+    connect: impl Fn(&Servers, Placement) -> Result<Vec<C>, Error>,
     report: &mut (dyn FnMut(PhaseResult) + Send),
 ) -> Result<(), Error> {
-    let shape = point.shape(arguments.size);
-    let leader = servers.create_queue(shape.batch > 1).await?;
-    let placement = if point.is_fault() { Placement::Spread } else { Placement::At(leader) };
-    let connect =
-        |servers: &Servers, placement| connect(servers, shape.producers.clients, placement);
+    let shape = point.shape(servers.system(), arguments.size);
+    let placement = if point.is_fault() { Placement::Spread } else { servers.placement().await? };
     let mut load = QueueLoad::new(connect(servers, placement)?, shape, servers.pids().to_vec());
     // The `async` block delays the start of the timer until it is first polled, which is after the
     // warm-up.
@@ -158,8 +176,26 @@ async fn measure_with<C: QueueClient>(
             sleep(IDLE_TIME).await;
             report(PhaseResult { costs: costs.finish(0), ..PhaseResult::event("idle") });
         }
-        Point::OpenLoop => report(load.end_to_end(timer(), MAX_IDLE).await.0),
-        Point::InFlight1 | Point::InFlight64 | Point::InFlight1024 | Point::Batch => {
+        Point::Batch10 | Point::Fifo10 | Point::LargeBodies => {
+            report(load.end_to_end(timer(), MAX_IDLE).await.0);
+        }
+        Point::Sweep => {
+            for rate in &arguments.rates {
+                load.set_rate(*rate);
+                let (result, _) = load.end_to_end(timer(), MAX_IDLE).await;
+                let is_overloaded = !is_sustained(result.per_s, *rate);
+                report(PhaseResult { phase: format!("{rate} offered"), ..result });
+                if is_overloaded {
+                    break;
+                }
+            }
+        }
+        Point::Long => {
+            let interval = Duration::from_secs(arguments.long_secs) / LONG_INTERVALS;
+            load.set_rate(arguments.long_rate);
+            load.end_to_end_in_intervals(LONG_INTERVALS, interval, MAX_IDLE, &mut *report).await;
+        }
+        Point::InFlight1 | Point::InFlight64 | Point::InFlight1024 | Point::Batch128 => {
             report(load.send("send", timer()).await);
             report(load.drain("receive").await);
             report(load.end_to_end(timer(), MAX_IDLE).await.0);
@@ -175,11 +211,11 @@ async fn measure_with<C: QueueClient>(
             load.wait_until_available().await;
             let secs = start.elapsed().as_secs_f64();
             report(PhaseResult { secs, ..PhaseResult::event("restart with backlog") });
-            let leader = servers.leader().await?;
-            load.reconnect(connect(servers, Placement::At(leader))?, servers.pids().to_vec());
+            load.reconnect(connect(servers, servers.placement().await?)?, servers.pids().to_vec());
             report(load.drain("receive backlog").await);
         }
         Point::Kill | Point::Hang => {
+            let leader = servers.leader().await?;
             let (mut longest_gap, signal) =
                 (Duration::ZERO, if point == Point::Kill { Signal::KILL } else { Signal::STOP });
             let fault = async {
@@ -204,7 +240,7 @@ async fn measure_with<C: QueueClient>(
         let last_error =
             Some(format!("{lost} confirmed messages are lost, {duplicated} exist twice"));
         let errors = lost + duplicated;
-        report(PhaseResult { errors, last_error, ..PhaseResult::event("messages") });
+        report(PhaseResult { errors, last_error, ..PhaseResult::event(MESSAGE_CHECK) });
     }
     Ok(())
 }

@@ -5,16 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
-use tercet_cli::admin;
-use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeKind};
-use tercet_cli::connection;
 use tercet_cli::error::Error;
-use tercet_cli::local::{self, LocalClusterOptions};
-use tercet_bench::tercet_queue::TercetQueue;
 use tokio::time::sleep;
 
+use crate::points::Point;
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, to_pid};
-use crate::{Args, nats, rabbit};
+use crate::tercet::TercetServers;
+use crate::{Args, name, nats, rabbit};
 
 /// The name of the queue under test.
 pub(crate) const QUEUE: &str = "bench";
@@ -36,8 +33,12 @@ pub(crate) enum System {
     /// NATS JetStream with its default: it syncs every two minutes, so a power failure loses
     /// messages.
     NatsDefault,
-    /// Tercet.
+    /// Tercet's gRPC API.
     Tercet,
+    /// Tercet's SQS API.
+    TercetSqs,
+    /// Tercet's SQS API, with TLS to the clients and between the nodes.
+    TercetSqsTls,
 }
 
 /// The server that clients use first.
@@ -54,6 +55,7 @@ pub(crate) struct Servers {
     system: System,
     nats: PathBuf,
     rabbit: PathBuf,
+    tercet: TercetServers,
     folder: PathBuf,
     /// The first of the servers' consecutive ports. It is `None` until their first start.
     port: Option<u16>,
@@ -63,29 +65,33 @@ pub(crate) struct Servers {
 }
 
 impl System {
-    /// All systems, in the order of a run.
-    pub(crate) const ALL: [Self; 4] =
-        [Self::Rabbit, Self::NatsAlways, Self::NatsDefault, Self::Tercet];
-
-    /// The name in results and on the command line.
-    pub(crate) const fn name(self) -> &'static str {
+    /// The name in tables and in the plot.
+    pub(crate) const fn title(self) -> &'static str {
         match self {
-            Self::Rabbit => "rabbit",
-            Self::NatsAlways => "nats-always",
-            Self::NatsDefault => "nats-default",
-            Self::Tercet => "tercet",
+            Self::Rabbit => "RabbitMQ",
+            Self::NatsAlways => "NATS, sync always",
+            Self::NatsDefault => "NATS, default",
+            Self::Tercet => "Tercet, gRPC",
+            Self::TercetSqs => "Tercet, SQS",
+            Self::TercetSqsTls => "Tercet, SQS, TLS",
         }
+    }
+
+    pub(crate) const fn is_sqs(self) -> bool {
+        matches!(self, Self::TercetSqs | Self::TercetSqsTls)
     }
 }
 
 impl Servers {
     /// Servers that are not started yet.
     pub(crate) fn new(system: System, arguments: &Args) -> Self {
+        let folder = arguments.dir.join(format!("{}-{}", name(&system), std::process::id()));
         Self {
             system,
+            tercet: TercetServers::new(&arguments.binaries, &folder, system),
             nats: arguments.nats.clone(),
             rabbit: arguments.rabbit.clone(),
-            folder: arguments.dir.join(format!("{}-{}", system.name(), std::process::id())),
+            folder,
             port: None,
             processes: Processes::default(),
             pids: Vec::new(),
@@ -95,6 +101,10 @@ impl Servers {
 
     pub(crate) const fn system(&self) -> System {
         self.system
+    }
+
+    pub(crate) const fn tercet(&self) -> &TercetServers {
+        &self.tercet
     }
 
     /// Process ids, in the order of the addresses.
@@ -125,11 +135,8 @@ impl Servers {
                 let servers = nats::NatsServers { program: &self.nats, folder, port, is_synced };
                 servers.start(&mut self.processes).await?
             }
-            System::Tercet => {
-                let directory = ClusterDir::create(&DirOption { path: self.folder.clone() })?;
-                let cluster = local::up(&directory, &LocalClusterOptions::default()).await?;
-                let pids = cluster.queue.iter().map(|node| node.pid).collect();
-                (pids, cluster.addresses(NodeKind::Queue))
+            System::Tercet | System::TercetSqs | System::TercetSqsTls => {
+                self.tercet.start().await?
             }
         };
         self.port = Some(port);
@@ -138,10 +145,7 @@ impl Servers {
 
     /// Stops the servers; their data stays.
     pub(crate) async fn stop(&mut self) {
-        if let Ok(directory) = ClusterDir::open(&DirOption { path: self.folder.clone() }) {
-            // They may have been stopped already.
-            let _ = local::stop_all(&directory).await;
-        }
+        self.tercet.stop().await;
         self.processes.stop().await;
     }
 
@@ -156,21 +160,31 @@ impl Servers {
         }
     }
 
-    /// Creates the queue. Returns the server that leads it.
-    pub(crate) async fn create_queue(&self, has_batches: bool) -> Result<usize, Error> {
+    /// Creates the queue of a point.
+    pub(crate) async fn create_queue(&mut self, point: Point) -> Result<(), Error> {
         match self.system {
             System::Rabbit => rabbit::create_queue(&self.addresses[0]).await,
             System::NatsAlways | System::NatsDefault => {
-                nats::create_queue(&self.addresses[0], has_batches).await
+                nats::create_queue(&self.addresses[0], point == Point::Batch128).await
             }
-            System::Tercet => {
-                let created = self.tercet_client()?.create_queue(QUEUE, Default::default()).await;
-                created.map(drop).map_err(|error| error.to_string())
+            System::Tercet | System::TercetSqs | System::TercetSqsTls => {
+                let created = self.tercet.create_queue(point == Point::Fifo10).await;
+                created.map_err(|error| error.to_string())
             }
         }
         .map_err(Error::call("create queue"))?;
         sleep(QUEUE_STARTUP_WAIT).await;
-        self.leader().await
+        Ok(())
+    }
+
+    /// The placement without a fault. An SDK of SQS does not know the leader; the other clients use
+    /// it.
+    pub(crate) async fn placement(&self) -> Result<Placement, Error> {
+        Ok(if self.system.is_sqs() {
+            Placement::Spread
+        } else {
+            Placement::At(self.leader().await?)
+        })
     }
 
     /// The server that leads the queue.
@@ -181,7 +195,9 @@ impl Servers {
                 // The server at which the queue was declared.
                 System::Rabbit => Some(0),
                 System::NatsAlways | System::NatsDefault => nats::leader(&self.addresses).await,
-                System::Tercet => self.tercet_leader().await?,
+                System::Tercet | System::TercetSqs | System::TercetSqsTls => {
+                    self.tercet.leader().await?
+                }
             };
             if let Some(leader) = leader {
                 return Ok(leader);
@@ -189,30 +205,6 @@ impl Servers {
             sleep(POLL_INTERVAL).await;
         }
         Err(Error::NoLeader { shard: "the queue" })
-    }
-
-    fn tercet_client(&self) -> Result<tercet_client::Client, Error> {
-        let config = connection::client_config(self.addresses.iter().cloned());
-        tercet_client::Client::new(config).map_err(Error::call("queue"))
-    }
-
-    async fn tercet_leader(&self) -> Result<Option<usize>, Error> {
-        let queue = self.tercet_client()?.get_queue(QUEUE).await.map_err(Error::call("queue"))?;
-        let cluster: ClusterFile =
-            ClusterDir::open(&DirOption { path: self.folder.clone() })?.cluster()?;
-        let leader = admin::leader_of(&admin::fetch_statuses(&cluster.queue).await, queue.shard);
-        Ok(cluster.queue.iter().position(|node| Some(&node.node) == leader.as_ref()))
-    }
-
-    /// Clients of Tercet. They find the leader themselves.
-    pub(crate) fn tercet_clients(
-        &self,
-        count: usize,
-        _: Placement,
-    ) -> Result<Vec<TercetQueue>, Error> {
-        let client =
-            |_| TercetQueue::new(connection::client_config(self.addresses.iter().cloned()), QUEUE);
-        (0..count).map(client).collect::<Result<_, _>>().map_err(Error::call("queue"))
     }
 }
 

@@ -1,72 +1,134 @@
-//! Prints the results as a table of medians over the repeats, so that one disturbed run out of
-//! three does not distort a result.
+//! The results as a table in Markdown.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use tercet_bench::queue::END_TO_END;
 
-use crate::Measurement;
+use crate::name;
 use crate::points::Point;
+use crate::results::{Figure, LOAD_CPU_US, PERCENTILES_MS, RATE, Results, SERVER_CPU_US, Series};
 use crate::servers::System;
 
-/// A table with a row for each phase of each point (test case), and a column for each system.
-///
-/// A cell shows operations per second and the median latency. For a phase without operations it
-/// shows the duration, and for the idle point the processor load.
-pub(crate) fn medians(systems: &[System], measurements: &[Measurement]) -> String {
-    let mut rows: BTreeMap<(Point, &str), BTreeMap<System, Vec<&Measurement>>> = BTreeMap::new();
-    for measurement in measurements {
-        let row = rows.entry((measurement.point, &measurement.result.phase)).or_default();
-        row.entry(measurement.system).or_default().push(measurement);
-    }
-    let mut text = format!("{:<10}{:<38}", "point", "phase");
-    // Writing to a string cannot fail.
-    systems.iter().for_each(|system| _ = write!(text, "{:>26}", system.name()));
-    for ((point, phase), row) in &rows {
-        let _ = write!(text, "\n{:<10}{phase:<38}", point.name());
-        for system in systems {
-            let cell = row.get(system).map(|repeats| {
-                let median = |figure: fn(&Measurement) -> f64| {
-                    median(repeats.iter().map(|measurement| figure(measurement)).collect())
-                };
-                if *point == Point::Idle {
-                    let cpu_percent = |measurement: &Measurement| {
-                        measurement.result.costs.server_cpu_percent.unwrap_or(f64::NAN)
-                    };
-                    return format!("{:.2} % of a core", median(cpu_percent));
-                }
-                let per_s = median(|measurement| measurement.result.per_s);
-                if per_s == 0.0 {
-                    return format!("{:.2} s", median(|measurement| measurement.result.secs));
-                }
-                let p50_ms = median(|measurement| measurement.result.p50_us as f64 / 1000.0);
-                format!("{per_s:.0}/s, {p50_ms:.2} ms")
-            });
-            let _ = write!(text, "{:>26}", cell.unwrap_or_default());
-        }
-    }
-    text + "\n"
+const HEADINGS: [&str; 13] = [
+    "point",
+    "phase",
+    "system",
+    "per second",
+    "÷ RabbitMQ",
+    "servers' CPU, µs",
+    "÷ RabbitMQ",
+    "load's CPU, µs",
+    "p50, ms",
+    "p99, ms",
+    "p99.9, ms",
+    "MiB",
+    "errors",
+];
+/// The first columns have text, and the others figures.
+const TEXT_COLUMNS: usize = 3;
+
+/// A row of medians for each phase of each system. The point `long` shows its first and its last
+/// interval.
+pub(crate) fn markdown(results: &Results) -> String {
+    let mut shown: Vec<&Series> =
+        results.iter().filter(|series| is_shown(results, series)).collect();
+    shown.sort_by_key(|series| {
+        let is_same_phase =
+            |other: &Series| (other.point, &other.phase) == (series.point, &series.phase);
+        // The two intervals of a system stay together.
+        let phase = results.iter().position(is_same_phase).filter(|_| series.point != Point::Long);
+        (series.point, phase, series.system)
+    });
+    let mut rows = vec![HEADINGS.map(str::to_owned)];
+    rows.extend(shown.into_iter().map(|series| row(results, series)));
+    let widths: [usize; HEADINGS.len()] = std::array::from_fn(|column| {
+        rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
+    });
+    let rule =
+        |column| "-".repeat(widths[column] - 1) + if column < TEXT_COLUMNS { "-" } else { ":" };
+    rows.insert(1, std::array::from_fn(rule));
+    let line = |row: &[String; HEADINGS.len()]| {
+        let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
+            if column < TEXT_COLUMNS {
+                format!("{cell:<width$}")
+            } else {
+                format!("{cell:>width$}")
+            }
+        });
+        format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "))
+    };
+    rows.iter().map(line).collect()
 }
 
-/// The middle value; of an even number of values, the greater one of the two in the middle.
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
+fn is_shown(results: &Results, series: &Series) -> bool {
+    let intervals =
+        || results.at(series.system, Point::Long).filter(|other| other.median(RATE).is_some());
+    let mut ends = intervals().next().into_iter().chain(intervals().last());
+    series.point != Point::Long || series.errors() > 0 || ends.any(|end| end.phase == series.phase)
+}
+
+fn row(results: &Results, series: &Series) -> [String; HEADINGS.len()] {
+    let rabbit = match series.point {
+        Point::Batch10 | Point::Fifo10 => {
+            results.find(System::Rabbit, Point::InFlight1024, END_TO_END)
+        }
+        point => results.find(System::Rabbit, point, &series.phase),
+    };
+    let cell = |value: Option<f64>, digits: usize| {
+        value.map(|value| format!("{value:.digits$}")).unwrap_or_default()
+    };
+    let ratio = |figure: Figure| {
+        cell(rabbit.and_then(|rabbit| Some(series.median(figure)? / rabbit.median(figure)?)), 2)
+    };
+    let amount = match series.median(RATE) {
+        None if series.point == Point::Idle => {
+            cell(series.median(|result| result.costs.server_cpu_percent), 2) + " % of a core"
+        }
+        None => cell(series.median(|result| Some(result.secs)), 2) + " s",
+        rate => cell(rate, 0),
+    };
+    let [p50, p99, p999] = PERCENTILES_MS.map(|(_, figure)| cell(series.median(figure), 2));
+    [
+        name(&series.point),
+        series.phase.clone(),
+        series.system.title().to_owned(),
+        amount,
+        ratio(RATE),
+        cell(series.median(SERVER_CPU_US), 0),
+        ratio(SERVER_CPU_US),
+        cell(series.median(LOAD_CPU_US), 0),
+        p50,
+        p99,
+        p999,
+        cell(series.median(|result| result.costs.resident_mib.map(|mib| mib as f64)), 0),
+        series.errors().to_string(),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
-    use tercet_bench::recorder::PhaseResult;
-
     use super::*;
+    use crate::results::tests::measurement;
 
     #[test]
-    fn a_cell_has_the_medians_of_all_repeats() {
-        let measurements = [(100.0, 4000), (900.0, 1000), (200.0, 2000)].map(|(per_s, p50_us)| {
-            let result = PhaseResult { per_s, p50_us, ..PhaseResult::event("send") };
-            Measurement { system: System::Tercet, point: Point::InFlight1024, result }
-        });
-        let text = medians(&[System::Rabbit, System::Tercet], &measurements);
-        let row = text.lines().nth(1).expect("there is one row");
-        assert!(row.starts_with("1024      send ") && row.ends_with(" 200/s, 2.00 ms"), "{text}");
+    fn rows_have_medians_ratios_and_the_ends_of_the_long_point() {
+        let table = [
+            (System::TercetSqs, Point::Long, "first", 30.0, 1.0),
+            (System::TercetSqs, Point::Long, "middle", 20.0, 1.0),
+            (System::TercetSqs, Point::Long, "last", 10.0, 1.0),
+            (System::TercetSqs, Point::Batch10, END_TO_END, 100.0, 40.0),
+            (System::TercetSqs, Point::Batch10, END_TO_END, 900.0, 10.0),
+            (System::TercetSqs, Point::Batch10, END_TO_END, 200.0, 20.0),
+            (System::Rabbit, Point::InFlight1024, END_TO_END, 50.0, 80.0),
+        ];
+        let results = Results::new(table.map(|(system, point, phase, per_s, cpu_us)| {
+            measurement(system, point, phase, per_s, cpu_us)
+        }));
+        let text = markdown(&results).replace(' ', "");
+        let expected = [
+            "|1024|sendandreceive|RabbitMQ|50|1.00|80|1.00||2.00|9.00|30.00||0|",
+            "|batch10|sendandreceive|Tercet,SQS|200|4.00|20|0.25||2.00|9.00|30.00||0|",
+            "|long|first|Tercet,SQS|30||1|||2.00|9.00|30.00||0|",
+            "|long|last|Tercet,SQS|10||1|||2.00|9.00|30.00||0|",
+        ];
+        assert_eq!(text.lines().skip(2).collect::<Vec<_>>(), expected);
     }
 }

@@ -6,12 +6,11 @@ use tercet_tests::repository::read;
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 13] = [
+const SCRIPTS: [&str; 12] = [
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
     "cluster/peers/run",
-    "cluster/peers/sqs",
     "cluster/rocksdb",
     "cluster/setup.sh",
     "deploy/release",
